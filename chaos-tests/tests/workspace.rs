@@ -21,6 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     ("vatra-projection", &["vatra-model", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"]),
     ("vatra-mesh", &["vatra-model"]),
+    ("vatra-site", &["vatra-model"]),
     ("vatra-api", &["vatra-model", "vatra-formats", "vatra-stream", "vatra-store"]),
     (
         "vatra-node",
@@ -32,6 +33,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "vatra-store",
             "vatra-stream",
             "vatra-projection",
+            "vatra-site",
             "vatra-mesh",
             "vatra-api",
         ],
@@ -63,6 +65,7 @@ const HEAVY: &[(&str, &str)] = &[
     ("sled", "vatra-store"),
     ("quinn", "vatra-mesh"),
     ("axum", "vatra-api"),
+    ("openraft", "vatra-site"),
 ];
 
 /// The crates that do no IO.

@@ -20,6 +20,7 @@ mod relays;
 mod reload;
 mod restarts;
 mod revocations;
+mod site;
 mod sneakernet;
 mod stores;
 mod streams;

@@ -176,7 +176,7 @@ fn entries_beyond_a_gap_survive_a_restart() {
         world.publish(0, Class::Flash);
         let gap = world.run_until(10_000, |world| {
             let disk = world.nodes[1].disk.durable();
-            disk.entries.len() as u64 > disk.logs.values().map(|row| row.head.height).sum()
+            disk.entries.len() as u64 > disk.logs.values().map(|row| row.head.height).sum::<u64>()
         });
         assert!(gap.is_some(), "seed {seed}: there never was a gap");
         world.crash_by_chance(1);

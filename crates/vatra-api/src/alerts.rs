@@ -78,6 +78,9 @@ pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem>
         let writers = call.service().conflict_writers(id, call.caller.clearance()).await?;
         view.json = with_field(view.json.to_vec(), "conflict_writers", &writers).into();
     }
+    if let Some(claim) = call.service().claim_of(id) {
+        view.json = with_field(view.json.to_vec(), "claim", &claim).into();
+    }
     Ok(one_view(&view))
 }
 
@@ -222,7 +225,7 @@ pub(crate) async fn reach<S: Service>(call: Call<S>) -> Result<Response, Problem
 }
 
 /// Refuses an alert that the caller may not read as if it were not there.
-async fn check_readable<S: Service>(api: &Api<S>, caller: &Caller, id: RecordId) -> Result<(), Problem> {
+pub(crate) async fn check_readable<S: Service>(api: &Api<S>, caller: &Caller, id: RecordId) -> Result<(), Problem> {
     let view = api.shared.service.alert(id).await?;
     match view.filter(|view| view.summary.tlp <= caller.clearance()) {
         Some(_) => Ok(()),

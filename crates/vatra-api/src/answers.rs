@@ -8,6 +8,7 @@ use vatra_model::schema::words::{AlertStatus, Severity};
 use vatra_model::view::{AlertView, ContactView, View};
 use vatra_model::{MemberCode, Position, RecordId, WallMs};
 
+use crate::claims::Claim;
 use crate::desk::{ConflictWriters, MemberMark};
 use crate::status::Status;
 
@@ -69,6 +70,9 @@ pub(crate) struct ReadAlert {
     /// With `conflicts`: who wrote these values, and when.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     conflict_writers: ConflictWriters,
+    /// Who of this site has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claim: Option<Claim>,
 }
 
 /// What is told of an alert that another one stands for.
@@ -174,7 +178,7 @@ enum EventData {
     Hidden { id: RecordId, kind: String },
     /// Of a checkpoint.
     Checkpoint { position: Position },
-    /// Of `vatra.status.changed` and `vatra.reach.changed`: ask for it anew.
+    /// Of `vatra.status.changed`, `vatra.reach.changed` and `vatra.claims.changed`: ask for it anew.
     Nothing {},
     /// Of `vatra.lagged`: what was not told.
     Gap { from: CursorText, to: CursorText },
@@ -184,6 +188,13 @@ enum EventData {
 
 fn event_types() -> Vec<&'static str> {
     let types = vatra_stream::EventType::ALL.map(vatra_stream::EventType::as_str).into_iter();
-    let of_stream = ["vatra.checkpoint", "vatra.lagged", "vatra.reset", "vatra.status.changed", "vatra.reach.changed"];
+    let of_stream = [
+        "vatra.checkpoint",
+        "vatra.lagged",
+        "vatra.reset",
+        "vatra.status.changed",
+        "vatra.reach.changed",
+        "vatra.claims.changed",
+    ];
     types.chain(vatra_stream::EventType::LEFT).chain(of_stream).collect()
 }

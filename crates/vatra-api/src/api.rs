@@ -33,8 +33,8 @@ use crate::server::Connection;
 use crate::service::Service;
 use crate::shares::{Pool, Share};
 use crate::{
-    alerts, bulk, bundles, console, contacts, desk, doctor, health, indicators, links, login, logs, openapi, reload,
-    streams,
+    alerts, bulk, bundles, claims, console, contacts, desk, doctor, health, indicators, links, login, logs, openapi,
+    readers, reload, streams,
 };
 
 /// What may be set about the API.
@@ -333,6 +333,8 @@ impl<S: Service> Call<S> {
             Operation::RespondToAlert => alerts::respond(self).await,
             Operation::CancelAlert => alerts::close(self, crate::Closing::Cancel).await,
             Operation::ResolveAlert => alerts::close(self, crate::Closing::Resolve).await,
+            Operation::ClaimAlert => claims::claim(self).await,
+            Operation::ReleaseAlert => claims::release(self).await,
             Operation::ReadAlertIndicators => indicators::list(self).await,
             Operation::ReadAlertHistory => alerts::history(self).await,
             Operation::ReadAlertReach => alerts::reach(self).await,
@@ -343,14 +345,18 @@ impl<S: Service> Call<S> {
             Operation::RemoveContact => contacts::remove(self).await,
             Operation::ReadRoster => contacts::roster(self).await,
             Operation::ReadMe => desk::me(self).await,
+            Operation::ListClaims => claims::list(self).await,
             Operation::ReadCharter => desk::charter(self).await,
             Operation::ReadBoard => desk::board(self).await,
             Operation::ReadMesh => desk::mesh(self).await,
             Operation::ReadDuty => desk::duty(self).await,
             Operation::OfferLogin => login::offer(self).await,
             Operation::Login => login::answer(self).await,
-            Operation::FollowStream => streams::follow(&self, streams::Framing::Sse),
-            Operation::FollowStreamLines => streams::follow(&self, streams::Framing::Lines),
+            Operation::FollowStream => streams::follow(self, streams::Framing::Sse).await,
+            Operation::FollowStreamLines => streams::follow(self, streams::Framing::Lines).await,
+            Operation::ListReaders => readers::list(self).await,
+            Operation::AcknowledgeStream => readers::acknowledge(self).await,
+            Operation::RemoveReader => readers::remove(self).await,
             Operation::ReadStatus => health::status(self).await,
             Operation::Diagnose => doctor::diagnose(self).await,
             Operation::Reload => reload::reload(self).await,

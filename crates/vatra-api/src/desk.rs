@@ -13,6 +13,7 @@ use vatra_model::{MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::api::{Api, Call, to_json_response};
 use crate::auth::Caller;
+use crate::claims::Claim;
 use crate::pages::{self, Piece, ReadPiece};
 use crate::problem::Problem;
 use crate::service::{ListQuery, Service};
@@ -179,6 +180,9 @@ pub struct DutyAlert {
     pub received_at: WallMs,
     /// Members that do not have it, as far as is known.
     pub missing: Vec<MemberCode>,
+    /// Who of this site has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
 }
 
 /// Whom to call in a country now.

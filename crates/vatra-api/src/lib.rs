@@ -14,6 +14,7 @@ mod alerts;
 mod answers;
 mod bulk;
 mod bundles;
+mod claims;
 mod console;
 mod contacts;
 mod desk;
@@ -23,6 +24,7 @@ mod indicators;
 mod links;
 mod login;
 mod logs;
+mod readers;
 mod reload;
 mod streams;
 
@@ -48,6 +50,7 @@ pub use bundles::{
     BundleDownload, BundleIntake, BundleMaker, BundleOrder, BundlePiece, BundleProgress, BundleReason, BundleStage,
     BundleStep, BundleUpload, too_large as bundle_too_large,
 };
+pub use claims::{CLAIMANT_BYTES_MAX, Claim, ClaimOrder, ClaimedAlert};
 pub use desk::{
     CharterStatus, ConflictWriters, Duty, DutyAlert, Identity, Mark, MemberMark, MeshLink, MeshNode, MeshStatus,
     NamedMember, OnCall, WrittenValue,
@@ -62,6 +65,7 @@ pub use members::{
 pub use metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
 pub use problem::Problem;
+pub use readers::{READER_NAME_BYTES_MAX, Reader};
 pub use refusal::{Refusal, RefusalKind};
 pub use reload::Reloaded;
 pub use routes::{Access, Operation, ROUTES, Route};
@@ -70,4 +74,7 @@ pub use service::{
     Closing, CutOrder, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, Known,
     ListQuery, NewAlert, NewContact, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
 };
-pub use status::{Behind, CutStatus, FrontierStatus, LinkState, LinkStatus, Status, StoreState, StoreStatus, Trouble};
+pub use status::{
+    Behind, CutStatus, FrontierStatus, LinkState, LinkStatus, SiteGroup, SiteMember, Status, StoreState, StoreStatus,
+    Trouble,
+};

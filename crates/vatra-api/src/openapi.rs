@@ -85,7 +85,7 @@ fn tag(path: &str) -> &str {
     match path.strip_prefix("/api/v1/").unwrap_or(path).trim_start_matches('/').split(['/', '.']).next() {
         Some("alerts") => "alerts",
         Some("contacts" | "roster") => "contacts",
-        Some("stream") => "stream",
+        Some("stream" | "readers") => "stream",
         Some("links") => "drills",
         Some("bundle") => "bundles",
         _ => "node",

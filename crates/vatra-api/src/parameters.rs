@@ -7,7 +7,7 @@ use axum::extract::Query;
 use axum::http::Uri;
 use vatra_model::ids::ParseIdError;
 use vatra_model::{MemberCode, Position, RecordId, WallMs};
-use vatra_stream::{Cursor, Filter, ResumePoint, StoreId};
+use vatra_stream::{Cursor, Filter, StoreId};
 
 use crate::api::Call;
 use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, PARAMETERS_MAX};
@@ -92,7 +92,7 @@ impl Parameters {
     pub(crate) fn take_page_cursor(&mut self, store: StoreId) -> Result<Option<Position>, Problem> {
         let Some(text) = self.take("cursor")? else { return Ok(None) };
         // A page may lie anywhere in the store, so only the store's name is checked.
-        Ok(Some(text.parse::<ResumePoint>()?.resolve(store, Position(u64::MAX))?))
+        Ok(Some(text.parse::<Cursor>()?.resolve(store, Position(u64::MAX))?))
     }
 
     /// Takes all conditions of a filter.

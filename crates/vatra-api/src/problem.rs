@@ -326,7 +326,7 @@ impl From<CursorError> for Problem {
         let remedy = match &error {
             CursorError::Malformed { .. } => "send the cursor as it came, or from=start",
             CursorError::ForeignStore { .. } => "go back to the node that gave it, or begin with from=start",
-            CursorError::BeyondEnd { .. } | CursorError::PortableUnsupported => "begin with from=start",
+            CursorError::BeyondEnd { .. } => "begin with from=start",
         };
         let problem = match error {
             CursorError::Malformed { .. } => Problem::parameter("cursor", error.to_string()),

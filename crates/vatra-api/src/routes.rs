@@ -32,7 +32,7 @@ pub(crate) enum Pace {
 pub struct Route {
     /// The method.
     pub method: Method,
-    /// The path; `{id}` and `{member}` stand for parameters.
+    /// The path; names in braces stand for parameters.
     pub path: &'static str,
     /// Who may call it.
     pub access: Access,
@@ -79,6 +79,8 @@ routes! {
     PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert "Give this member's answer to an alert"
     POST "/api/v1/alerts/{id}/cancel" WRITE CancelAlert "Withdraw an alert"
     POST "/api/v1/alerts/{id}/resolve" WRITE ResolveAlert "Close an alert: what it warned of is over"
+    POST "/api/v1/alerts/{id}/claim" WRITE ClaimAlert "Take an alert: nobody else of this site has it then"
+    DELETE "/api/v1/alerts/{id}/claim" WRITE ReleaseAlert "Let go of an alert"
     GET "/api/v1/alerts/{id}/indicators" READ ReadAlertIndicators "Read all indicators of an alert"
     GET "/api/v1/alerts/{id}/history" READ ReadAlertHistory "Read the changes of an alert, the oldest arrival first"
     GET "/api/v1/alerts/{id}/reach" READ ReadAlertReach "See which members hold an alert"
@@ -92,6 +94,7 @@ routes! {
     GET "/api/v1/board" READ ReadBoard "List alerts in force, each with how far it has come at every member"
     GET "/api/v1/duty" READ ReadDuty
         "See what a duty desk has to know: what is new, not delivered, not answered, and whom to call"
+    GET "/api/v1/claims" READ ListClaims "See who of this site has which alert"
     GET "/api/v1/charter" READ ReadCharter "Read the charter in force"
     GET "/api/v1/mesh" READ ReadMesh "See how the nodes of the mesh are linked"
     POST "/api/v1/login-codes" READ OfferLogin
@@ -99,6 +102,9 @@ routes! {
     POST "/login" OPEN Login "Change such a code for the token"
     GET "/api/v1/stream" READ FollowStream "Follow the stream as server-sent events"
     GET "/api/v1/stream.ndjson" READ FollowStreamLines "Follow the stream as NDJSON"
+    GET "/api/v1/readers" READ ListReaders "See the named readers of the stream and how far they have come"
+    PUT "/api/v1/readers/{name}" READ AcknowledgeStream "Say how far a named reader has come"
+    DELETE "/api/v1/readers/{name}" OPERATE RemoveReader "Forget a named reader"
     GET "/api/v1/status" READ ReadStatus "See how the node is"
     GET "/api/v1/doctor" OPERATE Diagnose "See what is wrong with the node and what to do"
     POST "/api/v1/reload" ADMINISTER Reload "Take over what was changed in the node's configuration, without a restart"
@@ -149,7 +155,9 @@ mod tests {
             assert!(operations.insert(route.operation.id()), "{:?} twice", route.operation);
             let is_open = matches!(route.operation, Operation::Live | Operation::Ready | Operation::Login);
             assert_eq!(route.access == Access::Open, is_open, "{}", route.path);
-            let writes = route.method != Method::GET && route.operation != Operation::OfferLogin;
+            // Who may read may say how far it has come.
+            let is_of_readers = matches!(route.operation, Operation::OfferLogin | Operation::AcknowledgeStream);
+            let writes = route.method != Method::GET && !is_of_readers;
             assert!(!writes || route.access != READ, "{} {} writes", route.method, route.path);
         }
     }

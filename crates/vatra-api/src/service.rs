@@ -12,15 +12,17 @@ use vatra_model::view::Summary;
 use vatra_model::{
     ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, RecordPrefix, SectionId, Seq, Value, WallMs,
 };
-use vatra_stream::Filter;
+use vatra_stream::{Cursor, Filter, Start};
 
 use crate::auth::Caller;
 use crate::bundles::{BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload};
+use crate::claims::{Claim, ClaimOrder, ClaimedAlert};
 use crate::desk::{CharterStatus, ConflictWriters, Duty, Identity, MeshStatus};
 use crate::doctor::Diagnosis;
 use crate::indicators::{Indicators, IndicatorsQuery};
 use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
+use crate::readers::Reader;
 use crate::refusal::Refusal;
 use crate::reload::Reloaded;
 use crate::status::Status;
@@ -119,6 +121,41 @@ pub trait Service: Send + Sync + 'static {
         id: RecordId,
         query: HistoryQuery,
     ) -> impl Future<Output = Result<Page<HistoryItem>, Refusal>> + Send;
+
+    /// Takes an alert for somebody, or renews a claim. In conflict when somebody else has it, unavailable while the site's
+    /// nodes cannot agree.
+    fn claim_alert(&self, id: RecordId, order: ClaimOrder) -> impl Future<Output = Result<Claim, Refusal>> + Send;
+
+    /// Ends the claim with this token; not found when it is over.
+    fn release_alert(&self, id: RecordId, token: u64) -> impl Future<Output = Result<(), Refusal>> + Send;
+
+    /// Who has an alert, as far as this node has heard.
+    fn claim_of(&self, id: RecordId) -> Option<Claim>;
+
+    /// Who has which alert, of those that a reader may know of.
+    fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert>;
+
+    /// Named readers of the stream, by name, as far as this node has heard.
+    fn readers(&self) -> Vec<Reader>;
+
+    /// Where a named reader goes on; a new one begins at `start`.
+    fn open_reader(
+        &self,
+        caller: &Caller,
+        name: String,
+        start: Start,
+    ) -> impl Future<Output = Result<Start, Refusal>> + Send;
+
+    /// A named reader is done with everything up to a place of this store.
+    fn acknowledge(
+        &self,
+        caller: &Caller,
+        name: String,
+        cursor: Cursor,
+    ) -> impl Future<Output = Result<Reader, Refusal>> + Send;
+
+    /// Forgets a named reader; gives it as it was.
+    fn remove_reader(&self, name: String) -> impl Future<Output = Result<Reader, Refusal>> + Send;
 
     /// Which members hold all of a record that this node holds, as far as this node knows.
     fn reach(&self, id: RecordId) -> impl Future<Output = Result<Reach, Refusal>> + Send;

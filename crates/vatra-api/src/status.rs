@@ -21,6 +21,8 @@ pub struct Status {
     pub member: MemberCode,
     /// Its site.
     pub site: String,
+    /// The Raft group of the site's nodes.
+    pub site_group: SiteGroup,
     /// The store's present incarnation; hexadecimal, because it is a full 64-bit number.
     #[serde(serialize_with = "incarnation_hex")]
     #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
@@ -71,6 +73,26 @@ pub struct Status {
 
 pub(crate) fn incarnation_hex<S: Serializer>(incarnation: &Incarnation, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{:016x}", incarnation.0))
+}
+
+/// The Raft group in which the nodes of a site agree on serials, claims and named readers.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub struct SiteGroup {
+    /// Whether this node is linked with a majority of the voters.
+    pub has_quorum: bool,
+    /// Its nodes, by name; none while this node has not joined.
+    pub members: Vec<SiteMember>,
+}
+
+/// A node in its site's group.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct SiteMember {
+    /// Its name.
+    pub name: String,
+    /// Whether it is a voter; a learner only keeps a copy.
+    pub votes: bool,
+    /// Whether it is the leader.
+    pub leads: bool,
 }
 
 /// A link to another node.

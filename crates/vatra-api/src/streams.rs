@@ -6,12 +6,13 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, stream};
-use vatra_stream::{EncodedEvent, FILTER_KEYS, ResumePoint, Start, StreamError, Subscription};
+use vatra_stream::{EncodedEvent, FILTER_KEYS, ResumePoint, Start, StoreId, StreamError, Subscription};
 
 use crate::api::Call;
 use crate::limits::STREAM_PIECE_BYTES;
 use crate::parameters::Parameters;
 use crate::problem::Problem;
+use crate::readers::check_name;
 use crate::service::Service;
 
 /// How events are set apart.
@@ -27,14 +28,24 @@ pub(crate) enum Framing {
 /// of a block that has nothing else.
 const SSE_RETRY: &[u8] = b"retry: 1000\n";
 
-pub(crate) fn follow<S: Service>(call: &Call<S>, framing: Framing) -> Result<Response, Problem> {
+pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Result<Response, Problem> {
     let mut parameters = call.parameters()?;
-    let start = read_start(call.request.headers(), &mut parameters)?;
+    let name = parameters.take("name")?;
+    let start = read_start(call.request.headers(), &mut parameters, name.is_some())?;
     let filter = parameters.take_filter()?;
     let is_grouped = parameters.take_flag("grouped")?;
     let wants_status = parameters.take_flag("status_changes")?;
-    let known: Vec<&str> = ["cursor", "from", "grouped", "status_changes"].into_iter().chain(FILTER_KEYS).collect();
+    let known: Vec<&str> =
+        ["cursor", "from", "grouped", "name", "status_changes"].into_iter().chain(FILTER_KEYS).collect();
     parameters.finish(&known)?;
+    let start = match name {
+        // A reader that comes back to the same node says itself what it heard last.
+        Some(name) if !is_of(&start, call.api.shared.hub.store_id()) => {
+            check_name(&name)?;
+            call.service().open_reader(&call.caller, name, start).await?
+        }
+        _ => start,
+    };
     let subscription = call.api.shared.hub.subscribe(&start, filter, call.caller.clearance())?;
     let subscription = if is_grouped { subscription.once_per_item() } else { subscription };
     let subscription = if wants_status { subscription.with_node_changes() } else { subscription };
@@ -56,13 +67,21 @@ pub(crate) fn follow<S: Service>(call: &Call<S>, framing: Framing) -> Result<Res
     Ok(response)
 }
 
+/// Whether a start is a place in this store.
+fn is_of(start: &Start, ours: StoreId) -> bool {
+    matches!(start, Start::After(ResumePoint::Cursor(cursor)) if cursor.store == ours)
+}
+
 /// Where to begin: the header wins, because a browser that reconnects repeats the address it began with. What it sends
 /// there is never refused, because it would not come again after that.
-fn read_start(headers: &HeaderMap, parameters: &mut Parameters) -> Result<Start, Problem> {
+fn read_start(headers: &HeaderMap, parameters: &mut Parameters, is_named: bool) -> Result<Start, Problem> {
     let from = parameters.take("from")?;
     let cursor = parameters.take("cursor")?;
     if from.is_some() && cursor.is_some() {
         return Err(Problem::parameter("from", "from and cursor cannot be given together"));
+    }
+    if is_named && cursor.is_some() {
+        return Err(Problem::parameter("name", "name and cursor cannot be given together: the name has a cursor"));
     }
     if let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) {
         let last = String::from_utf8_lossy(last.as_bytes());

@@ -25,6 +25,8 @@ use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 pub const ISSUED_AT: &str = "issued_at";
 /// The same of an edit.
 pub const MODIFIED_AT: &str = "modified_at";
+/// The register in which an alert has the number that its site gave it, such as `UA-2026-000142`. No draft has it.
+pub const SERIAL: &str = "serial";
 
 /// One typed change of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,8 @@
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 use crate::limits::FRAME_INFLATED_BYTES_MAX;
@@ -31,13 +33,37 @@ pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
     bincode::encode_to_vec(value, CONFIG).expect("our own values stay within the frame limit")
 }
 
+/// The same of a value that is defined elsewhere and known only to serde.
+///
+/// # Panics
+/// As [`encode`].
+#[must_use]
+pub fn encode_serde<T: Serialize>(value: &T) -> Vec<u8> {
+    bincode::serde::encode_to_vec(value, CONFIG).expect("our own values stay within the frame limit")
+}
+
 /// The value of these bytes; all of them must belong to it.
 ///
 /// # Errors
 /// [`DecodeError`] if they are malformed, ask for more than the limit, or go on after the value.
 pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
-    let (value, used) =
-        bincode::decode_from_slice(bytes, CONFIG).map_err(|error| DecodeError { what, reason: error.to_string() })?;
+    whole(bytes, what, bincode::decode_from_slice(bytes, CONFIG))
+}
+
+/// The same of a value that is defined elsewhere and known only to serde.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_serde<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
+    whole(bytes, what, bincode::serde::decode_from_slice(bytes, CONFIG))
+}
+
+fn whole<T>(
+    bytes: &[u8],
+    what: &'static str,
+    decoded: Result<(T, usize), bincode::error::DecodeError>,
+) -> Result<T, DecodeError> {
+    let (value, used) = decoded.map_err(|error| DecodeError { what, reason: error.to_string() })?;
     if used != bytes.len() {
         return Err(DecodeError { what, reason: format!("{} bytes follow it", bytes.len() - used) });
     }

@@ -162,6 +162,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("references", ADD_WINS),
     ("related", ADD_WINS),
     ("sectors", ADD_WINS),
+    ("serial", NEWEST),
     ("severity", HIGHEST),
     ("source_states", ADD_WINS),
     ("status", ENDING),

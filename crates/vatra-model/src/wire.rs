@@ -102,10 +102,17 @@ pub enum Message {
         /// Why, for the receiver's operator; at most [`REFUSAL_BYTES_MAX`].
         reason: String,
     },
+    /// Between nodes of one site: what they agree on there, in the encoding of that.
+    Site {
+        /// At most [`SITE_BYTES_MAX`].
+        bytes: Vec<u8>,
+    },
 }
 
 /// Bytes of a reason to end a link.
 pub const REFUSAL_BYTES_MAX: usize = 1024;
+/// Bytes of a message between nodes of one site.
+pub const SITE_BYTES_MAX: usize = 512 * 1024;
 
 /// Strays of a forked log that the sender holds: all of them in answer to a question, else those that are new.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -21,13 +21,14 @@ use std::sync::Arc;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::view::Summary;
 use vatra_model::wire::{Message, Want};
-use vatra_model::{CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq};
+use vatra_model::{CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_projection::pending;
 use vatra_projection::projector::Projector;
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::views::Views;
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica};
-use vatra_store::{Commit, CommitError, Health};
+use vatra_store::{Commit, CommitError, Health, ReadError};
 use vatra_stream::StoredEvent;
 
 use self::backlog::Backlog;
@@ -91,6 +92,12 @@ pub enum Output {
     Imported { import: u64, result: ImportResult },
 }
 
+/// Gives the alerts that are made here their numbers.
+pub trait Serials: Send + Sync {
+    /// A number for an alert that is made now. `None` if there is none at hand: then the alert gets one later.
+    fn take(&self, alert: RecordId, now: WallMs) -> Option<String>;
+}
+
 /// What a peer asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "fields without a comment are what their names say")]
@@ -142,6 +149,8 @@ pub struct NodeCore {
     has_written: bool,
     outputs: Vec<Output>,
     metrics: Arc<Metrics>,
+    /// `None` where alerts have no numbers.
+    serials: Option<Arc<dyn Serials>>,
 }
 
 impl NodeCore {
@@ -165,7 +174,13 @@ impl NodeCore {
             has_written: false,
             outputs: Vec::new(),
             metrics,
+            serials: None,
         }
+    }
+
+    /// From now on alerts that are made here get numbers.
+    pub fn give_numbers(&mut self, serials: Arc<dyn Serials>) {
+        self.serials = Some(serials);
     }
 
     /// Takes what has happened, writes what follows from it, and says what is to be done. Due when something has happened,
@@ -261,6 +276,20 @@ impl NodeCore {
     #[must_use]
     pub fn disk_wait(&self) -> &Arc<DiskWait> {
         &self.disk.wait
+    }
+
+    /// The last position of the stream, with how many entries of each log are held up to there. What of them waits for
+    /// something, and so has no position yet, is not counted as held.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn place(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
+        let frontier = self.replica.frontier();
+        let mut heights: BTreeMap<LogId, u64> = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
+        for waiting in pending::all(&self.views().reader.snapshot()?)? {
+            heights.entry(waiting.log).and_modify(|height| *height = waiting.seq.0.min(*height));
+        }
+        Ok((Position(self.disk.next_position().0 - 1), heights))
     }
 
     /// Whether the store takes writes.

@@ -37,6 +37,11 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     here::judge(facts, &mut found);
     others::judge(facts, &mut found);
     roster::judge(facts, &mut found);
+    if facts.lacks_site_quorum && !facts.is_settling() {
+        let what = "this node reaches no majority of its site: alerts go on, but claims and named readers are refused";
+        let remedy = "start the site's other nodes; revoke one that is gone for good with `vatra node revoke`";
+        found.add(finding(Gravity::Warning, "site-quorum", what, remedy));
+    }
     let mut diagnosis = Diagnosis::new(facts.who.clone(), facts.at, run_state(facts), found.0);
     let surplus = diagnosis.findings.len().saturating_sub(FINDINGS_MAX);
     if surplus > 0 {

@@ -7,6 +7,7 @@ pub mod core;
 pub mod health;
 mod run;
 mod service;
+mod site;
 mod threads;
 pub mod upkeep;
 

@@ -7,7 +7,7 @@ mod repair;
 mod threads;
 
 use std::process::ExitCode;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use sd_notify::NotifyState;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::JoinSet;
 use vatra_mesh::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 use vatra_projection::crash_marker::{self};
 use vatra_projection::listing::Listing;
@@ -29,11 +30,13 @@ use crate::core::boot::crash_marker_path;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
 use crate::service::recent::Recent;
+use crate::site::{self, SerialNumbers, SiteHost};
 use crate::threads::clock::Clock;
 use crate::threads::drill::Drills;
-use crate::threads::driver::{Driver, DriverHandle};
+use crate::threads::driver::{Driver, DriverHandle, Item};
 use crate::threads::intake::OriginRate;
 use crate::threads::links::Links;
+use crate::threads::mailbox::Mailbox;
 use crate::threads::peer_policy::PeerPolicy;
 use crate::threads::scrub::Scrub;
 use crate::threads::serve_queue::ServeQueue;
@@ -114,6 +117,7 @@ async fn serve(
         }
         started => Node { version, ..started? },
     };
+    node.shared.serials.first_block().await;
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());
     let (reloads, asked) = mpsc::channel(reload::WAITING_MAX);
@@ -184,6 +188,8 @@ pub(crate) struct Node {
     /// Version and build of the program.
     pub version: &'static str,
     threads: Vec<JoinHandle<()>>,
+    /// They end with the node.
+    tasks: JoinSet<()>,
     faults: watch::Receiver<Option<&'static str>>,
 }
 
@@ -198,7 +204,8 @@ impl Node {
         let (shared, clock) = (driver.shared.clone(), driver.clock);
         let (faults, faulty) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
-        let threads = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults)?;
+        let me = config.certificate.certificate();
+        let (threads, tasks) = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults, me)?;
         let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
         Ok(Node {
             shared,
@@ -209,6 +216,7 @@ impl Node {
             origin_rate,
             version: env!("CARGO_PKG_VERSION"),
             threads,
+            tasks,
             faults: faulty,
         })
     }
@@ -222,14 +230,30 @@ impl Node {
         let clock = Clock::start();
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
-        let (core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
-        let reader = &core.views().reader;
+        let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
+        let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
+        let (mailbox, links): (Arc<Mailbox<Item>>, Arc<Links>) = Default::default();
+        let trust = Arc::new(RwLock::new(Arc::new(core.replica().trust().clone())));
+        let me = config.certificate.certificate();
+        let host = SiteHost {
+            me: me.clone(),
+            listen: config.mesh.listen,
+            mailbox: mailbox.clone(),
+            trust: trust.clone(),
+            links: links.clone(),
+            mesh: mesh.clone(),
+            reader: reader.clone(),
+            packer: Mutex::default(),
+        };
+        let site = site::start(host, core.incarnation(), reader)?;
+        let serials = Arc::new(SerialNumbers::new(site.clone(), me));
+        core.give_numbers(serials.clone());
         let shared = Arc::new(DriverHandle {
-            mailbox: Arc::default(),
+            mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
-            links: Arc::new(Links::default()),
-            trust: Arc::new(RwLock::new(Arc::new(core.replica().trust().clone()))),
+            links,
+            trust,
             charter_news: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load(reader)?)),
             recent: Arc::new(Recent::at(end)),
@@ -242,6 +266,8 @@ impl Node {
             state: watch::Sender::new(core.state()),
             pulse: watch::Sender::new(Instant::now()),
             disk: core.disk_wait().clone(),
+            site,
+            serials,
         });
         let whereabouts = Whereabouts::load(reader)?;
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
@@ -259,9 +285,11 @@ impl Node {
     }
 
     /// Stops: nothing more is taken in, what was taken is written, links are drained and closed.
-    pub(crate) async fn stop(self) {
+    pub(crate) async fn stop(mut self) {
+        self.shared.site.stop().await;
         self.shared.mailbox.close();
         self.mesh.shutdown().await;
+        self.tasks.shutdown().await;
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || {
             for thread in threads {

@@ -11,6 +11,7 @@ mod reach;
 pub(crate) mod recent;
 mod reports;
 mod roster;
+mod site;
 pub(crate) mod source;
 
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use std::sync::PoisonError;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller, CharterStatus, Closing,
-    ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty, HistoryItem, HistoryQuery, Identity, IfMatch, Indicators,
-    IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery, MeshStatus, NamedMember, NewAlert, NewContact, Page, Reach,
-    Readiness, Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
+    BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller, CharterStatus, Claim, ClaimOrder,
+    ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty, HistoryItem, HistoryQuery, Identity,
+    IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery, MeshStatus, NamedMember, NewAlert,
+    NewContact, Page, Reach, Reader, Readiness, Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status,
+    ViewJson,
 };
 use vatra_mesh::Mesh;
 use vatra_model::charter::CharterMember;
@@ -29,14 +31,17 @@ use vatra_model::draft::{AlertCreates, AlertPatch, ContactPatch, Patched, Respon
 use vatra_model::schema::alert_parts::TimelineEntry;
 use vatra_model::schema::words::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
+use vatra_site::{Command, Outcome, Place};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
+use vatra_stream::{Cursor, Start, StoreId};
 
 use crate::bundles::Bundles;
 use crate::config::NodeConfig;
 use crate::core::boot::random;
 use crate::core::local::{self, LocalError, LocalOp, Terms};
 use crate::run::{Node, ReloadReply};
+use crate::site::Places;
 use crate::threads::clock::{Clock, wall};
 use crate::threads::drill::Drills;
 use crate::threads::driver::{DriverHandle, Item};
@@ -65,7 +70,27 @@ struct Inner {
     config: watch::Receiver<Arc<NodeConfig>>,
     reloads: mpsc::Sender<ReloadReply>,
     room: Semaphore,
+    /// How far named readers have come.
+    places: Places,
+    store_id: StoreId,
     bundles: Arc<Bundles>,
+}
+
+impl Inner {
+    /// Who has an alert now.
+    fn claim_of(&self, alert: RecordId) -> Option<Claim> {
+        self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(site::shown)
+    }
+
+    /// Who has which alert now, of those that a reader may know of.
+    fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
+        let now = wall();
+        let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
+        let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let is_open = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
+        let shown = claims.into_iter().filter(|(alert, claim)| claim.until > now && is_open(alert));
+        shown.map(|(alert, claim)| ClaimedAlert { alert, claim: site::shown(claim) }).collect()
+    }
 }
 
 impl NodeService {
@@ -86,6 +111,8 @@ impl NodeService {
             site: config.site.clone(),
             member: config.member,
             room: Semaphore::new(OPS_WAITING_MAX),
+            places: Places::default(),
+            store_id: node.store_id,
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
             config: running,
             reloads,
@@ -174,6 +201,9 @@ impl Service for NodeService {
                 }
                 Err(refused) => answers[place] = Some(Err(refused)),
             }
+        }
+        if ops.len() > 1 {
+            self.inner.shared.serials.stock_up(ops.len()).await;
         }
         for (place, answer) in places.into_iter().zip(self.call(ops, terms(caller, if_match)).await) {
             answers[place] = Some(answer);
@@ -273,6 +303,46 @@ impl Service for NodeService {
     async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, Refusal> {
         let page = self.read(move |inner| lists::history(inner, id, query)).await?;
         page.ok_or_else(|| Refusal::new(RefusalKind::NotFound, format!("record {id} is not known here")))
+    }
+
+    async fn claim_alert(&self, id: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
+        self.claim(id, order).await
+    }
+
+    async fn release_alert(&self, id: RecordId, token: u64) -> Result<(), Refusal> {
+        match self.agree(Command::Release { alert: id, token }).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(Refusal::new(RefusalKind::NotFound, format!("claim {token} of this alert is over"))),
+        }
+    }
+
+    fn claim_of(&self, id: RecordId) -> Option<Claim> {
+        self.inner.claim_of(id)
+    }
+
+    fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
+        self.inner.claims(clearance)
+    }
+
+    fn readers(&self) -> Vec<Reader> {
+        let reader = |(name, place): (&String, &Place)| Reader {
+            name: name.clone(),
+            cursor: place.cursor.clone(),
+            at: place.at,
+        };
+        self.inner.shared.site.read(|state| state.readers.iter().map(reader).collect())
+    }
+
+    async fn open_reader(&self, caller: &Caller, name: String, start: Start) -> Result<Start, Refusal> {
+        self.open(caller, name, start).await
+    }
+
+    async fn acknowledge(&self, caller: &Caller, name: String, cursor: Cursor) -> Result<Reader, Refusal> {
+        self.note_place(caller, name, cursor).await
+    }
+
+    async fn remove_reader(&self, name: String) -> Result<Reader, Refusal> {
+        self.forget_reader(name).await
     }
 
     async fn reach(&self, id: RecordId) -> Result<Reach, Refusal> {

@@ -27,7 +27,11 @@ async fn start_with(config: NodeConfig) -> Node {
     // The socket of a node that was stopped in this process lives until its connections have drained.
     until("the port is free", || std::net::UdpSocket::bind(config.mesh.listen).is_ok()).await;
     let (mesh, events) = start_mesh(&config).await.expect("a free port");
-    Node::start(&config, mesh, events, &mut Registry::default()).expect("a new node")
+    let node = Node::start(&config, mesh, events, &mut Registry::default()).expect("a new node");
+    node.shared.serials.first_block().await;
+    // An alert that got its number late would be two changes.
+    node.shared.serials.stock_up(1_000).await;
+    node
 }
 
 /// A directory with a lab of two members in it, and what their links need.

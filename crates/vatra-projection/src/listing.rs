@@ -113,6 +113,11 @@ impl Listing {
         }
     }
 
+    /// One record, if it is shown.
+    pub fn get(&self, record: RecordId) -> Option<&ListRow> {
+        self.places.get(&record).map(|place| &self.rows[*place]).filter(|row| !row.is_hidden)
+    }
+
     /// Rows created before a position, newest first.
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));

@@ -104,6 +104,13 @@ pub fn places(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocatio
     Ok(rows.into_iter().map(|(_, place)| place).collect())
 }
 
+/// The places of all pending changes, at most some thousands of them.
+pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
+    let mut rows = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?.0;
+    rows.extend(read_rows(snapshot, PREFIX_OLD, PENDING_READ_MAX)?.0);
+    Ok(rows.into_iter().map(|(_, place)| place).collect())
+}
+
 /// Keys of a record's rows, up to a number.
 pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec<u8>>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::SectionId;
-use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, Value};
+use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, Value};
 use vatra_model::schema::{Join, Rule, SetJoin, Table};
 
 use crate::meaning::{FieldKey, Meaning, Moment, meaning};
@@ -79,7 +79,7 @@ fn state(table: Table, ops: &[Op]) -> State<'_> {
 /// Whether a source has a say there: not in what never changes, nor in what is about the changes themselves.
 fn follows(table: Table, place: &FieldKey<'_>) -> bool {
     let is_fixed = table.rule(place.name) == Some(Rule::Register(Join::Immutable));
-    !is_fixed && !matches!(place.name, ISSUED_AT | MODIFIED_AT | "status" | "source_states")
+    !is_fixed && !matches!(place.name, ISSUED_AT | MODIFIED_AT | SERIAL | "status" | "source_states")
 }
 
 fn only_grows(table: Table, place: &FieldKey<'_>) -> bool {

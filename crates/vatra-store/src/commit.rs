@@ -38,7 +38,7 @@ pub struct Commit {
     pub meta: Vec<(MetaKey, Vec<u8>)>,
     /// Small auxiliary rows, put or (with `None`) deleted.
     pub index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Rows of the site plane, put or (with `None`) deleted.
+    /// What the nodes of the site agreed on, put or (with `None`) deleted.
     pub site: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 

@@ -121,8 +121,8 @@ impl Reader {
         index(key: &[u8]) -> Option<Vec<u8>>;
         /// [`Snapshot::index_with_prefix`] of this moment.
         index_with_prefix(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> SmallRows;
-        /// [`Snapshot::site`] of this moment.
-        site(key: &[u8]) -> Option<Vec<u8>>;
+        /// [`Snapshot::site_rows`] of this moment.
+        site_rows() -> SmallRows;
         /// [`Snapshot::scrub`] of this moment.
         scrub(space: Space, after: Option<&[u8]>, limits: PageLimits) -> Scrubbed;
         /// [`Snapshot::counts`] of this moment.

@@ -209,7 +209,7 @@ impl Snapshot {
     /// See [`ReadError`].
     pub fn index_with_prefix(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<SmallRows, ReadError> {
         let from = after.map_or_else(|| prefix.to_vec(), successor);
-        self.index_page(prefix, KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
+        self.small_rows((Space::Index, prefix), KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
     }
 
     /// Small auxiliary rows whose keys start alike, from one key back, the greatest key first.
@@ -217,12 +217,13 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn index_up_to(&self, prefix: &[u8], last: &[u8], limit: usize) -> Result<SmallRows, ReadError> {
-        self.index_page(prefix, KeyRange { from: Some(prefix), to: Some(last) }, Direction::Reverse, limit)
+        let range = KeyRange { from: Some(prefix), to: Some(last) };
+        self.small_rows((Space::Index, prefix), range, Direction::Reverse, limit)
     }
 
-    fn index_page(
+    fn small_rows(
         &self,
-        prefix: &[u8],
+        (space, prefix): (Space, &[u8]),
         range: KeyRange<'_>,
         direction: Direction,
         limit: usize,
@@ -230,11 +231,11 @@ impl Snapshot {
         let mut page = Page::empty();
         let limits = PageLimits::rows(limit);
         let mut filling = Filling::new(&mut page, limits);
-        self.engine.scan(Space::Index, range, direction, &mut |key, stored| {
+        self.engine.scan(space, range, direction, &mut |key, stored| {
             if !key.starts_with(prefix) || filling.is_full() {
                 return ControlFlow::Break(());
             }
-            let row = unseal(Space::Index, key, stored).map(|value| (key.to_vec(), value.to_vec()));
+            let row = unseal(space, key, stored).map(|value| (key.to_vec(), value.to_vec()));
             filling.add(key.to_vec(), stored.len(), row);
             ControlFlow::Continue(())
         })?;
@@ -242,12 +243,12 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// A row of the site plane.
+    /// All rows of the site: there are some hundreds.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn site(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.value(Space::Site, key)
+    pub fn site_rows(&self) -> Result<SmallRows, ReadError> {
+        self.small_rows((Space::Site, &[]), KeyRange::ALL, Direction::Forward, PAGE_ROWS_MAX)
     }
 
     /// The number of rows of each kind. Constant time except with sled, which counts them.

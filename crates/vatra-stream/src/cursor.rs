@@ -1,8 +1,7 @@
 //! Places in a store's stream, as subscribers keep them.
 //!
 //! A cursor `<store id>.<position>` is valid in the store that gave it. A portable cursor `p1.<frontier>` names
-//! what its holder has, log by log, and is meant for any node; its format is fixed here, resuming from it is not
-//! supported yet and says so.
+//! what its holder has, log by log, and is good at any node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,7 +37,7 @@ impl fmt::Debug for StoreId {
 }
 
 /// Everything up to and including a position of one store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cursor {
     /// The store whose position it is.
     pub store: StoreId,
@@ -88,26 +87,18 @@ pub enum CursorError {
         /// The last position of the store.
         last: Position,
     },
-    /// Portable cursors are understood but cannot be resumed from in this version. Begin with `from=start`.
-    #[error("this version cannot resume from a portable cursor yet")]
-    PortableUnsupported,
 }
 
-impl ResumePoint {
+impl Cursor {
     /// The position after which a stream goes on in a store that ends at `last`.
     ///
     /// # Errors
     /// See [`CursorError`]; never answered by silence.
     pub fn resolve(&self, ours: StoreId, last: Position) -> Result<Position, CursorError> {
         match *self {
-            ResumePoint::Portable(_) => Err(CursorError::PortableUnsupported),
-            ResumePoint::Cursor(Cursor { store, .. }) if store != ours => {
-                Err(CursorError::ForeignStore { found: store, ours })
-            }
-            ResumePoint::Cursor(Cursor { position, .. }) if position > last => {
-                Err(CursorError::BeyondEnd { position, last })
-            }
-            ResumePoint::Cursor(Cursor { position, .. }) => Ok(position),
+            Cursor { store, .. } if store != ours => Err(CursorError::ForeignStore { found: store, ours }),
+            Cursor { position, .. } if position > last => Err(CursorError::BeyondEnd { position, last }),
+            Cursor { position, .. } => Ok(position),
         }
     }
 }
@@ -206,19 +197,18 @@ mod tests {
 
     #[test]
     fn a_cursor_is_used_only_where_it_means_something() {
-        assert_eq!(place(5, OURS).resolve(OURS, Position(5)), Ok(Position(5)));
-        assert_eq!(place(0, OURS).resolve(OURS, Position(0)), Ok(Position(0)));
+        let cursor = |position, store| Cursor { store, position: Position(position) };
+        assert_eq!(cursor(5, OURS).resolve(OURS, Position(5)), Ok(Position(5)));
+        assert_eq!(cursor(0, OURS).resolve(OURS, Position(0)), Ok(Position(0)));
         assert_eq!(
-            place(6, OURS).resolve(OURS, Position(5)),
+            cursor(6, OURS).resolve(OURS, Position(5)),
             Err(CursorError::BeyondEnd { position: Position(6), last: Position(5) })
         );
         let other = StoreId([8; 16]);
         assert_eq!(
-            place(1, other).resolve(OURS, Position(5)),
+            cursor(1, other).resolve(OURS, Position(5)),
             Err(CursorError::ForeignStore { found: other, ours: OURS })
         );
-        let portable = ResumePoint::Portable(BTreeMap::new());
-        assert_eq!(portable.resolve(OURS, Position(5)), Err(CursorError::PortableUnsupported));
     }
 
     fn places() -> impl Strategy<Value = ResumePoint> {

@@ -301,6 +301,8 @@ pub struct NodeChangeCounts {
     pub status: u64,
     /// Who holds which records.
     pub reach: u64,
+    /// Who of the site has which alert.
+    pub claims: u64,
 }
 
 /// One of them.
@@ -310,11 +312,13 @@ pub enum NodeChange {
     Status,
     /// Who holds which records.
     Reach,
+    /// Who of this site has which alert.
+    Claims,
 }
 
 impl NodeChange {
-    /// Both.
-    pub const ALL: [NodeChange; 2] = [NodeChange::Status, NodeChange::Reach];
+    /// All of them.
+    pub const ALL: [NodeChange; 3] = [NodeChange::Status, NodeChange::Reach, NodeChange::Claims];
 
     /// The CloudEvents `type` without `vatra.`.
     #[must_use]
@@ -322,6 +326,7 @@ impl NodeChange {
         match self {
             NodeChange::Status => "status.changed",
             NodeChange::Reach => "reach.changed",
+            NodeChange::Claims => "claims.changed",
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use vatra_model::Position;
 use vatra_model::schema::words::Tlp;
 
-use crate::cursor::StoreId;
+use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};
 use crate::filter::Filter;
 use crate::interest::Interest;
@@ -164,9 +164,9 @@ impl Hub {
         let last = *self.shared.source.durable().borrow();
         let oldest = self.shared.source.pruned_to();
         let (at, lost) = match start {
-            Start::Beginning => (oldest, None),
+            Start::Beginning | Start::After(ResumePoint::Portable(_)) => (oldest, None),
             Start::Now => (last, None),
-            Start::After(place) => match place.resolve(self.shared.store, last) {
+            Start::After(ResumePoint::Cursor(cursor)) => match cursor.resolve(self.shared.store, last) {
                 Ok(at) => (at, None),
                 Err(error) => (oldest, Some(error)),
             },
@@ -184,7 +184,12 @@ impl Hub {
         // From the first subscriber on the feeder has work.
         self.shared.wanted.notify_one();
         let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
-        Ok(Subscription::new(Arc::clone(&self.shared), number, at, lost, Interest { filter, clearance }))
+        let subscription =
+            Subscription::new(Arc::clone(&self.shared), number, at, lost, Interest { filter, clearance });
+        Ok(match start {
+            Start::After(ResumePoint::Portable(heights)) => subscription.of_holder(heights.clone(), last),
+            _ => subscription,
+        })
     }
 
     /// Most subscribers at a time.

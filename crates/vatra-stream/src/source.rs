@@ -1,8 +1,10 @@
 //! What this crate needs of the node: the durable events of its store, in order.
 
+use std::collections::BTreeMap;
+
 use tokio::sync::watch;
-use vatra_model::Position;
 use vatra_model::view::ItemTag;
+use vatra_model::{LogId, Position};
 use vatra_store::ReadError;
 
 use crate::cursor::StoreId;
@@ -56,6 +58,15 @@ pub trait EventSource: Send + Sync + 'static {
     /// The store could not be read.
     fn in_force(&self, _item: ItemTag, _at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         Ok(Vec::new())
+    }
+
+    /// Where in the stream up to a position the events are that somebody has not heard who has so many entries of each log:
+    /// first and last position of each stretch, in order. All of it where that cannot be told.
+    ///
+    /// # Errors
+    /// The store could not be read.
+    fn unheard(&self, _heights: &BTreeMap<LogId, u64>, to: Position) -> Result<Vec<(Position, Position)>, ReadError> {
+        Ok(vec![(Position(self.pruned_to().0 + 1), to)])
     }
 
     /// What was read up to this position may read otherwise since, as changes have lost their effect: events up to here

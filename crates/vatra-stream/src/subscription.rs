@@ -1,6 +1,8 @@
 //! One subscriber's way through the stream.
 
-use std::collections::VecDeque;
+mod unheard;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use std::time::SystemTime;
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
-use vatra_model::{Position, WallMs};
+use vatra_model::{LogId, Position, WallMs};
 use vatra_store::ReadError;
 
 use crate::cursor::{CursorError, ResumePoint};
@@ -19,6 +21,7 @@ use crate::hub::HubState;
 use crate::interest::Interest;
 use crate::items::ToldItems;
 use crate::ring::RingRead;
+use crate::subscription::unheard::Unheard;
 
 /// Events that a subscriber takes from the ring at once.
 const TAKE_EVENTS: usize = 64;
@@ -75,9 +78,13 @@ fn next_node_change(
         told.status = now.status;
         return Some(NodeChange::Status);
     }
-    (told.reach != now.reach).then(|| {
+    if told.reach != now.reach {
         told.reach = now.reach;
-        NodeChange::Reach
+        return Some(NodeChange::Reach);
+    }
+    (told.claims != now.claims).then(|| {
+        told.claims = now.claims;
+        NodeChange::Claims
     })
 }
 
@@ -133,6 +140,10 @@ pub struct Subscription {
     looks_for_others: bool,
     /// Why the reader's cursor is of no use, until that is told.
     lost: Option<CursorError>,
+    /// What the reader has, until it is known what it has not heard.
+    holds: Option<(BTreeMap<LogId, u64>, Position)>,
+    /// Where what it has not heard is among what came before it.
+    unheard: Unheard,
     /// What changes about the node, for a reader that wants to know, and what it was told last.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
     is_over: bool,
@@ -160,9 +171,17 @@ impl Subscription {
             items: None,
             looks_for_others: false,
             lost,
+            holds: None,
+            unheard: Unheard::default(),
             node_changes: None,
             is_over: false,
         }
+    }
+
+    /// The reader has so many entries of each log, and hears the others of those up to a position.
+    pub(crate) fn of_holder(mut self, heights: BTreeMap<LogId, u64>, to: Position) -> Subscription {
+        self.holds = Some((heights, to));
+        self
     }
 
     /// The reader also hears when the state of the node or the reach of its records has changed; what they are now it asks.
@@ -191,6 +210,7 @@ impl Subscription {
         if self.was_too_slow() {
             return Ok(Some(self.cut_off()));
         }
+        self.find_unheard().await.inspect_err(|_| self.is_over = true)?;
         while !self.is_over {
             if self.looks_for_others {
                 self.add_others().await;
@@ -208,7 +228,7 @@ impl Subscription {
     /// # Errors
     /// As [`Subscription::next`].
     pub fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
-        if self.is_over || self.looks_for_others { Ok(None) } else { self.ready() }
+        if self.is_over || self.looks_for_others || self.holds.is_some() { Ok(None) } else { self.ready() }
     }
 
     /// Everything up to here was told or did not match.
@@ -298,6 +318,22 @@ impl Subscription {
         }
     }
 
+    /// Looks once through what is stored for what the reader has not heard.
+    async fn find_unheard(&mut self) -> Result<(), StreamError> {
+        let Some((heights, to)) = self.holds.take() else { return Ok(()) };
+        let (at, shared) = (self.at, Arc::clone(&self.shared));
+        match tokio::task::spawn_blocking(move || shared.source.unheard(&heights, to)).await {
+            Ok(Ok(stretches)) => {
+                self.unheard = Unheard::new(stretches, to);
+                self.at = self.unheard.skip_from(at);
+                self.held_to = self.at;
+                Ok(())
+            }
+            Ok(Err(source)) => Err(StreamError::Read { at, source }),
+            Err(_) => Err(StreamError::Broken { at }),
+        }
+    }
+
     async fn read_store(&mut self) -> Result<(), StreamError> {
         let at = self.at;
         let shared = Arc::clone(&self.shared);
@@ -328,10 +364,13 @@ impl Subscription {
     /// Takes what passes of a stretch up to `end`.
     fn hold(&mut self, events: Vec<Arc<EncodedEvent>>, end: Position) {
         debug_assert!(self.held.is_empty(), "a stretch is taken when the one before is told");
-        self.held_to = end;
+        self.held_to = self.unheard.skip_from(end);
         self.looks_for_others = self.items.is_some();
         let mut bytes = 0;
         for event in events {
+            if !self.unheard.has(event.position()) {
+                continue;
+            }
             let Some(event) = self.interest.answer(event) else { continue };
             if self.items.as_mut().is_some_and(|items| !items.is_news(event.summary(), event.has_left())) {
                 continue;

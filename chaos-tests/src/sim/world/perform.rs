@@ -391,5 +391,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Resume { .. } => "resume",
         Message::Pulses { .. } => "pulses",
         Message::Refused { .. } => "refused",
+        Message::Site { .. } => "site",
     }
 }

@@ -7,6 +7,7 @@ import { clock } from './time.js';
 import { toast } from './notice.js';
 import { textOf } from './language.js';
 import { openAnswer, openEnd } from './answer.js';
+import { loadClaims } from './feed.js';
 import { headOf } from './alerthead.js';
 import { conflictsOf } from './settle.js';
 import { membersByImpact, repliesOf } from './replies.js';
@@ -42,6 +43,8 @@ export function openAlert(main, id) {
     answer: () => openAnswer(alert, () => main.querySelector('#own-answer')?.focus()),
     end: how => openEnd(alert, etag, how),
     keep: () => settle('status', 'active'),
+    take: () => claim('POST', `/alerts/${id}/claim`, { body: { takes_over: state.claims.get(id)?.token ?? null } }),
+    release: () => claim('DELETE', `/alerts/${id}/claim?token=${state.claims.get(id)?.token}`),
     turn: () => { isAsWritten = !isAsWritten; draw(); },
   };
 
@@ -97,6 +100,17 @@ export function openAlert(main, id) {
       acknowledged && h('small', ` ${clock(acknowledged.at)} by ${acknowledged.by}`));
   }
 
+  /** Takes the alert for whoever is signed in, or lets go of it. */
+  async function claim(method, path, options) {
+    try {
+      await ask(method, path, options);
+    } catch (error) {
+      toast(error.message);
+    }
+    await loadClaims().catch(() => null);
+    if (!isClosed) draw();
+  }
+
   async function settle(field, value) {
     try {
       await ask('PATCH', `/alerts/${id}`, { body: { [field]: value }, headers: { 'If-Match': etag } });
@@ -142,7 +156,7 @@ export function openAlert(main, id) {
   return {
     get title() { return alert ? textOf(alert).title : 'Alert'; },
     tab: '#/board',
-    keys: { a: () => { if (alert) acts.answer(); }, r: openSayMore, u: openUpdate, j: () => step(1),
+    keys: { a: () => { if (alert) acts.answer(); }, m: () => (whyNot() ? toast(whyNot()) : acts.take()), r: openSayMore, u: openUpdate, j: () => step(1),
       k: () => step(-1) },
     update,
     tick: draw,

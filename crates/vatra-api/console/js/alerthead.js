@@ -1,6 +1,6 @@
 // The head of an alert: how grave it is, whose, since when, and what can be done with it.
 
-import { isWaiting, nameOf, own, whyNot } from './state.js';
+import state, { isWaiting, nameOf, own, whyNot } from './state.js';
 import { h, key } from './dom.js';
 import { ago, clock } from './time.js';
 import { languageName } from './language.js';
@@ -43,7 +43,19 @@ function languageNote(alert, text, isAsWritten, turn) {
       `Translated by ${alert.owner}; as written in ${languageName(alert.lang)}`);
 }
 
-/** `acts` are `answer()`, `end(how)`, `keep()` and `turn()`; `canWrite` says whether this member may change the alert. */
+/** Who of our site has it, and what to do about that. */
+function claimOf(alert, isOpen, acts) {
+  const claim = state.claims.get(alert.id);
+  const [mine, isMine] = [state.me.name, claim?.by === state.me.name];
+  return [
+    claim && h('b', { class: 'tag' }, `${isMine ? 'You have' : `${claim.by} has`} it since ${clock(claim.since)}`),
+    isOpen && !isMine && h('button', { title: `So that nobody else here works on it: ${mine}`, onclick: acts.take },
+      claim ? 'Take it over' : 'Take it', key('m')),
+    isOpen && isMine && h('button', { onclick: acts.release }, 'Let go of it'),
+  ];
+}
+
+/** `acts` are `answer()`, `end(how)`, `keep()`, `take()`, `release()` and `turn()`; `canWrite` says whether this member may change the alert. */
 export function headOf(alert, { text, isAsWritten, canWrite, acts }) {
   const isWaitingForUs = isWaiting(alert);
   const canEnd = canWrite && alert.status === 'active' && !alert.expired;
@@ -53,6 +65,7 @@ export function headOf(alert, { text, isAsWritten, canWrite, acts }) {
     h('p', { class: 'acts' },
       !whyNot() && h('button', { class: isWaitingForUs && 'primary', onclick: acts.answer },
         isWaitingForUs ? 'Acknowledge' : 'Answer', key('a')),
+      claimOf(alert, !whyNot() && alert.status === 'active' && !alert.expired, acts),
       canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, 'Update', key('u')),
       canEnd && h('button', { onclick: () => acts.end('resolve') }, 'Resolve'),
       canEnd && h('button', { onclick: () => acts.end('cancel') }, 'Cancel'),

@@ -93,7 +93,7 @@ async function follow(signal) {
       for await (const event of events(`${from}&status_changes=true`, AbortSignal.any([signal, hidden]))) {
         if (signal.aborted) return;
         // The stream runs already while the lists are read, so nothing falls between them.
-        if (cursor === null || event.type === 'vatra.reset') await Promise.all([loadBoard(signal), loadContacts(signal)]);
+        if (cursor === null || event.type === 'vatra.reset') await Promise.all([loadBoard(signal), loadContacts(signal), loadClaims()]);
         [state.deafTo, isSilent, heardAt] = [null, false, performance.now()];
         take(event);
         cursor = event.cursor ?? cursor;
@@ -136,9 +136,20 @@ async function loadContacts(signal) {
   tell(news => { news.isContacts = true; });
 }
 
+/** Who of our site has which alert. */
+export async function loadClaims() {
+  const { items } = (await ask('GET', '/claims')).data;
+  const claims = new Map(items.map(claim => [claim.alert, claim]));
+  const changed = [...claims.keys(), ...state.claims.keys()]
+    .filter(id => claims.get(id)?.token !== state.claims.get(id)?.token);
+  state.claims = claims;
+  tell(news => { for (const id of changed) news.alerts.add(id); });
+}
+
 function take({ type = '', subject, data, recordedtime }) {
   if (type === 'vatra.status.changed') refreshStatus();
   else if (type === 'vatra.reach.changed') { refreshMarksSoon(); tell(news => { news.isReach = true; }); }
+  else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
   else if (type.startsWith('vatra.alert.')) takeAlert(subject, data, recordedtime);
   else if (type.startsWith('vatra.contact.')) takeContact(subject, data);
 }

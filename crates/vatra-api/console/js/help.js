@@ -7,6 +7,7 @@ import { SEVERITIES, STEP_NAMES, severityMark, stepMark, stepName } from './word
 const KEYS = [
   [['1', '2', '3'], 'board, mesh, roster'], [['j', 'k'], 'next, previous'], [['Enter'], 'open'], [['Esc'], 'back'],
   [['a', 'Enter'], 'acknowledge'], [['a', '1–5'], 'acknowledge and say how we are'], [['r'], 'say more'],
+  [['m'], 'take an alert: it is mine'],
   [['n'], 'show what waits'], [['p'], 'publish'], [['u'], 'update an alert'], [['Ctrl Enter'], 'send'],
   [['c'], 'copy a number'], [['d'], 'drill'], [['/'], 'search'], [['t'], 'dark or light'],
 ];

@@ -34,8 +34,10 @@ function latest(alert) {
 
 function tags(alert, isForeign) {
   const disputed = Object.keys(alert.conflicts);
+  const claim = state.claims.get(alert.id);
   const wants = Object.keys(alert.responses).filter(member => alert.responses[member].assistance === 'requested');
   return [
+    claim && h('b', { class: 'tag' }, `${claim.by} has it`),
     wants.length > 0 && h('b', { class: 'tag' }, `${wants.join(', ')} ${wants.length === 1 ? 'asks' : 'ask'} for help`),
     disputed.length > 0 && h('b', { class: 'tag warn' }, `two values: ${disputed.map(plain).join(', ')}`),
     alert.cancel_disputed && h('b', { class: 'tag warn' }, 'end disputed'),

@@ -24,6 +24,8 @@ const state = {
   /** More alerts are active than the node lists. */
   isPartial: false,
   contacts: new Map(),
+  /** Who of our site has which alert, by the alert's id. */
+  claims: new Map(),
 };
 export default state;
 

@@ -17,6 +17,7 @@ use crate::answers::{
 };
 use crate::bulk::BulkLine;
 use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
+use crate::claims::{Claim, ClaimBody, Claims, Released};
 use crate::desk::{CharterStatus, Duty, Me, MeshStatus};
 use crate::doctor::Diagnosis;
 use crate::indicators::{IndicatorCursorText, Indicators};
@@ -25,6 +26,7 @@ use crate::links::CutBody;
 use crate::login::{LoginBody, LoginCode, LoginToken};
 use crate::logs::Logs;
 use crate::members::Reach;
+use crate::readers::{AcknowledgeBody, READER_NAME_BYTES_MAX, Reader, Readers};
 use crate::reload::Reloaded;
 use crate::routes::{Operation, Route};
 use crate::service::{HistoryItem, Receipt};
@@ -50,6 +52,9 @@ impl Described {
         }
         if route.path.contains("{member}") {
             described.parameter("path", "member", "The member's code", schemas.request::<MemberCode>());
+        }
+        if route.path.contains("{name}") {
+            described.parameter("path", "name", "The reader's name", reader_name());
         }
         described.describe(route.operation, schemas);
         described
@@ -101,6 +106,16 @@ impl Described {
                 self.json_body::<ClosingBody>(schemas, Some(json!({"reason": "Power is back"})));
                 self.body_is_optional();
                 self.ok_json::<Receipt>(schemas);
+            }
+            Operation::ClaimAlert => {
+                self.json_body::<ClaimBody>(schemas, Some(json!({"by": "Olena, night shift"})));
+                self.body_is_optional();
+                self.ok_json::<Claim>(schemas);
+            }
+            Operation::ReleaseAlert => {
+                self.parameter("query", "token", "The claim that ends", whole_number());
+                self.parameters.iter_mut().for_each(|parameter| parameter["required"] = json!(true));
+                self.ok_json::<Released>(schemas);
             }
             Operation::ReadAlertIndicators => {
                 self.parameter("query", "limit", "Items of a page", page_limit());
@@ -167,10 +182,17 @@ impl Described {
     fn describe_of_node(&mut self, operation: Operation, schemas: &mut Schemas) {
         let text = json!({"type": "string"});
         match operation {
+            Operation::ListReaders => self.ok_json::<Readers>(schemas),
+            Operation::AcknowledgeStream => {
+                self.json_body::<AcknowledgeBody>(schemas, None);
+                self.ok_json::<Reader>(schemas);
+            }
+            Operation::RemoveReader => self.ok_json::<Reader>(schemas),
             Operation::ReadStatus => self.ok_json::<StatusAnswer<'_>>(schemas),
             Operation::Diagnose => self.ok_json::<Diagnosis>(schemas),
             Operation::Reload => self.ok_json::<Reloaded>(schemas),
             Operation::ReadMe => self.ok_json::<Me<'_>>(schemas),
+            Operation::ListClaims => self.ok_json::<Claims>(schemas),
             Operation::ReadCharter => self.ok_json::<CharterStatus>(schemas),
             Operation::ReadMesh => self.ok_json::<MeshStatus>(schemas),
             Operation::ReadDuty => {
@@ -268,6 +290,8 @@ impl Described {
         self.parameter("query", "cursor", "Begin after this cursor", schemas.request::<CursorText>());
         let from = "Begin with the oldest event or with what comes from now on";
         self.parameter("query", "from", from, json!({"type": "string", "enum": ["start", "now"], "default": "now"}));
+        let name = "Go on where the reader of this name was, at whichever node of the site; a new one begins at `from`";
+        self.parameter("query", "name", name, reader_name());
         let last = "The last cursor that was seen; it wins over the parameters.";
         self.parameter("header", "Last-Event-ID", last, schemas.request::<CursorText>());
         let grouped = "Alerts of several owners about the same item are told once";
@@ -334,6 +358,10 @@ impl Described {
             );
         }
     }
+}
+
+fn reader_name() -> Value {
+    json!({"type": "string", "minLength": 1, "maxLength": READER_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"})
 }
 
 fn page_limit() -> Value {

@@ -2,24 +2,21 @@
 
 mod desk;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use vatra_api::*;
 use vatra_model::draft::{AlertPatch, ContactPatch, ResponseDraft};
 use vatra_model::schema::alert_parts::Indicator;
 use vatra_model::schema::words::Tlp;
-use vatra_model::view::{Digest, Summary, View, with_field};
+use vatra_model::view::{Summary, View, with_field};
 use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_store::ReadError;
-use vatra_stream::{EventBatch, EventSource, EventType, Origin, StoreId, StoredEvent};
-
-const BEHIND: Behind = Behind { entries: 4, seconds: 2, eta_seconds: None };
+use vatra_stream::{Cursor, EventBatch, EventSource, EventType, Origin, Start, StoreId, StoredEvent};
 
 /// When it stored everything.
 const RECEIVED_AT: WallMs = WallMs(2);
@@ -57,6 +54,8 @@ pub(crate) struct Memory {
     next_id: AtomicUsize,
     /// Bytes that every view is made longer by.
     pub(crate) padding: AtomicUsize,
+    claim: Mutex<Option<Claim>>,
+    readers: Mutex<BTreeMap<String, Reader>>,
 }
 
 impl Memory {
@@ -66,6 +65,8 @@ impl Memory {
             durable: watch::Sender::new(Position(0)),
             next_id: AtomicUsize::new(1),
             padding: AtomicUsize::new(0),
+            claim: Mutex::default(),
+            readers: Mutex::default(),
         })
     }
 
@@ -405,6 +406,58 @@ impl Service for Node {
         Ok(desk::duty(since))
     }
 
+    async fn claim_alert(&self, _: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
+        let mut claim = self.0.claim.lock().unwrap();
+        match &*claim {
+            Some(held) if held.by != order.by && order.takes_over != Some(held.token) => {
+                Err(Refusal::new(RefusalKind::Conflict, format!("{} has it", held.by)))
+            }
+            held => {
+                let token = held.as_ref().map_or(1, |held| held.token + 1);
+                let (by, node) = (order.by, "ua-1".to_owned());
+                Ok(claim.insert(Claim { by, node, since: WallMs(1), until: WallMs(2), token }).clone())
+            }
+        }
+    }
+
+    async fn release_alert(&self, _: RecordId, token: u64) -> Result<(), Refusal> {
+        let claim = self.0.claim.lock().unwrap().take_if(|claim| claim.token == token);
+        claim.map(drop).ok_or_else(|| Refusal::new(RefusalKind::NotFound, "it is over"))
+    }
+
+    fn claim_of(&self, _: RecordId) -> Option<Claim> {
+        self.0.claim.lock().unwrap().clone()
+    }
+
+    fn claims(&self, _: Tlp) -> Vec<ClaimedAlert> {
+        let claim = self.0.claim.lock().unwrap().clone();
+        claim.into_iter().map(|claim| ClaimedAlert { alert: RecordId([0; 16]), claim }).collect()
+    }
+
+    fn readers(&self) -> Vec<Reader> {
+        self.0.readers.lock().unwrap().values().cloned().collect()
+    }
+
+    async fn open_reader(&self, _: &Caller, name: String, start: Start) -> Result<Start, Refusal> {
+        let mut readers = self.0.readers.lock().unwrap();
+        let begin =
+            Cursor { store: STORE, position: if start == Start::Now { *self.0.durable.borrow() } else { Position(0) } };
+        let reader = readers.entry(name.clone()).or_insert(Reader { name, cursor: begin.to_string(), at: WallMs(1) });
+        Ok(Start::After(reader.cursor.parse().unwrap()))
+    }
+
+    async fn acknowledge(&self, _: &Caller, name: String, cursor: Cursor) -> Result<Reader, Refusal> {
+        let mut readers = self.0.readers.lock().unwrap();
+        let reader = readers.get_mut(&name).ok_or_else(|| Refusal::new(RefusalKind::NotFound, "no such reader"))?;
+        reader.cursor = cursor.to_string();
+        Ok(reader.clone())
+    }
+
+    async fn remove_reader(&self, name: String) -> Result<Reader, Refusal> {
+        let reader = self.0.readers.lock().unwrap().remove(&name);
+        reader.ok_or_else(|| Refusal::new(RefusalKind::NotFound, "no such reader"))
+    }
+
     async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, Refusal> {
         Ok(ConflictWriters::new())
     }
@@ -422,66 +475,11 @@ impl Service for Node {
     }
 
     async fn status(&self, _: &Caller) -> Result<Status, Refusal> {
-        let troubles = diagnosis().troubles();
-        Ok(Status {
-            node: origin().node,
-            name: "kyiv-1".to_owned(),
-            member: member("UA"),
-            site: "kyiv".to_owned(),
-            incarnation: Incarnation(0xff),
-            version: "0.1.0".to_owned(),
-            started_at: WallMs(1),
-            digest: Digest(Sha256::digest(b"views").into()),
-            alerts: self.0.alert_count() as u64,
-            contacts: 0,
-            position: *self.0.durable.borrow(),
-            links: vec![LinkStatus {
-                node: NodeKey([2; 32]),
-                name: None,
-                member: member("LT"),
-                state: LinkState::Up,
-                since: Some(WallMs(1)),
-                rtt_ms: Some(1.5),
-                bytes_in: 1,
-                bytes_out: 2,
-                reason: None,
-            }],
-            behind: [(member("LT"), BEHIND)].into(),
-            members: vec![MemberStatus {
-                member: member("LT"),
-                standing: Standing::Linked,
-                since: Some(WallMs(1)),
-                reason: None,
-                heard_at: Some(WallMs(1)),
-                behind: BEHIND,
-                forks: 0,
-                strays: 0,
-                quarantined: 0,
-                nodes: Vec::new(),
-            }],
-            lives: vec![IncarnationStatus { incarnation: Incarnation(0xff), opened: WallMs(1), reason: None }],
-            forks: Vec::new(),
-            quarantined: 0,
-            quarantine: Vec::new(),
-            charter_epoch: 1,
-            charter_hash: "ab".repeat(32),
-            store: StoreStatus {
-                state: StoreState::Ok,
-                engine: "memory".to_owned(),
-                format: 1,
-                reason: None,
-                damaged: 0,
-            },
-            cuts: Vec::new(),
-            state: RunState::Running,
-            healthy: false,
-            troubles,
-            frontier: FrontierStatus { logs: 1, entries: 2, hash: "00".to_owned() },
-        })
+        Ok(desk::status(&self.0))
     }
 
     async fn diagnosis(&self, _caller: &Caller) -> Result<Diagnosis, Refusal> {
-        Ok(diagnosis())
+        Ok(desk::diagnosis())
     }
 
     async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, Refusal> {
@@ -576,19 +574,4 @@ impl Service for Node {
     async fn frontier_file(&self, _: &Caller) -> Result<Vec<u8>, Refusal> {
         Ok(b"frontier".to_vec())
     }
-}
-
-fn diagnosis() -> Diagnosis {
-    let finding = |severity, code| Finding {
-        severity,
-        code,
-        subject: None,
-        what: "something is".to_owned(),
-        remedy: "do something".to_owned(),
-        since: None,
-        records: Vec::new(),
-    };
-    let findings = vec![finding(Gravity::Note, "small"), finding(Gravity::Critical, "grave")];
-    let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
-    Diagnosis::new(node, WallMs(5), RunState::Running, findings)
 }

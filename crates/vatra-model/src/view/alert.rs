@@ -25,6 +25,9 @@ pub struct AlertView {
     pub id: RecordId,
     /// Short code of the record for speech.
     pub code: String,
+    /// The number that its site gave it, such as `UA-2026-000142`; none while the site could not agree on one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
     /// The member that made it.
     pub owner: MemberCode,
     /// The members that may write it.

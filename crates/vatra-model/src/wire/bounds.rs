@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use super::{EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REFUSAL_BYTES_MAX};
+use super::{EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REFUSAL_BYTES_MAX, SITE_BYTES_MAX};
 use crate::certificate::CERTIFICATE_BYTES_MAX;
 use crate::charter::CHARTER_BYTES_MAX;
 use crate::limits::{
@@ -48,6 +48,7 @@ impl Message {
                 pulses.iter().try_for_each(|pulse| within("bytes of a pulse", PULSE_BYTES_MAX, pulse.body.len()))
             }
             Message::Refused { reason } => within("bytes of a refusal", REFUSAL_BYTES_MAX, reason.len()),
+            Message::Site { bytes } => within("bytes of a site's message", SITE_BYTES_MAX, bytes.len()),
             Message::WantCharter { .. }
             | Message::Resume { .. }
             | Message::Want(_)
@@ -149,6 +150,7 @@ mod tests {
             ("logs of a frame", LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
             ("bytes of a certificate", CERTIFICATE_BYTES_MAX, Box::new(|n| frame(1, n, 0, 0, 0))),
             ("bytes of a certificate", CERTIFICATE_BYTES_MAX, Box::new(fork)),
+            ("bytes of a site's message", SITE_BYTES_MAX, Box::new(|n| Message::Site { bytes: vec![0; n] })),
             ("strays of a list", MESSAGE_STRAYS_MAX, Box::new(list)),
             ("strays of a request", WANT_STRAYS_MAX, Box::new(strays)),
             ("runs of a frame", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, n, 0, 0))),

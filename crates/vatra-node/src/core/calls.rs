@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_model::change::{Create, Op, SERIAL, Value};
 use vatra_model::charter::{AdmitError, MemberRole};
 use vatra_model::view::AlertView;
-use vatra_model::{AudienceId, Change, Class, LogId, Position, RecordId, Seq};
+use vatra_model::{AudienceId, Change, Class, LogId, Position, RecordId, RecordKind, Seq};
 use vatra_projection::ProjectionError;
 use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
@@ -277,7 +278,8 @@ impl NodeCore {
                         return Err(LocalError::Unknown(record));
                     }
                     let parts = parts.into_iter().map(Change::Create).collect();
-                    Ok(Outcome::Writes(Writes { parts, ..Writes::one(class, Change::Create(*create)) }))
+                    let create = self.numbered(now, record, *create);
+                    Ok(Outcome::Writes(Writes { parts, ..Writes::one(class, Change::Create(create)) }))
                 }
                 (op, Some((id, view))) => self.create_again(snapshot, op, id, &view, terms),
                 (op, None) => Err(LocalError::Unknown(op.record(self.me.member))),
@@ -295,6 +297,14 @@ impl NodeCore {
                 self.existing_receipt(snapshot, record, latest).map(Outcome::Nothing)
             }
         }
+    }
+
+    /// A create with the number that the alert gets, if there is one at hand.
+    fn numbered(&self, now: Now, record: RecordId, mut create: Create) -> Create {
+        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert);
+        let serial = serials.and_then(|serials| serials.take(record, now.wall));
+        create.ops.extend(serial.map(|text| Op::Set { field: SERIAL.to_owned(), value: Value::Text(text) }));
+        create
     }
 
     /// Why this node may publish nothing, if the charter in force has revoked its key or left its member out. The

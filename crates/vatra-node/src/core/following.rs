@@ -1,6 +1,6 @@
 //! Records that are there already when they are created again: by a repeated call, or because their source has changed.
 
-use vatra_model::change::{Naming, Op, Value, record_id};
+use vatra_model::change::{ISSUED_AT, Naming, Op, SERIAL, Value, record_id};
 use vatra_model::schema::alert_parts::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Position, SectionId};
@@ -100,10 +100,8 @@ impl NodeCore {
         let first =
             self.projector.views.entry(snapshot, row.log, row.seq).and_then(|entry| entry.change(row.change_index));
         let Ok(Change::Create(first)) = first else { return Ok(true) };
-        let said = first
-            .ops
-            .iter()
-            .filter(|op| !matches!(op, Op::Set { field, .. } if field == vatra_model::change::ISSUED_AT));
+        let said =
+            first.ops.iter().filter(|op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL));
         Ok(said.eq(ops))
     }
 }

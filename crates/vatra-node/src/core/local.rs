@@ -1,7 +1,7 @@
 //! What local callers ask for, worked out in the core so that two calls never race.
 
 use thiserror::Error;
-use vatra_model::change::{Create, Edit, record_id};
+use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, HeldPart, ResponseDraft};
 use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::schema::words::{AlertStatus, Tlp};
@@ -66,6 +66,8 @@ pub enum LocalOp {
     Respond { record: RecordId, draft: Box<ResponseDraft> },
     /// An edit of a contact.
     PatchContact { record: RecordId, patch: Box<ContactPatch> },
+    /// A number for an alert that was made without one.
+    Number { record: RecordId, serial: String },
 }
 
 /// What an operation writes.
@@ -184,7 +186,8 @@ impl LocalOp {
             LocalOp::Create { create, .. } | LocalOp::Follow { create, .. } => record_id(member, create),
             LocalOp::PatchAlert { record, .. }
             | LocalOp::Respond { record, .. }
-            | LocalOp::PatchContact { record, .. } => *record,
+            | LocalOp::PatchContact { record, .. }
+            | LocalOp::Number { record, .. } => *record,
         }
     }
 
@@ -192,7 +195,7 @@ impl LocalOp {
     pub(crate) fn change_count(&self) -> usize {
         match self {
             LocalOp::Create { parts, .. } | LocalOp::Follow { parts, .. } => 1 + parts.len(),
-            LocalOp::PatchAlert { .. } | LocalOp::Respond { .. } | LocalOp::PatchContact { .. } => 1,
+            _ => 1,
         }
     }
 
@@ -201,7 +204,7 @@ impl LocalOp {
         match self {
             LocalOp::Create { class, .. } | LocalOp::Follow { class, .. } => class.is_urgent(),
             LocalOp::PatchAlert { .. } | LocalOp::Respond { .. } => true,
-            LocalOp::PatchContact { .. } => false,
+            LocalOp::PatchContact { .. } | LocalOp::Number { .. } => false,
         }
     }
 
@@ -234,6 +237,11 @@ impl LocalOp {
             (LocalOp::PatchContact { patch, .. }, View::Contact(contact)) => {
                 check_writer(member, &contact.writers)?;
                 (SectionId::Core, Class::Routine, patch.into_ops(contact).map_err(LocalError::Invalid)?)
+            }
+            (LocalOp::Number { serial, .. }, View::Alert(alert)) => {
+                let serial = Op::Set { field: SERIAL.to_owned(), value: Value::Text(serial) };
+                let ops = if alert.serial.is_none() { vec![serial] } else { Vec::new() };
+                (SectionId::Core, Class::Routine, ops)
             }
             (op, _) => return Err(LocalError::Unknown(op.record(member))),
         };

@@ -61,6 +61,8 @@ pub(crate) struct Facts {
     pub quarantine: Vec<QuarantineStatus>,
     /// Traffic since the start.
     pub traffic: Traffic,
+    /// The node runs and reaches no majority of its site's voters.
+    pub lacks_site_quorum: bool,
     /// Drills under way.
     pub cuts: Vec<CutStatus>,
     /// What is odd in the configuration.

@@ -119,6 +119,7 @@ fn facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Fact
         charter_epochs: (stored.charter_epoch, configured),
         quarantine: Vec::new(),
         traffic: Traffic::default(),
+        lacks_site_quorum: false,
         cuts: Vec::new(),
         warnings: config.warnings.clone(),
         unapplied: Ok(Vec::new()),

@@ -88,6 +88,7 @@ fn well() -> Facts {
         other_charters: Vec::new(),
         quarantine: Vec::new(),
         traffic: Traffic::default(),
+        lacks_site_quorum: false,
         cuts: Vec::new(),
         warnings: Vec::new(),
         unapplied: Ok(Vec::new()),

@@ -58,7 +58,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     Ok(LogControl((!is_chosen).then_some(control)))
 }
 
-/// What is logged at a level. The library of the links tells much that is none of an operator's business.
+/// What is logged at a level. The libraries for QUIC and Raft tell much that is none of an operator's business.
 fn filter(level: LogLevel) -> Targets {
     let level = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -67,5 +67,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    Targets::new().with_default(level).with_target("quinn", level.min(LevelFilter::WARN))
+    // openraft logs an error for every heartbeat to a node that is away.
+    let raft = if level > LevelFilter::INFO { LevelFilter::INFO } else { LevelFilter::OFF };
+    Targets::new().with_default(level).with_target("openraft", raft).with_target("quinn", level.min(LevelFilter::WARN))
 }

@@ -1,18 +1,25 @@
 //! The threads and tasks of a node, and the alarm when one of them ends.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use vatra_mesh::{Mesh, MeshEvents};
+use vatra_model::certificate::NodeCertificate;
 
 use crate::health::metrics::Metrics;
+use crate::site::tell_of_claims;
 use crate::threads::driver::{Driver, DriverHandle};
 use crate::threads::egress::Egress;
 use crate::threads::ingest::Ingest;
 use crate::threads::intake::OriginRate;
 use crate::threads::lifecycle;
+
+/// A task that lasts as long as the node.
+type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Threads that answer requests: one reads the store while another packs.
 const ANSWER_THREADS: usize = 2;
@@ -45,7 +52,8 @@ pub(super) fn start_threads(
     origin_rate: &OriginRate,
     driver: Driver,
     faults: &watch::Sender<Option<&'static str>>,
-) -> anyhow::Result<Vec<JoinHandle<()>>> {
+    me: &NodeCertificate,
+) -> anyhow::Result<(Vec<JoinHandle<()>>, JoinSet<()>)> {
     let ingest = || {
         let (mailbox, trust) = (shared.mailbox.clone(), shared.trust.clone());
         Ingest::new(mailbox, trust, shared.links.clone(), shared.metrics.clone(), origin_rate.clone())
@@ -63,17 +71,21 @@ pub(super) fn start_threads(
         must_not_end,
     };
     let MeshEvents { links: news, control, urgent, bulk, .. } = events;
-    let (news_alarm, trips_alarm) = (alarm("the task of link news", false), alarm("the task of round trips", false));
-    let news = lifecycle::run(news, control, ingest(), shared.mailbox.clone(), shared.links.clone());
-    tokio::spawn(async move {
-        let _alarm = news_alarm;
-        news.await;
-    });
-    let round_trips = lifecycle::report_links(mesh.clone(), shared.mailbox.clone());
-    tokio::spawn(async move {
-        let _alarm = trips_alarm;
-        round_trips.await;
-    });
+    let mut tasks = JoinSet::new();
+    let mut task = |part: &'static str, work: Work| {
+        let alarm = alarm(part, false);
+        tasks.spawn(async move {
+            let _alarm = alarm;
+            work.await;
+        });
+    };
+    // Control frames are checked within a runtime, which the site needs.
+    let control_ingest = Ingest { site: Some((shared.site.clone(), me.clone())), ..ingest() };
+    let news = lifecycle::run(news, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
+    task("the task of link news", Box::pin(news));
+    task("the task of round trips", Box::pin(lifecycle::report_links(mesh.clone(), shared.mailbox.clone())));
+    task("the task of serial numbers", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
+    task("the task of claims", Box::pin(tell_of_claims(shared.clone())));
     let (serve_queue, reader) = (shared.serve_queue.clone(), shared.views.reader.clone());
     let (ingest_urgent, ingest_bulk) = (ingest(), ingest());
     let mut threads = vec![
@@ -87,7 +99,7 @@ pub(super) fn start_threads(
         let (answerer, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
         threads.push(spawn(alarm("vatra-answer", false), move || answerer.run_answers(&serve_queue, &reader))?);
     }
-    Ok(threads)
+    Ok((threads, tasks))
 }
 
 fn spawn(alarm: Alarm, work: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {

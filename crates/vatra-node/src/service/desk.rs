@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use vatra_api::limits::DUTY_ALERTS_MAX;
 use vatra_api::{
-    Duty, DutyAlert, ListQuery, Mark, MemberMark, MeshLink, MeshNode, MeshStatus, OnCall, Page, Refusal, Standing,
-    ViewJson,
+    Claim, Duty, DutyAlert, ListQuery, Mark, MemberMark, MeshLink, MeshNode, MeshStatus, OnCall, Page, Refusal,
+    Standing, ViewJson,
 };
 use vatra_model::schema::contact_parts::Phone;
 use vatra_model::schema::words::{AlertStatus, ContactRole, PhoneUsage, Tlp};
@@ -143,7 +143,8 @@ impl NodeService {
             for row in in_force(inner, clearance).into_iter().take(DUTY_VIEWS_MAX) {
                 let Some(View::Alert(alert)) = inner.shared.views.shown(&snapshot, row.record)? else { continue };
                 let written = inner.shared.views.source_entries(&snapshot, row.record)?;
-                add_alert(&mut duty, &holdings, received_at(&snapshot, row.record)?, &alert, &written);
+                let claim = inner.claim_of(row.record);
+                add_alert(&mut duty, &holdings, (received_at(&snapshot, row.record)?, claim), &alert, &written);
             }
             duty.on_call = on_call(inner, &holdings, &unreachable, clearance, at)?;
             Ok(duty)
@@ -204,7 +205,7 @@ fn in_force(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
 fn add_alert(
     duty: &mut Duty,
     holdings: &MemberFrontiers,
-    received_at: Option<WallMs>,
+    (received_at, claim): (Option<WallMs>, Option<Claim>),
     alert: &AlertView,
     written: &[SourceEntry],
 ) {
@@ -219,6 +220,7 @@ fn add_alert(
         title: alert.title.clone(),
         received_at,
         missing,
+        claim,
     };
     let own = alert.responses.get(&holdings.own);
     let is_acknowledged = own.is_some_and(|answer| answer.acknowledged.is_some());

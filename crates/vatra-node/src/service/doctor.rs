@@ -121,6 +121,7 @@ impl NodeService {
             },
             quarantine: self.quarantine(),
             traffic: self.traffic(),
+            lacks_site_quorum: !shared.site.status().has_quorum,
             cuts: inner.drills.present().into_iter().map(reports::cut_status).collect(),
             warnings: config.warnings.clone(),
             unapplied: Ok(Vec::new()),

@@ -57,6 +57,7 @@ impl NodeService {
             name: self.inner.name.clone(),
             member: replica.member,
             site: self.inner.site.clone(),
+            site_group: self.site_group(),
             incarnation: replica.incarnation,
             version: self.inner.version.to_owned(),
             started_at: self.inner.started.wall,
@@ -67,7 +68,7 @@ impl NodeService {
             links: self.links(&replica),
             behind: behind.collect(),
             members,
-            lives: known.into_iter().map(life_status).collect(),
+            lives: known.into_iter().map(incarnation_status).collect(),
             forks: self.forks(&replica),
             quarantined: shared.quarantine.by_member().values().sum(),
             quarantine: self.quarantine(),
@@ -173,7 +174,7 @@ pub(super) fn behind(lag: &MemberLag) -> Behind {
     }
 }
 
-fn life_status(incarnation: vatra_projection::incarnations::IncarnationNote) -> IncarnationStatus {
+fn incarnation_status(incarnation: vatra_projection::incarnations::IncarnationNote) -> IncarnationStatus {
     IncarnationStatus { incarnation: incarnation.number, opened: incarnation.opened, reason: incarnation.reason }
 }
 

@@ -1,12 +1,13 @@
 //! The stream's source: recent events from memory, older ones from the store.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
-use vatra_model::Position;
 use vatra_model::schema::words::AlertStatus;
 use vatra_model::view::ItemTag;
+use vatra_model::{LogId, Position};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_store::ReadError;
@@ -14,6 +15,53 @@ use vatra_store::engine::EngineError;
 use vatra_stream::{EventBatch, EventSource, EventType, NodeChangeCounts, StoreId, StoredEvent};
 
 use crate::service::recent::Recent;
+
+/// Rows that are read at once where only their places count.
+const ROWS_AT_ONCE: usize = 4_096;
+/// Stretches that one reader's past may fall into; the last then goes on to the end, and it hears some things again.
+const STRETCHES_MAX: usize = 65_536;
+
+/// Finds out what a reader from another node has not heard.
+#[derive(Default)]
+struct Unheard {
+    stretches: Vec<(Position, Position)>,
+    /// Notices since the last entry that the reader has.
+    notices: Vec<Position>,
+}
+
+impl Unheard {
+    fn add(&mut self, position: Position, is_held: bool, is_notice: bool) {
+        match (is_held, is_notice) {
+            // Each node tells what expires by itself, at its own place. What came here before an entry that the reader has was
+            // told there before it too.
+            (true, true) => self.notices.push(position),
+            (true, false) => self.notices.clear(),
+            (false, _) => {
+                self.take_notices();
+                self.put(position);
+            }
+        }
+    }
+
+    fn take_notices(&mut self) {
+        for position in std::mem::take(&mut self.notices) {
+            self.put(position);
+        }
+    }
+
+    fn put(&mut self, position: Position) {
+        let is_full = self.stretches.len() >= STRETCHES_MAX;
+        match self.stretches.last_mut() {
+            Some((_, last)) if last.0 + 1 == position.0 || is_full => *last = position,
+            _ => self.stretches.push((position, position)),
+        }
+    }
+
+    fn stretches(mut self) -> Vec<(Position, Position)> {
+        self.take_notices();
+        self.stretches
+    }
+}
 
 /// What subscribers read.
 pub(crate) struct NodeEvents {
@@ -78,11 +126,48 @@ impl EventSource for NodeEvents {
         Ok(events)
     }
 
+    fn unheard(&self, heights: &BTreeMap<LogId, u64>, to: Position) -> Result<Vec<(Position, Position)>, ReadError> {
+        let snapshot = self.views.reader.snapshot()?;
+        let mut unheard = Unheard::default();
+        let mut at = Position(0);
+        while at < to {
+            let page = snapshot.stream_after(at, ROWS_AT_ONCE)?;
+            for row in page.rows.iter().filter(|row| row.position <= to) {
+                let is_held = heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
+                unheard.add(row.position, is_held, row.is_notice());
+            }
+            let Some(last) = page.last else { break };
+            at = last;
+        }
+        Ok(unheard.stretches())
+    }
+
     fn rewritten_to(&self) -> Position {
         self.recent.rewritten_to()
     }
 
     fn durable(&self) -> watch::Receiver<Position> {
         self.durable.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_hears_what_it_lacks_and_the_latest_notices() {
+        // A letter for each row: `h`eld, `l`acking, `n`otice of an entry that is held.
+        let stretches = |rows: &str| {
+            let mut unheard = Unheard::default();
+            for (position, row) in (1..).zip(rows.chars()) {
+                unheard.add(Position(position), row != 'l', row == 'n');
+            }
+            unheard.stretches().into_iter().map(|(first, last)| (first.0, last.0)).collect::<Vec<_>>()
+        };
+        assert_eq!(stretches("hhnhh"), []);
+        assert_eq!(stretches("hnhllhn"), [(4, 5), (7, 7)]);
+        assert_eq!(stretches("hnlnh"), [(2, 3)]);
+        assert_eq!(stretches("lll"), [(1, 3)]);
     }
 }

@@ -16,6 +16,8 @@ use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::StateRow;
 use vatra_projection::views::Views;
 use vatra_replica::{CheckedLog, Cost, Input, Now};
+use vatra_site::{RowChange, Site};
+use vatra_store::Commit;
 use vatra_stream::NodeChangeCounts;
 
 use self::neighbours::Neighbours;
@@ -24,6 +26,7 @@ use crate::core::{CoreInput, ImportResult, NodeCore, ReaderNews};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 use crate::service::recent::Recent;
+use crate::site::SerialNumbers;
 use crate::threads::clock::Clock;
 use crate::threads::ingest::SharedTrust;
 use crate::threads::links::Links;
@@ -59,6 +62,8 @@ pub(crate) enum Item {
     Call { ops: Vec<LocalOp>, terms: Terms, reply: oneshot::Sender<Vec<LocalResult>> },
     /// Entries that came in a file.
     Import { logs: Vec<CheckedLog>, entries: Vec<Arc<CheckedEntry>>, reply: oneshot::Sender<ImportResult> },
+    /// The site wants rows of its own written.
+    KeepSite { rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>> },
     /// Somebody wants to know something of the core.
     Question(Question),
 }
@@ -86,6 +91,10 @@ pub(crate) struct DriverHandle {
     pub(crate) pulse: watch::Sender<Instant>,
     /// Whether the driver waits for its disk.
     pub(crate) disk: Arc<DiskWait>,
+    /// What the nodes of this site agree on.
+    pub(crate) site: Arc<Site>,
+    /// Numbers for new alerts.
+    pub(crate) serials: Arc<SerialNumbers>,
 }
 
 impl DriverHandle {
@@ -262,6 +271,13 @@ impl Driver {
                 let import = self.number();
                 self.importers.insert(import, reply);
                 CoreInput::Import { import, logs, entries }
+            }
+            Item::KeepSite { rows, done } => {
+                let commit = Commit { site: rows, ..Commit::default() };
+                let kept = if commit.is_empty() { Ok(()) } else { self.core.keep(&commit) };
+                // A site that has ended needs no answer.
+                let _ = done.send(kept.map_err(|error| error.to_string()));
+                return None;
             }
             Item::Question(ask) => {
                 ask(&self.core, self.clock.now());

@@ -10,14 +10,17 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use vatra_mesh::{Frame, Frames, Lane, LinkId};
+use vatra_model::certificate::NodeCertificate;
 use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
 use vatra_model::{CheckedEntry, NodeKey};
 use vatra_replica::{Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
+use vatra_site::Site;
 
 use crate::health::metrics::Metrics;
+use crate::site::is_sibling;
 use crate::threads::driver::Item;
 use crate::threads::fair_queue::FairQueue;
 use crate::threads::intake::{Intake, OriginRate};
@@ -51,6 +54,8 @@ pub(crate) struct Ingest {
     pub(crate) complained: BTreeMap<NodeKey, Instant>,
     /// Whose entries the answers under way brought last: their ends wait behind those.
     pub(crate) answers: BTreeMap<(LinkId, u32), NodeKey>,
+    /// Who takes what other nodes of this site say, where that is checked.
+    pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
 }
 
 impl Ingest {
@@ -63,7 +68,7 @@ impl Ingest {
     ) -> Ingest {
         let (intake, packer) = (Intake::new(origin_rate), Packer::new());
         let (heard, complained, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ingest { mailbox, trust, links, metrics, intake, packer, heard, complained, answers }
+        Ingest { mailbox, trust, links, metrics, intake, packer, heard, complained, answers, site: None }
     }
 
     /// Checks frames until the mesh or the driver stops.
@@ -177,6 +182,12 @@ impl Ingest {
                 let beacon = trust.check_beacon(signed)?;
                 let input = |beacon| Input::Beacon { peer: node, beacon: Box::new(beacon) };
                 beacon.map(|beacon| (Weight::small(Source::of(node)), input(beacon))).into_iter().collect()
+            }
+            Message::Site { bytes } => {
+                let site = self.site.as_ref().filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
+                let (site, _) = site.ok_or(Reject::Unexpected("a message of another site, or on another lane"))?;
+                site.receive(node, &bytes).map_err(|error| malformed(error.to_string()))?;
+                Vec::new()
             }
             message => {
                 // The end of an answer must not overtake its entries, which take turns with those of other origins.

@@ -72,6 +72,11 @@ impl Links {
         lock(&self.links).values().any(|lanes| lanes.link == link)
     }
 
+    /// Whether there is a link to a node.
+    pub(crate) fn is_linked(&self, node: &NodeKey) -> bool {
+        lock(&self.links).contains_key(node)
+    }
+
     /// Remembers why a link ended.
     pub(crate) fn note_end(&self, node: NodeKey, ended: Ended) {
         let mut all = lock(&self.ended);

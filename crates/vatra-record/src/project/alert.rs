@@ -53,6 +53,7 @@ fn blank(head: &Head<'_>) -> AlertView {
     AlertView {
         id: head.id,
         code: head.id.code(),
+        serial: None,
         owner: head.identity.owner,
         writers: head.identity.writers.clone(),
         external_id: head.external_id(),
@@ -107,6 +108,7 @@ fn read_register(view: &mut AlertView, reader: &mut Reader, group: &[Cell<'_>]) 
             reader.is_newer |= kind.is_none();
             view.kind = kind.unwrap_or(view.kind);
         }
+        "serial" => view.serial = reader.newest(group, line, shown),
         "title" => view.title = reader.newest(group, line, shown).unwrap_or_default(),
         "body" => view.body = reader.newest(group, long::<BODY_BYTES_MAX>, shown),
         "instruction" => view.instruction = reader.newest(group, long::<BODY_BYTES_MAX>, shown),

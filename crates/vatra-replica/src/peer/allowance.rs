@@ -85,7 +85,8 @@ impl Allowance {
             | Message::Header { .. }
             | Message::WantStrayList { .. }
             | Message::StrayList(_)
-            | Message::WantStrays { .. } => (SMALL, SMALL_MAX),
+            | Message::WantStrays { .. }
+            | Message::Site { .. } => (SMALL, SMALL_MAX),
             Message::Beacon(_) => (SMALL, RELAYED_MAX),
             // Hellos are taken once, what was asked for is bounded by what asked, and who is refused an answer is told so.
             Message::Hello(_) | Message::Entries(_) | Message::Done { .. } | Message::Want(_) => (0, u64::MAX),

@@ -108,6 +108,7 @@ impl Replica {
             Message::Pulses { pulses } => taken = self.handle_pulses(now, peer, pulses, effects),
             Message::Beacon(_) => taken = Err(Reject::Unexpected("unchecked beacon")),
             Message::Entries(_) => taken = Err(Reject::Unexpected("unchecked entries")),
+            Message::Site { .. } => taken = Err(Reject::Unexpected("a site's message")),
         }
         if let Err(reject) = taken {
             effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));

@@ -1,5 +1,6 @@
 //! `vatra alert`: publish, import, read and answer alerts.
 
+mod claim;
 mod import;
 mod indicators;
 mod publish;
@@ -34,6 +35,10 @@ pub(crate) enum AlertCommand {
     Update(publish::UpdateArgs),
     /// Answer an alert for this member.
     Respond(respond::RespondArgs),
+    /// Take an alert, so that nobody else of this site works on it.
+    Claim(claim::ClaimArgs),
+    /// Let go of an alert that somebody of this site has.
+    Release(claim::ReleaseArgs),
     /// Withdraw an alert: it should not have been sent.
     Cancel(CloseArgs),
     /// Close an alert: what it warned of is over.
@@ -61,6 +66,8 @@ pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> 
         AlertCommand::Indicators(args) => indicators::run(&args, target, out),
         AlertCommand::Update(args) => publish::update(&args, target, out),
         AlertCommand::Respond(args) => respond::run(&args, target, out),
+        AlertCommand::Claim(args) => claim::claim(&args, target, out),
+        AlertCommand::Release(args) => claim::release(&args, target, out),
         AlertCommand::Cancel(args) => close(&args, "cancel", "cancelled", target, out),
         AlertCommand::Resolve(args) => close(&args, "resolve", "resolved", target, out),
         AlertCommand::Reach(args) => reach::reach(&args, target, out),

@@ -18,9 +18,11 @@ use super::target::Target;
 /// Lines of a list on the screen; the rest is counted.
 const LINES_MAX: usize = 12;
 /// Columns of a title.
-const TITLE_CHARS: usize = 60;
+const TITLE_CHARS: usize = 46;
 /// The same beside the members that lack the alert.
-const TITLE_CHARS_BESIDE: usize = 46;
+const TITLE_CHARS_BESIDE: usize = 32;
+/// Columns of the name of whoever has an alert.
+const CLAIMANT_CHARS: usize = 14;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = false)]
@@ -77,6 +79,12 @@ fn missing(alert: &Value) -> String {
     items(alert, "missing").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
 }
 
+/// Who of this site has an alert.
+fn taken_by(alert: &Value) -> String {
+    let by = alert.pointer("/claim/by").and_then(Value::as_str).unwrap_or_default();
+    shortened(by, CLAIMANT_CHARS)
+}
+
 fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&format!("since {}", moment(&text(duty, "since"))))?;
     for List { field, heading } in LISTS {
@@ -93,10 +101,12 @@ fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
             row[2] = short_minutes(&row[2]);
             row[4] = shortened(&row[4], if names_missing { TITLE_CHARS_BESIDE } else { TITLE_CHARS });
             row.extend(names_missing.then(|| missing(alert)));
+            row.push(taken_by(alert));
             row
         };
         let mut headings = vec!["severity", "of", "here since", "code", "title"];
         headings.extend(names_missing.then_some("not at"));
+        headings.push("taken by");
         out.table(&headings, alerts.iter().take(LINES_MAX).map(row).collect())?;
         if alerts.len() > LINES_MAX {
             out.line(&format!("and {} more: --json has all", alerts.len() - LINES_MAX))?;
@@ -147,9 +157,11 @@ fn handover(duty: &Value) -> String {
         for alert in alerts {
             let lacks = missing(alert);
             let lacks = if lacks.is_empty() { lacks } else { format!("; not at {lacks}") };
+            let taken = alert.pointer("/claim/by").and_then(Value::as_str);
+            let taken = taken.map_or_else(String::new, |by| format!("; {} has it", unmarked(by)));
             let _ = writeln!(
                 page,
-                "- {} {} of {}: {}{lacks}",
+                "- {} {} of {}: {}{lacks}{taken}",
                 text(alert, "code"),
                 text(alert, "severity"),
                 text(alert, "owner"),
@@ -198,6 +210,7 @@ mod tests {
     fn a_hand_over_names_who_must_be_told_by_telephone() {
         let alert = json!({
             "code": "108M-SBXH", "severity": "severe", "owner": "UA", "title": "Substation\u{7} tripped", "missing": ["PL"],
+            "claim": {"by": "Olena"},
         });
         let duty = json!({
             "at": "2026-12-20T06:00:00Z", "since": "2026-12-19T22:00:00Z", "not_reached": [alert],
@@ -206,7 +219,7 @@ mod tests {
         });
         let page = handover(&duty);
         assert!(page.contains("- 108M-SBXH severe of UA: Substation"), "{page}");
-        assert!(page.contains("not at PL") && !page.contains('\u{7}'), "{page}");
+        assert!(page.contains("not at PL; Olena has it") && !page.contains('\u{7}'), "{page}");
         assert!(page.contains("- PL: +48 22 000 000 Duty desk, 07:00 there; OUT OF REACH"), "{page}");
     }
 }

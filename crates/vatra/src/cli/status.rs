@@ -179,6 +179,15 @@ fn facts(status: &Value) -> Vec<(&'static str, String)> {
     if let Some(store) = status.get("store").filter(|value| !value.is_null()) {
         facts.push(("store", flat(store)));
     }
+    if let nodes @ [_, _, ..] = list(&status["site_group"], "members") {
+        let role = |node: &Value| match (node["leads"] == true, node["votes"] == true) {
+            (true, _) => "leader",
+            (false, true) => "voter",
+            (false, false) => "learner",
+        };
+        let nodes: Vec<String> = nodes.iter().map(|node| format!("{} {}", text(node, "name"), role(node))).collect();
+        facts.push(("site_group", nodes.join(", ")));
+    }
     facts
 }
 

@@ -1,15 +1,17 @@
 //! `vatra tail`: follows a node's stream, and comes back by itself where it was.
 //!
-//! Nothing is saved: the last cursor lives in memory and is printed when the command gives up.
+//! Without a name nothing is saved: the last cursor lives in memory and is printed when the command gives up. With one the
+//! site keeps the place, and what was printed is not printed again, at whichever of its nodes the command comes back.
 
 use std::io::{BufRead, BufReader, Read};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Value, json};
+use ureq::http::Method;
 
-use super::api::{ApiError, query};
+use super::api::{Api, ApiError, percent_encode, query};
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
@@ -22,6 +24,8 @@ const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// Longest pause before coming back.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Time between acknowledgements of a named reader.
+const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
 /// Most characters of a title on a line.
 const TITLE_CHARS_MAX: usize = 42;
 
@@ -33,6 +37,9 @@ pub(crate) struct TailArgs {
     /// Go on after this cursor, of this node or portable.
     #[arg(long, value_name = "CURSOR")]
     cursor: Option<String>,
+    /// Go on where the reader of this name was, at any node of the site; a new name begins now, or with --from-start.
+    #[arg(long, value_name = "NAME", conflicts_with = "cursor")]
+    name: Option<String>,
     /// Only what matches, as severity=severe or owner=LT; repeated filters must all match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
@@ -47,7 +54,7 @@ pub(crate) struct TailArgs {
 /// Follows the stream until the count is reached, the node refuses, or somebody ends the process.
 pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0 };
+    let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0, told: None };
     let mut pause = PAUSE_MIN;
     let mut was_connected = false;
     loop {
@@ -55,7 +62,9 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
         let end = match api.open_stream(&tail.path()) {
             Ok(stream) => {
                 was_connected = true;
-                tail.follow(stream)?
+                let end = tail.follow(stream, &api)?;
+                tail.acknowledge(&api);
+                end
             }
             // A node that was never there is an error at once; one that was there may come back.
             Err(error) if was_connected && may_pass(&error) => End::Broken(error.to_string()),
@@ -95,21 +104,40 @@ struct Tail<'a> {
     cursor: Option<String>,
     printed: u64,
     events: u64,
+    /// The cursor that the site was told last, and when.
+    told: Option<(String, Instant)>,
 }
 
 impl Tail<'_> {
     fn path(&self) -> String {
-        let from = match (&self.cursor, self.args.from_start) {
+        // Of a named reader the site knows the place, whichever node answers.
+        let cursor = self.cursor.clone().filter(|_| self.args.name.is_none());
+        let from = match (&cursor, self.args.from_start) {
             (Some(_), _) => None,
             (None, true) => Some("start".to_owned()),
             (None, false) => Some("now".to_owned()),
         };
-        let mut parameters = vec![("from", from), ("cursor", self.cursor.clone())];
+        let mut parameters = vec![("from", from), ("cursor", cursor), ("name", self.args.name.clone())];
         parameters.extend(self.args.filters.iter().map(|(name, value)| (name.as_str(), Some(value.clone()))));
         format!("/api/v1/stream.ndjson{}", query(&parameters))
     }
 
-    fn follow(&mut self, stream: impl Read) -> anyhow::Result<End> {
+    /// Tells the site what was printed, so that the reader goes on behind it.
+    fn acknowledge(&mut self, api: &Api) {
+        let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else { return };
+        if self.told.as_ref().is_some_and(|(told, _)| told == cursor) {
+            return;
+        }
+        let body = json!({"cursor": cursor});
+        match api.send(Method::PUT, &format!("/api/v1/readers/{}", percent_encode(name)), Some(&body), &[]) {
+            Ok(_) => {}
+            // What is not acknowledged comes again; the next acknowledgement covers it.
+            Err(error) => print::note(&format!("the site could not note how far {name} has come: {error}")),
+        }
+        self.told = Some((cursor.clone(), Instant::now()));
+    }
+
+    fn follow(&mut self, stream: impl Read, api: &Api) -> anyhow::Result<End> {
         let mut reader = BufReader::new(stream);
         loop {
             let line = match read_line(&mut reader) {
@@ -122,6 +150,9 @@ impl Tail<'_> {
             }
             let event: Value = serde_json::from_slice(&line).context("an event that is no JSON")?;
             self.show(&event)?;
+            if self.told.as_ref().is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_EVERY) {
+                self.acknowledge(api);
+            }
             if self.args.count.is_some_and(|count| self.printed >= count) {
                 return Ok(End::Complete);
             }
@@ -216,14 +247,14 @@ mod tests {
     use super::*;
 
     fn args() -> TailArgs {
-        TailArgs { from_start: false, cursor: None, filters: Vec::new(), checkpoints: false, count: None }
+        TailArgs { from_start: false, cursor: None, name: None, filters: Vec::new(), checkpoints: false, count: None }
     }
 
     #[test]
     fn a_stream_goes_on_from_its_last_cursor() {
         let args = TailArgs { from_start: true, filters: vec![("owner".into(), "LT".into())], ..args() };
         let mut out = Printer::new(true);
-        let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0 };
+        let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0, told: None };
         assert_eq!(tail.path(), "/api/v1/stream.ndjson?from=start&owner=LT");
         tail.show(&json!({"type": "vatra.checkpoint", "cursor": "ab.7"})).unwrap();
         assert_eq!(tail.path(), "/api/v1/stream.ndjson?cursor=ab.7&owner=LT");

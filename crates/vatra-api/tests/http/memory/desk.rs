@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use sha2::{Digest as _, Sha256};
 use vatra_api::*;
-use vatra_model::view::with_field;
-use vatra_model::{NodeKey, WallMs};
+use vatra_model::view::{Digest, with_field};
+use vatra_model::{Incarnation, NodeKey, WallMs};
 
-use super::{member, origin};
+use super::{Memory, member, origin};
 
 pub(super) fn charter() -> CharterStatus {
     let ua = NamedMember { code: member("UA"), name: "Ukraine, CERT-UA".to_owned(), role: "member" };
@@ -56,4 +57,75 @@ pub(super) fn duty(since: Option<WallMs>) -> Duty {
         changed_since_answer: Vec::new(),
         on_call: vec![on_call],
     }
+}
+
+const BEHIND: Behind = Behind { entries: 4, seconds: 2, eta_seconds: None };
+
+pub(super) fn status(memory: &Memory) -> Status {
+    let troubles = diagnosis().troubles();
+    Status {
+        node: origin().node,
+        name: "kyiv-1".to_owned(),
+        member: member("UA"),
+        site: "kyiv".to_owned(),
+        site_group: SiteGroup::default(),
+        incarnation: Incarnation(0xff),
+        version: "0.1.0".to_owned(),
+        started_at: WallMs(1),
+        digest: Digest(Sha256::digest(b"views").into()),
+        alerts: memory.alert_count() as u64,
+        contacts: 0,
+        position: *memory.durable.borrow(),
+        links: vec![LinkStatus {
+            node: NodeKey([2; 32]),
+            name: None,
+            member: member("LT"),
+            state: LinkState::Up,
+            since: Some(WallMs(1)),
+            rtt_ms: Some(1.5),
+            bytes_in: 1,
+            bytes_out: 2,
+            reason: None,
+        }],
+        behind: [(member("LT"), BEHIND)].into(),
+        members: vec![MemberStatus {
+            member: member("LT"),
+            standing: Standing::Linked,
+            since: Some(WallMs(1)),
+            reason: None,
+            heard_at: Some(WallMs(1)),
+            behind: BEHIND,
+            forks: 0,
+            strays: 0,
+            quarantined: 0,
+            nodes: Vec::new(),
+        }],
+        lives: vec![IncarnationStatus { incarnation: Incarnation(0xff), opened: WallMs(1), reason: None }],
+        forks: Vec::new(),
+        quarantined: 0,
+        quarantine: Vec::new(),
+        charter_epoch: 1,
+        charter_hash: "ab".repeat(32),
+        store: StoreStatus { state: StoreState::Ok, engine: "memory".to_owned(), format: 1, reason: None, damaged: 0 },
+        cuts: Vec::new(),
+        state: RunState::Running,
+        healthy: false,
+        troubles,
+        frontier: FrontierStatus { logs: 1, entries: 2, hash: "00".to_owned() },
+    }
+}
+
+pub(super) fn diagnosis() -> Diagnosis {
+    let finding = |severity, code| Finding {
+        severity,
+        code,
+        subject: None,
+        what: "something is".to_owned(),
+        remedy: "do something".to_owned(),
+        since: None,
+        records: Vec::new(),
+    };
+    let findings = vec![finding(Gravity::Note, "small"), finding(Gravity::Critical, "grave")];
+    let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
+    Diagnosis::new(node, WallMs(5), RunState::Running, findings)
 }

@@ -1,0 +1,98 @@
+//! A site of three nodes: serials, claims and named readers go on when one is lost, and alerts when two are.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use chaos_tests::corpus::Corpus;
+use chaos_tests::lab::{Lab, Plan, text};
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+const SECONDS_MAX: u64 = 30;
+
+/// Three nodes that all vote, and their places in the lab, the leader first.
+fn site() -> anyhow::Result<(Lab, [usize; 3])> {
+    let lab = Lab::running(&Plan { nodes_per_site: 3, ..Plan::of(&["UA"]) })?;
+    let mut leader = None;
+    lab.wait_until(SECONDS_MAX, "three voters with a leader", || {
+        let status = lab.client(0).status()?;
+        let members = status["site_group"]["members"].as_array().context("the status has members")?;
+        leader = members.iter().position(|member| member["leads"] == true);
+        Ok(leader.is_some() && members.iter().filter(|member| member["votes"] == true).count() == 3)
+    })?;
+    Ok((lab, [0, 1, 2].map(|step| (leader.unwrap_or(0) + step) % 3)))
+}
+
+#[test]
+fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let (mut lab, [leader, second, third]) = site()?;
+    let mut ids = lab.publish(&corpus, leader, 0..3)?;
+    ids.extend(lab.publish(&corpus, second, 3..6)?);
+    lab.wait_all_hold(6, SECONDS_MAX)?;
+    let path = format!("/api/v1/alerts/{}/claim", ids[0]);
+    let first = lab.client(leader).post(&path, &json!({"by": "Olena"}))?.expect_status(200)?;
+
+    lab.node_mut(leader).kill()?;
+    lab.wait_until(SECONDS_MAX, "new leader", || {
+        Ok(lab.client(second).post(&path, &json!({"by": "Taras"}))?.status == 409)
+    })?;
+    let taken =
+        lab.client(second).post(&path, &json!({"by": "Taras", "takes_over": first["token"]}))?.expect_status(200)?;
+    assert!(taken["token"].as_u64() > first["token"].as_u64());
+    let late =
+        lab.client(third).send_with(Method::DELETE, &format!("{path}?token={}", first["token"]), &[], Vec::new())?;
+    assert_eq!(late.status, 404, "the claim that was taken over ends nothing");
+    lab.wait_until(SECONDS_MAX, "holder on the desk", || {
+        Ok(lab.cli(third).run(["duty", "handover"])?.out.contains("Taras"))
+    })?;
+
+    lab.node_mut(second).kill()?;
+    // More than the node has numbers at hand for.
+    ids.extend(lab.publish(&corpus, third, 6..80)?);
+    assert_eq!(lab.client(third).post(&path, &json!({"by": "Iryna"}))?.status, 503);
+    assert!(lab.client(third).alert(&ids[79])?["serial"].is_null());
+
+    lab.start_all()?;
+    lab.wait_until(SECONDS_MAX, "serial of its own for each alert", || {
+        let serials = ids.iter().map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")));
+        let serials: BTreeSet<String> = serials.collect::<anyhow::Result<_>>()?;
+        Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
+    })?;
+    Ok(())
+}
+
+#[test]
+fn a_named_reader_goes_on_at_another_node_and_no_other_token_moves_it() -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let (mut lab, [leader, second, _]) = site()?;
+    let tail = |lab: &Lab, node: usize, count: u64| -> anyhow::Result<BTreeSet<String>> {
+        let told =
+            lab.cli(node).run(["tail", "--json", "--name", "siem", "--from-start", "--count", &count.to_string()])?;
+        told.expect_code(0)?
+            .out
+            .lines()
+            .map(|line| Ok(text(&serde_json::from_str::<Value>(line)?, "subject")))
+            .collect()
+    };
+    // An alert that gets its serial late has two events.
+    let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
+        let position = || lab.client(node).status()?["position"].as_u64().context("the status has a position");
+        let (before, ids) = (position()?, lab.publish(&corpus, node, numbers)?);
+        for id in &ids {
+            lab.wait_until(SECONDS_MAX, "serial", || Ok(lab.client(node).alert(id)?["serial"].is_string()))?;
+        }
+        lab.wait_equal(&[0, 1, 2], SECONDS_MAX)?;
+        Ok((ids.into_iter().collect(), position()? - before))
+    };
+    let (heard, events) = publish(&lab, leader, 0..4)?;
+    assert_eq!(tail(&lab, leader, events)?, heard);
+    let (unheard, events) = publish(&lab, second, 4..7)?;
+
+    lab.node_mut(leader).kill()?;
+    let added = lab.cli(second).run(["token", "add", "--name", "other", "--role", "subscriber", "--json"])?.json()?;
+    let other = lab.client(second).with_token(&text(&added, "token"));
+    lab.wait_until(SECONDS_MAX, "refusal", || Ok(other.get("/api/v1/stream?name=siem")?.status == 403))?;
+    assert_eq!(tail(&lab, second, events)?, unheard);
+    Ok(())
+}

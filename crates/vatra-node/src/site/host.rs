@@ -1,0 +1,108 @@
+//! What the agreement of a site needs of its node: the other nodes, the way to them, and rows of the store.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::oneshot;
+use vatra_mesh::{Lane, Mesh};
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::pack::Packer;
+use vatra_model::wire::Message;
+use vatra_model::{NodeKey, WallMs};
+use vatra_replica::Trust;
+use vatra_site::{Host, Row, RowChange, Sibling};
+use vatra_store::Reader;
+
+use crate::threads::clock::wall;
+use crate::threads::driver::Item;
+use crate::threads::ingest::SharedTrust;
+use crate::threads::links::{Links, encode};
+use crate::threads::mailbox::{Mailbox, Urgency, Weight};
+
+/// The node behind a site.
+pub(crate) struct SiteHost {
+    pub(crate) me: NodeCertificate,
+    /// Where this node listens.
+    pub(crate) listen: SocketAddr,
+    pub(crate) mailbox: Arc<Mailbox<Item>>,
+    pub(crate) trust: SharedTrust,
+    pub(crate) links: Arc<Links>,
+    pub(crate) mesh: Mesh,
+    pub(crate) reader: Reader,
+    pub(crate) packer: Mutex<Packer>,
+}
+
+/// Whether a node belongs to the same site.
+pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool {
+    (other.member, &other.site) == (me.member, &me.site) && other.key != me.key
+}
+
+impl SiteHost {
+    fn trust(&self) -> Arc<Trust> {
+        self.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Whether a node has got another key since.
+fn is_replaced(trust: &Trust, node: &NodeCertificate) -> bool {
+    trust.nodes().any(|other| {
+        (other.member, &other.site, &other.node) == (node.member, &node.site, &node.node) && other.serial > node.serial
+    })
+}
+
+impl Host for SiteHost {
+    fn siblings(&self) -> Vec<Sibling> {
+        let trust = self.trust();
+        let mut newest: BTreeMap<&str, &NodeCertificate> = BTreeMap::new();
+        let others = trust.nodes().filter(|other| is_sibling(&self.me, other) && other.node != self.me.node);
+        for other in others.filter(|other| !trust.charter().is_revoked(other.member, &other.key)) {
+            let known = newest.entry(&other.node).or_insert(other);
+            if other.serial > known.serial {
+                *known = other;
+            }
+        }
+        let sibling = |other: &NodeCertificate| Sibling { key: other.key, is_linked: self.links.is_linked(&other.key) };
+        newest.into_values().map(sibling).collect()
+    }
+
+    fn may_have_more_siblings(&self) -> bool {
+        let trust = self.trust();
+        let Some(member) = trust.charter().current().member(self.me.member) else { return false };
+        let is_own = |address: SocketAddr| {
+            address.port() == self.listen.port()
+                && (self.listen.ip().is_unspecified() || address.ip() == self.listen.ip())
+        };
+        member.addresses.iter().any(|address| address.parse().map_or(true, |address| !is_own(address)))
+    }
+
+    fn is_revoked(&self, node: &NodeKey) -> bool {
+        let trust = self.trust();
+        trust.charter().is_revoked(self.me.member, node)
+            || trust.node(node).is_some_and(|node| is_replaced(&trust, node))
+    }
+
+    fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
+        let frame = encode(&mut self.packer.lock().unwrap_or_else(PoisonError::into_inner), &Message::Site { bytes });
+        self.mesh.send(node, Lane::Control, frame).is_ok()
+    }
+
+    fn rows(&self) -> Result<Vec<Row>, String> {
+        let page = self.reader.site_rows().map_err(|error| error.to_string())?;
+        // A value that cannot be read makes the whole unreadable, and its key is deleted with the others.
+        let damaged = page.damaged.into_iter().map(|damage| (damage.key, Vec::new()));
+        Ok(page.rows.into_iter().chain(damaged).collect())
+    }
+
+    fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>) {
+        let item = Item::KeepSite { rows, done };
+        if let Err(Item::KeepSite { done, .. }) = self.mailbox.try_post(Urgency::Control, Weight::SMALL, item) {
+            // Who waits for it hears of a closed channel if it has gone.
+            let _ = done.send(Err("the node has too much to do, or stops".to_owned()));
+        }
+    }
+
+    fn now(&self) -> WallMs {
+        wall()
+    }
+}

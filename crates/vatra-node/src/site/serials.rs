@@ -1,0 +1,316 @@
+//! Serial numbers for alerts that are made here, such as `UA-2026-000142`. The site gives them out in blocks, so that no
+//! alert waits for one; what is made while there is none gets its number later, by an edit of its own.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tokio::sync::{Notify, oneshot};
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::schema::words::Tlp;
+use vatra_model::view::View;
+use vatra_model::{NodeKey, RecordId, WallMs};
+use vatra_projection::views::Views;
+use vatra_site::{Command, Outcome, Site};
+
+use crate::core::Serials;
+use crate::core::local::{LocalError, LocalOp, LocalResult, Terms};
+use crate::threads::clock::wall;
+use crate::threads::driver::{DriverHandle, Item};
+use crate::threads::mailbox::{Urgency, Weight};
+
+/// Numbers of the smallest block: what a start leaves unused.
+const BLOCK_MIN: u32 = 16;
+/// Numbers of the largest.
+const BLOCK_MAX: u32 = 16_384;
+/// A block that is used up sooner is followed by a larger one.
+const BLOCK_LASTS: Duration = Duration::from_secs(10);
+/// Time that a group of alerts waits for enough numbers.
+const GROUP_WAITS: Duration = Duration::from_millis(200);
+/// Time that the start of a site's only node waits for its first numbers.
+const START_WAITS: Duration = Duration::from_millis(500);
+
+/// Alerts without a number that are remembered; others wait for the next start.
+const UNNUMBERED_MAX: usize = 100_000;
+/// Changes, back from the newest, among which a start looks for alerts without a number.
+const LOOK_BACK: usize = 10_000;
+/// Alerts that get their number together.
+const NUMBERED_AT_ONCE: usize = 64;
+/// Time before the site or the store is asked again after it could not.
+const RETRY: Duration = Duration::from_secs(1);
+/// Time between looks at the year.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// The numbers at hand.
+pub(crate) struct SerialNumbers {
+    site: Arc<Site>,
+    /// What stands before and after the year.
+    prefix: (String, String),
+    stock: Mutex<Stock>,
+    /// More numbers are needed, or there are alerts without one.
+    wanted: Notify,
+    /// There are more numbers.
+    stocked: Notify,
+}
+
+#[derive(Default)]
+struct Stock {
+    /// The group that gave them out, and their year: others are worth nothing.
+    origin: (Option<(WallMs, u64)>, u16),
+    blocks: VecDeque<Range<u64>>,
+    /// Numbers of the next block.
+    block: u32,
+    leased_at: Option<Instant>,
+    unnumbered: VecDeque<RecordId>,
+}
+
+impl Stock {
+    fn left(&self) -> u64 {
+        self.blocks.iter().map(|block| block.end - block.start).sum()
+    }
+
+    /// Whether it is time for the next block.
+    fn is_low(&self) -> bool {
+        self.left() <= u64::from(self.block / 2)
+    }
+
+    fn take(&mut self) -> Option<u64> {
+        let number = self.blocks.front_mut()?.next();
+        self.blocks.retain(|block| !block.is_empty());
+        number
+    }
+}
+
+/// The year of a time and the minute in it, both in UTC.
+pub(crate) fn year_and_minute(at: WallMs) -> (u16, u64) {
+    let moment = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
+    let time = TimeZone::UTC.to_datetime(moment);
+    let minute = (i64::from(time.day_of_year()) - 1) * 1_440 + i64::from(time.hour()) * 60 + i64::from(time.minute());
+    (u16::try_from(time.year()).unwrap_or(0), u64::try_from(minute).unwrap_or(0))
+}
+
+impl SerialNumbers {
+    pub(crate) fn new(site: Arc<Site>, me: &NodeCertificate) -> SerialNumbers {
+        let member = me.member.to_string();
+        // A member with several sites counts in each of them.
+        let name = me.site.to_uppercase();
+        let after = if name == member { String::new() } else { format!("{name}-") };
+        let stock = Stock { block: BLOCK_MIN, ..Stock::default() };
+        SerialNumbers {
+            site,
+            prefix: (member, after),
+            stock: Mutex::new(stock),
+            wanted: Notify::new(),
+            stocked: Notify::new(),
+        }
+    }
+
+    fn stock(&self) -> MutexGuard<'_, Stock> {
+        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The group that gives out numbers, and the year.
+    fn origin(&self, now: WallMs) -> (Option<(WallMs, u64)>, u16) {
+        (self.site.read(|state| state.founded), year_and_minute(now).0)
+    }
+
+    /// A number for this moment, if there is one.
+    fn pick(&self, now: WallMs) -> Option<String> {
+        let origin = self.origin(now);
+        let mut stock = self.stock();
+        if stock.origin != origin {
+            stock.blocks.clear();
+        }
+        let number = stock.take();
+        if stock.is_low() {
+            self.wanted.notify_one();
+        }
+        Some(format!("{}-{}-{}{:06}", self.prefix.0, origin.1, self.prefix.1, number?))
+    }
+
+    /// Sees to it that there are numbers for a group of alerts, unless that takes longer than a moment.
+    pub(crate) async fn stock_up(&self, count: usize) {
+        // Alerts never wait for a quorum.
+        if self.site.status().has_quorum {
+            self.wait_for(count, GROUP_WAITS).await;
+        }
+    }
+
+    /// Waits for the first numbers where they depend on this node's disk alone, so that the first alert has one.
+    pub(crate) async fn first_block(&self) {
+        if self.site.is_alone() {
+            self.wait_for(1, START_WAITS).await;
+        }
+    }
+
+    async fn wait_for(&self, count: usize, patience: Duration) {
+        let count = u32::try_from(count).unwrap_or(BLOCK_MAX).min(BLOCK_MAX / 2);
+        let enough = async {
+            loop {
+                let stocked = self.stocked.notified();
+                {
+                    let mut stock = self.stock();
+                    if stock.left() >= u64::from(count) {
+                        return;
+                    }
+                    stock.block = stock.block.max(2 * count);
+                }
+                self.wanted.notify_one();
+                stocked.await;
+            }
+        };
+        // Those for which there is none get theirs later.
+        let _ = tokio::time::timeout(patience, enough).await;
+    }
+
+    /// Has the site give out more numbers if there are few; `false` if it cannot now.
+    async fn lease(&self, now: WallMs) -> bool {
+        let origin = self.origin(now);
+        let count = {
+            let stock = self.stock();
+            if stock.origin == origin && !stock.is_low() {
+                return true;
+            }
+            stock.block
+        };
+        let lease = Command::LeaseSerials { year: origin.1, count, from: 0 };
+        let Ok(Outcome::Serials { first }) = self.site.write(lease).await else { return false };
+        // The group may have been founded while the lease waited for it.
+        let origin = (origin.0.or(self.origin(now).0), origin.1);
+        let mut stock = self.stock();
+        if stock.origin != origin {
+            stock.blocks.clear();
+        }
+        let was_short = stock.leased_at.is_some_and(|at| at.elapsed() < BLOCK_LASTS);
+        stock.block = if was_short { count.saturating_mul(2).min(BLOCK_MAX) } else { (count / 2).max(BLOCK_MIN) };
+        (stock.origin, stock.leased_at) = (origin, Some(Instant::now()));
+        stock.blocks.push_back(first..first + u64::from(count));
+        drop(stock);
+        self.stocked.notify_waiters();
+        true
+    }
+
+    /// Keeps numbers at hand, and gives one to what was made without, until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, node: Arc<DriverHandle>, me: NodeCertificate) {
+        let mut has_looked_back = false;
+        loop {
+            if !self.lease(wall()).await {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            if !has_looked_back {
+                let (views, own) = (node.views.clone(), me.key);
+                // What cannot be read now has no number until the next start.
+                if let Ok(Ok(found)) = tokio::task::spawn_blocking(move || unnumbered(&views, own)).await {
+                    self.stock().unnumbered.extend(found);
+                }
+                has_looked_back = true;
+            }
+            if self.number_some(&node).await {
+                continue;
+            }
+            // A new year needs new numbers before its first alert.
+            let _ = tokio::time::timeout(LOOK_EVERY, self.wanted.notified()).await;
+        }
+    }
+
+    /// Gives numbers to alerts that have none; whether there is more to do at once.
+    async fn number_some(&self, node: &DriverHandle) -> bool {
+        let (mut ops, mut records) = (Vec::new(), Vec::new());
+        while ops.len() < NUMBERED_AT_ONCE {
+            let Some(record) = self.stock().unnumbered.pop_front() else { break };
+            let Some(serial) = self.pick(wall()) else {
+                self.stock().unnumbered.push_front(record);
+                break;
+            };
+            records.push(record);
+            ops.push(LocalOp::Number { record, serial });
+        }
+        if ops.is_empty() {
+            return false;
+        }
+        let (reply, answer) = oneshot::channel();
+        let weight = Weight { changes: ops.len(), ..Weight::SMALL };
+        let call = Item::Call { ops, terms: Terms::cleared_for(Tlp::Red), reply };
+        let results = match node.mailbox.try_post(Urgency::Bulk, weight, call) {
+            Ok(()) => answer.await.unwrap_or_default(),
+            Err(_) => Vec::new(),
+        };
+        // A disk that takes no writes will take them again; an alert that is gone needs no number.
+        let may_come = |result: Option<&LocalResult>| {
+            matches!(
+                result,
+                None | Some(Err(LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored))
+            )
+        };
+        let again: Vec<RecordId> = records
+            .into_iter()
+            .enumerate()
+            .filter(|(index, _)| may_come(results.get(*index)))
+            .map(|(_, id)| id)
+            .collect();
+        let is_done = again.is_empty();
+        self.stock().unnumbered.extend(again);
+        if !is_done {
+            tokio::time::sleep(RETRY).await;
+        }
+        true
+    }
+}
+
+/// Alerts among the newest changes that this node made and that have no number.
+fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
+    let snapshot = views.reader.snapshot()?;
+    let mut found = Vec::new();
+    for row in snapshot.stream_before(None, LOOK_BACK)?.rows {
+        let is_create = snapshot.id(row.record)?.is_some_and(|id| id.created == row.position);
+        if !is_create || views.origins.get(&row.log).is_none_or(|origin| origin.node != own) {
+            continue;
+        }
+        if let Some(View::Alert(alert)) = views.view(&snapshot, row.record)?
+            && alert.serial.is_none()
+        {
+            found.push(row.record);
+        }
+    }
+    found.reverse();
+    Ok(found)
+}
+
+impl Serials for SerialNumbers {
+    fn take(&self, alert: RecordId, now: WallMs) -> Option<String> {
+        let serial = self.pick(now);
+        if serial.is_none() {
+            let mut stock = self.stock();
+            if stock.unnumbered.len() < UNNUMBERED_MAX {
+                stock.unnumbered.push_back(alert);
+            }
+        }
+        serial
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_year_begins_in_utc() {
+        let at = |text| year_and_minute(WallMs::parse(text).expect("a time"));
+        assert_eq!(at("2026-12-31T23:59:59Z"), (2026, 365 * 1_440 - 1));
+        assert_eq!(at("2027-01-01T00:00:00Z"), (2027, 0));
+        assert_eq!(at("2026-01-02T01:01:00Z"), (2026, 1_440 + 61));
+    }
+
+    #[test]
+    fn numbers_are_used_block_by_block() {
+        let mut stock = Stock { block: 4, blocks: VecDeque::from([1..3, 9..12]), ..Stock::default() };
+        assert!(!stock.is_low());
+        let taken: Vec<Option<u64>> = (0..6).map(|_| stock.take()).collect();
+        assert_eq!(taken, [Some(1), Some(2), Some(9), Some(10), Some(11), None]);
+        assert!(stock.is_low() && stock.blocks.is_empty());
+    }
+}

@@ -1,0 +1,65 @@
+//! Who votes in a group, and when a group is over.
+
+use std::collections::BTreeSet;
+
+/// Members that vote at most.
+const VOTERS_MAX: usize = 5;
+
+/// A member as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Candidate {
+    pub(crate) id: u64,
+    pub(crate) is_leader: bool,
+    pub(crate) is_voter: bool,
+    /// It can be reached and has all that was agreed on; a voter may be away for a while.
+    pub(crate) is_fit: bool,
+}
+
+/// Who should vote: an odd number, because a fourth voter makes it no likelier that a majority is there. Voters stay unless
+/// somebody fit can take the place of one that is not.
+pub(crate) fn voters_wanted(members: &[Candidate]) -> BTreeSet<u64> {
+    let mut candidates: Vec<&Candidate> = members.iter().filter(|member| member.is_voter || member.is_fit).collect();
+    let even = candidates.len().min(VOTERS_MAX + 1).is_multiple_of(2);
+    let count = candidates.len().min(VOTERS_MAX + 1) - usize::from(even);
+    candidates.sort_by_key(|member| (!member.is_leader, !member.is_fit, !member.is_voter, member.id));
+    candidates.iter().take(count).map(|member| member.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A letter for each member: `L`eader, `V`oter, `W` for a voter that is away, `s` for a fit one without a vote, `a` for
+    /// one that is away.
+    fn wanted(members: &str) -> Vec<u64> {
+        let members: Vec<Candidate> = (1..)
+            .zip(members.chars())
+            .map(|(id, kind)| Candidate {
+                id,
+                is_leader: kind == 'L',
+                is_voter: "LVW".contains(kind),
+                is_fit: "LVs".contains(kind),
+            })
+            .collect();
+        voters_wanted(&members).into_iter().collect()
+    }
+
+    #[test]
+    fn an_odd_number_votes() {
+        assert_eq!(wanted("L"), [1]);
+        assert_eq!(wanted("Ls"), [1]);
+        assert_eq!(wanted("Lss"), [1, 2, 3]);
+        assert_eq!(wanted("Lsa"), [1]);
+        assert_eq!(wanted("VLVs"), [1, 2, 3]);
+        assert_eq!(wanted("VLVss"), [1, 2, 3, 4, 5]);
+        assert_eq!(wanted("VLVVVss"), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn who_is_away_is_replaced_only_by_somebody_who_is_there() {
+        assert_eq!(wanted("WLV"), [1, 2, 3]);
+        assert_eq!(wanted("WLVs"), [2, 3, 4]);
+        assert_eq!(wanted("WLVa"), [1, 2, 3]);
+        assert_eq!(wanted("WLWVVs"), [1, 2, 4, 5, 6]);
+    }
+}

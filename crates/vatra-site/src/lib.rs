@@ -1,0 +1,24 @@
+//! What the nodes of one data centre agree on: who has which alert, which serial numbers are given out, and how far named
+//! readers of the stream have come.
+//!
+//! One to five nodes of a site keep this in a Raft group (Ongaro 2014). [`Site`] founds the group, joins it and keeps it in
+//! order by itself; [`SiteState`] is what a command makes of it. Alerts, answers and streams never wait for it: without a
+//! majority only what needs one order is refused.
+
+mod disk;
+mod group;
+mod keeper;
+mod machine;
+mod messages;
+mod network;
+mod site;
+mod state;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::disk::{Row, RowChange};
+pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
+pub use self::state::{
+    CLAIM_MS, CLAIMS_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, PLACE_BYTES_MAX, Place, READERS_MAX, SiteState,
+};

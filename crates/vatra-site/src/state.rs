@@ -1,0 +1,299 @@
+//! The state that a group agrees on. The same commands in the same order make the same state at every node.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use vatra_model::{RecordId, WallMs};
+
+/// How long a claim holds unless it is made again: a shift.
+pub const CLAIM_MS: u64 = 12 * 3_600_000;
+/// Claims at a time.
+pub const CLAIMS_MAX: usize = 5_000;
+/// Named readers.
+pub const READERS_MAX: usize = 100;
+/// Bytes of a name: of whoever claims, of a node, of a reader.
+pub const NAME_BYTES_MAX: usize = 64;
+/// Bytes of a place in the stream, in each of its two forms.
+pub const PLACE_BYTES_MAX: usize = 16 * 1024;
+
+/// Who has an alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The person or desk.
+    pub by: String,
+    /// The node at which it was claimed.
+    pub node: String,
+    /// Since when.
+    pub since: WallMs,
+    /// Until when, unless it is claimed again.
+    pub until: WallMs,
+    /// Grows with every new claim of the site: whoever acts on a claim can tell an old one by it.
+    pub token: u64,
+}
+
+/// How far a named reader has come. Both texts mean nothing here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// The name of the API token that reads under this name; no other moves the place.
+    pub owner: String,
+    /// A cursor of the node at which it read last.
+    pub cursor: String,
+    /// The same or an earlier place as every node understands it.
+    pub portable: Option<String>,
+    /// When it said so.
+    pub at: WallMs,
+}
+
+/// What a group can be asked to do. Each may come twice, when a leader is lost before it answers, and then does no harm.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+pub enum Command {
+    /// Names a new group: when two meet, the older one stays.
+    Found { at: WallMs, by: u64 },
+    /// Gives out numbers of a year.
+    LeaseSerials {
+        year: u16,
+        count: u32,
+        /// Lower ones may have been given out by a group before this one.
+        from: u64,
+    },
+    /// Takes an alert, or renews a claim of one's own.
+    Claim {
+        alert: RecordId,
+        by: String,
+        node: String,
+        at: WallMs,
+        /// The claim of somebody else that may be ended for it.
+        takes_over: Option<u64>,
+    },
+    /// Lets go of an alert, if the claim is still that one.
+    Release { alert: RecordId, token: u64 },
+    /// Asks where a reader goes on; a new one begins at a place.
+    OpenReader { name: String, begin: Place },
+    /// A reader has everything up to a place.
+    Acknowledge { name: String, place: Place },
+    /// Forgets a reader.
+    RemoveReader { name: String },
+}
+
+/// What became of a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+pub enum Outcome {
+    /// It is done.
+    Done,
+    /// The numbers from here on are the caller's.
+    Serials { first: u64 },
+    /// The caller has the alert.
+    Claimed(Claim),
+    /// Somebody else has it.
+    Held(Claim),
+    /// The reader goes on here.
+    Place(Place),
+    /// There is no such claim or reader, or no longer.
+    Unknown,
+    /// There are as many as there may be.
+    Full { limit: usize },
+}
+
+/// What the nodes of a site agree on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteState {
+    /// When the group was founded, and by whom; `None` before anything is agreed on.
+    pub founded: Option<(WallMs, u64)>,
+    /// The next number of each year.
+    pub next_serials: BTreeMap<u16, u64>,
+    /// Who has what; a claim may have run out.
+    pub claims: BTreeMap<RecordId, Claim>,
+    /// How far named readers have come.
+    pub readers: BTreeMap<String, Place>,
+    last_token: u64,
+}
+
+impl SiteState {
+    /// Who has an alert at this time.
+    #[must_use]
+    pub fn claim(&self, alert: RecordId, now: WallMs) -> Option<&Claim> {
+        self.claims.get(&alert).filter(|claim| claim.until > now)
+    }
+
+    /// Does what a command says.
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        match command {
+            Command::Found { at, by } => {
+                self.founded.get_or_insert((at, by));
+                Outcome::Done
+            }
+            Command::LeaseSerials { year, count, from } => {
+                let next = self.next_serials.entry(year).or_insert(1);
+                let first = from.max(*next);
+                *next = first.saturating_add(u64::from(count));
+                Outcome::Serials { first }
+            }
+            Command::Claim { alert, by, node, at, takes_over } => self.take(alert, by, node, at, takes_over),
+            Command::Release { alert, token } => {
+                let is_held = self.claims.get(&alert).is_some_and(|claim| claim.token == token);
+                if is_held && self.claims.remove(&alert).is_some() { Outcome::Done } else { Outcome::Unknown }
+            }
+            Command::OpenReader { name, begin } => {
+                if !self.readers.contains_key(&name) && self.readers.len() >= READERS_MAX {
+                    return Outcome::Full { limit: READERS_MAX };
+                }
+                Outcome::Place(self.readers.entry(name).or_insert(begin).clone())
+            }
+            Command::Acknowledge { name, place } => {
+                let Some(reader) = self.readers.get_mut(&name) else { return Outcome::Unknown };
+                // An earlier place that every node understands is better than none.
+                let portable = place.portable.or_else(|| reader.portable.take());
+                *reader = Place { portable, ..place };
+                Outcome::Done
+            }
+            Command::RemoveReader { name } => match self.readers.remove(&name) {
+                Some(_) => Outcome::Done,
+                None => Outcome::Unknown,
+            },
+        }
+    }
+
+    fn take(&mut self, alert: RecordId, by: String, node: String, at: WallMs, takes_over: Option<u64>) -> Outcome {
+        let until = WallMs(at.0.saturating_add(CLAIM_MS));
+        if let Some(held) = self.claims.get_mut(&alert).filter(|held| held.until > at) {
+            if held.by == by {
+                held.until = until.max(held.until);
+                return Outcome::Claimed(held.clone());
+            }
+            if takes_over != Some(held.token) {
+                return Outcome::Held(held.clone());
+            }
+        } else if self.claims.len() >= CLAIMS_MAX {
+            self.claims.retain(|_, claim| claim.until > at);
+            if self.claims.len() >= CLAIMS_MAX {
+                return Outcome::Full { limit: CLAIMS_MAX };
+            }
+        }
+        // Never below the time, so that tokens go on growing in a group that was founded anew.
+        self.last_token = (self.last_token + 1).max(at.0);
+        let claim = Claim { by, node, since: at, until, token: self.last_token };
+        self.claims.insert(alert, claim.clone());
+        Outcome::Claimed(claim)
+    }
+
+    /// The commands that bring what is agreed on here into another group.
+    pub(crate) fn into_commands(self) -> Vec<Command> {
+        let serials = self.next_serials.into_iter().map(|(year, from)| Command::LeaseSerials { year, count: 0, from });
+        let mut claims: Vec<_> = self.claims.into_iter().collect();
+        claims.sort_by_key(|(_, claim)| claim.token);
+        let claims = claims.into_iter().map(|(alert, Claim { by, node, until, .. })| {
+            // As of its last renewal, so that it ends when it would have.
+            Command::Claim { alert, by, node, at: WallMs(until.0.saturating_sub(CLAIM_MS)), takes_over: None }
+        });
+        let readers = self.readers.into_iter().map(|(name, begin)| Command::OpenReader { name, begin });
+        serials.chain(claims).chain(readers).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_model::codec;
+    use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
+
+    use super::*;
+
+    const ALERT: RecordId = RecordId([1; 16]);
+
+    fn claim(by: &str, at: u64, takes_over: Option<u64>) -> Command {
+        Command::Claim { alert: ALERT, by: by.into(), node: "ua-1".into(), at: WallMs(at), takes_over }
+    }
+
+    #[test]
+    fn an_alert_has_one_holder_until_the_claim_ends() {
+        let mut state = SiteState::default();
+        let Outcome::Claimed(first) = state.apply(claim("olena", 1_000, None)) else { panic!("nobody has it") };
+        assert_eq!(state.apply(claim("taras", 2_000, None)), Outcome::Held(first.clone()));
+        let Outcome::Claimed(again) = state.apply(claim("olena", 3_000, None)) else { panic!("it is hers") };
+        assert_eq!((again.token, again.since, again.until), (first.token, first.since, WallMs(3_000 + CLAIM_MS)));
+
+        let Outcome::Claimed(taken) = state.apply(claim("taras", 4_000, Some(first.token))) else {
+            panic!("taken over")
+        };
+        assert!(taken.token > first.token);
+        assert_eq!(
+            state.apply(claim("olena", 5_000, Some(first.token))),
+            Outcome::Held(taken.clone()),
+            "that one is over"
+        );
+        assert_eq!(state.apply(Command::Release { alert: ALERT, token: first.token }), Outcome::Unknown);
+
+        let end = taken.until.0;
+        assert!(state.claim(ALERT, WallMs(end - 1)).is_some() && state.claim(ALERT, WallMs(end)).is_none());
+        let Outcome::Claimed(next) = state.apply(claim("olena", end, None)) else { panic!("it ran out") };
+        assert_eq!(state.apply(Command::Release { alert: ALERT, token: next.token }), Outcome::Done);
+        assert_eq!(state.claim(ALERT, WallMs(end)), None);
+    }
+
+    #[test]
+    fn no_number_is_given_out_twice() {
+        let mut state = SiteState::default();
+        let mut lease = |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
+            Outcome::Serials { first } => first,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!([lease(2026, 16, 0), lease(2026, 16, 0), lease(2027, 16, 0)], [1, 17, 1]);
+        assert_eq!([lease(2026, 0, 500), lease(2026, 16, 0), lease(2026, 1, 100)], [500, 500, 516]);
+    }
+
+    #[test]
+    fn a_reader_goes_on_where_it_was() {
+        let mut state = SiteState::default();
+        let place = |cursor: &str, portable: Option<&str>| Place {
+            owner: "siem".into(),
+            cursor: cursor.into(),
+            portable: portable.map(str::to_owned),
+            at: WallMs(1),
+        };
+        let open = |begin| Command::OpenReader { name: "siem".into(), begin };
+        assert_eq!(state.apply(open(place("a.5", Some("p5")))), Outcome::Place(place("a.5", Some("p5"))));
+        let acknowledge = |place| Command::Acknowledge { name: "siem".into(), place };
+        assert_eq!(state.apply(acknowledge(place("a.9", None))), Outcome::Done);
+        assert_eq!(state.apply(open(place("b.1", None))), Outcome::Place(place("a.9", Some("p5"))));
+        assert_eq!(state.apply(Command::RemoveReader { name: "siem".into() }), Outcome::Done);
+        assert_eq!(state.apply(acknowledge(place("a.10", None))), Outcome::Unknown);
+    }
+
+    #[test]
+    fn what_is_agreed_on_moves_to_another_group() {
+        let (mut old, mut new) = (SiteState::default(), SiteState::default());
+        old.apply(Command::LeaseSerials { year: 2026, count: 142, from: 0 });
+        old.apply(claim("olena", 1_000, None));
+        let begin = Place { owner: "siem".into(), cursor: "a.5".into(), portable: None, at: WallMs(1) };
+        old.apply(Command::OpenReader { name: "siem".into(), begin });
+        for command in old.clone().into_commands() {
+            new.apply(command);
+        }
+        assert_eq!((new.next_serials, new.claims, new.readers), (old.next_serials, old.claims, old.readers));
+    }
+
+    #[test]
+    fn the_fullest_state_fits_a_message() {
+        let mut state = SiteState::default();
+        let name = |number: usize| format!("{number:0>width$}", width = NAME_BYTES_MAX);
+        for number in 0..=CLAIMS_MAX {
+            let alert = RecordId(u128::try_from(number).unwrap().to_be_bytes());
+            let (by, node, at) = (name(number), name(0), WallMs(1_800_000_000_000));
+            let outcome = state.apply(Command::Claim { alert, by, node, at, takes_over: None });
+            assert_eq!(matches!(outcome, Outcome::Claimed(_)), number < CLAIMS_MAX, "{number}: {outcome:?}");
+        }
+        let text = "x".repeat(PLACE_BYTES_MAX);
+        for number in 0..=READERS_MAX {
+            let begin = Place {
+                owner: "siem".into(),
+                cursor: name(0),
+                portable: Some(text.clone()),
+                at: WallMs(1_800_000_000_000),
+            };
+            let outcome = state.apply(Command::OpenReader { name: name(number), begin });
+            assert_eq!(matches!(outcome, Outcome::Place(_)), number < READERS_MAX, "{number}");
+        }
+        assert!(codec::encode_serde(&state).len() < FRAME_INFLATED_BYTES_MAX / 8 * 7);
+    }
+}

@@ -1,0 +1,61 @@
+//! `vatra alert claim` and `release`: who of a site has an alert.
+
+use clap::Args;
+use serde_json::{Value, json};
+use ureq::http::Method;
+use vatra_model::RecordPrefix;
+
+use crate::cli::exit::Exit;
+use crate::cli::print::{self, Printer};
+use crate::cli::status::{moment, text};
+use crate::cli::target::Target;
+
+#[derive(Debug, Args)]
+pub(crate) struct ClaimArgs {
+    /// Id of the alert; its first 8 digits or its code will do.
+    id: RecordPrefix,
+    /// Who takes it; the name of the token unless it is given.
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    /// Take it over from whoever has it now.
+    #[arg(long)]
+    take_over: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseArgs {
+    /// Id of the alert; its first 8 digits or its code will do.
+    id: RecordPrefix,
+}
+
+pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let id = api.alert_id(args.id)?;
+    let mut body = serde_json::Map::new();
+    body.extend(args.by.as_ref().map(|by| ("by".to_owned(), json!(by))));
+    if args.take_over {
+        let held = api.get(&format!("/api/v1/alerts/{id}"))?;
+        body.extend(held.pointer("/claim/token").map(|token| ("takes_over".to_owned(), token.clone())));
+    }
+    let claim = api.send(Method::POST, &format!("/api/v1/alerts/{id}/claim"), Some(&Value::Object(body)), &[])?.body;
+    if out.is_json() {
+        out.json(&claim)?;
+    } else {
+        let (by, until) = (text(&claim, "by"), moment(&text(&claim, "until")));
+        out.line(&print::clean(&format!("{by} has {id} until {until}")))?;
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) fn release(args: &ReleaseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let id = api.alert_id(args.id)?;
+    let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
+    let Some(token) = alert.pointer("/claim/token") else {
+        out.line(&format!("nobody has {id}"))?;
+        return Ok(Exit::Done);
+    };
+    let answer = api.send(Method::DELETE, &format!("/api/v1/alerts/{id}/claim?token={token}"), None, &[])?;
+    super::print_written(&answer.body, &format!("nobody has {id} any more"), out)?;
+    Ok(Exit::Done)
+}
