@@ -38,7 +38,7 @@ gzip -9n "$share"/man/man1/*.1
 mkdir -p "$share/zsh" "$share/doc/vatra/examples"
 mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
 gzip -9nc CHANGELOG.md > "$share/doc/vatra/changelog.gz"
-install -m 644 deploy/nftables.conf deploy/vatra.rules.yml "$share/doc/vatra/examples/"
+install -m 644 deploy/nftables.conf deploy/vatra.rules.yml deploy/grafana.json "$share/doc/vatra/examples/"
 {
   cat LICENSE LICENSE-MIT LICENSE-APACHE
   printf '\n%s\n\n' "The program contains these works of others, each under its own licence:"

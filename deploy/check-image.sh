@@ -1,0 +1,79 @@
+#!/usr/bin/env bash
+# `make image-check` runs this: it starts the image of dist/ alone, then the lab of compose.yaml, and uses both.
+#
+# It takes a Docker engine and Compose (Debian: docker.io and docker-compose). Where no engine runs, root starts one for as
+# long as the check takes, with processes and a network of its own.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+if ! docker info >/dev/null 2>&1; then
+  engine=$(mktemp -d)
+  export DOCKER_HOST=unix://$engine/docker.sock
+  trap 'rm -rf "$engine"' EXIT
+  unshare --net --pid --mount-proc --fork --kill-child bash -euc '
+    ip link set lo up
+    dockerd --host "$DOCKER_HOST" --data-root "$1/data" --exec-root "$1/exec" --pidfile "$1/pid" >"$1/log" 2>&1 &
+    for _ in {1..30}; do docker info >/dev/null 2>&1 && exec deploy/check-image.sh; sleep 1; done
+    tail "$1/log" >&2; exit 1' - "$engine"
+  exit
+fi
+
+step() { printf '%s\n' "== $*"; }
+compose=(docker-compose)
+if docker compose version >/dev/null 2>&1; then compose=(docker compose); fi
+compose+=(-f deploy/compose.yaml)
+clean() {
+  docker rm -f vatra-check
+  docker volume rm vatra-check
+  "${compose[@]}" down -v
+} >/dev/null 2>&1
+trap clean EXIT
+
+# Tries a line of shell for a minute.
+within_a_minute() {
+  for _ in {1..60}; do if eval "$1" >/dev/null 2>&1; then return; fi; sleep 1; done
+  echo "not within a minute: $1" >&2
+  exit 1
+}
+is_healthy() { test "$(docker inspect -f '{{.State.Health.Status}}' "$1")" = healthy; }
+publish() {
+  docker exec "$1" vatra alert publish --dir "$2" --kind outage --severity minor --sector energy --tlp green --title "$3"
+}
+
+step "the image alone: no root, nothing to write to but its volume"
+docker load -qi dist/vatra_*.image.tar
+test "$(docker image inspect -f '{{.Size}}' vatra)" -lt 30000000
+vatra() { docker run --rm --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra "$@"; }
+vatra join request --code UA --name Ukraine --address 192.0.2.1:4100 --dir node --node ua-1
+vatra charter found --federation Check --member ua-keys --out check.charter ua.join
+vatra join accept check.charter --dir node
+start() { docker run -d --name vatra-check --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra; }
+start
+within_a_minute 'is_healthy vatra-check'
+docker top vatra-check -o uid,args | grep '^ *65532 .*vatra node run'
+publish vatra-check node "Kept over a restart"
+
+step "it stops in good order, and another container goes on with its volume"
+docker stop vatra-check
+test "$(docker inspect -f '{{.State.ExitCode}}' vatra-check)" = 0
+docker rm vatra-check
+start
+within_a_minute 'is_healthy vatra-check'
+docker exec vatra-check vatra alert list --dir node | grep "Kept over a restart"
+
+step "the lab: six nodes"
+"${compose[@]}" up -d
+for node in {ua,lt,pl}-{1,2}; do within_a_minute "is_healthy $node"; done
+within_a_minute 'docker exec ua-1 vatra status --dir ua-1 | grep "5 of 5 links up"'
+curl -fsS http://127.0.0.1:4101/readyz
+publish ua-1 ua-1 "From Ukraine"
+within_a_minute 'docker exec pl-2 vatra alert list --dir pl-2 | grep "From Ukraine"'
+
+step "one of them cut off, and healed"
+docker network disconnect vatra-lab pl-2
+within_a_minute 'docker exec ua-1 vatra status --dir ua-1 | grep "4 of 5 links up"'
+publish ua-1 ua-1 "Written meanwhile"
+docker network connect --ip 10.41.0.16 vatra-lab pl-2
+within_a_minute 'docker exec pl-2 vatra alert list --dir pl-2 | grep "Written meanwhile"'
+test "$(docker exec pl-2 vatra digest --dir pl-2)" = "$(docker exec ua-1 vatra digest --dir ua-1)"
+echo "image and lab work"
