@@ -10,6 +10,10 @@ BEYOND_SCHEMAS = (
     "names no time zone",
     "does not contain UA",  # the owner is one of the writers
     "is above 0 for a not-seen",
+    "needs readers",  # a label that needs an audience
+    "no member or group of the charter",
+    "is not in the audience",
+    "cannot be stricter than green",
     "needs seq",
     "needs log",
     "is not the one in the address",

@@ -52,6 +52,11 @@ fn saved_records() {
 }
 
 #[test]
+fn sealed_logs() {
+    check(Target::Sealed);
+}
+
+#[test]
 fn imports() {
     check(Target::Import);
 }

@@ -14,12 +14,16 @@ use serde_json::Value;
 const EDGES: &[(&str, &[&str])] = &[
     ("vatra-model", &[]),
     ("vatra-record", &["vatra-model"]),
-    ("vatra-replica", &["vatra-model"]),
+    ("vatra-seal", &["vatra-model"]),
+    ("vatra-replica", &["vatra-model", "vatra-seal"]),
     ("vatra-bundle", &["vatra-model"]),
     ("vatra-formats", &["vatra-model"]),
     ("vatra-store", &["vatra-model"]),
     ("vatra-stream", &["vatra-model", "vatra-store"]),
-    ("vatra-projection", &["vatra-model", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"]),
+    (
+        "vatra-projection",
+        &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"],
+    ),
     ("vatra-mesh", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
     ("vatra-api", &["vatra-model", "vatra-formats", "vatra-stream", "vatra-store"]),
@@ -27,6 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "vatra-node",
         &[
             "vatra-model",
+            "vatra-seal",
             "vatra-record",
             "vatra-replica",
             "vatra-bundle",
@@ -40,12 +45,22 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "vatra",
-        &["vatra-model", "vatra-bundle", "vatra-formats", "vatra-store", "vatra-mesh", "vatra-api", "vatra-node"],
+        &[
+            "vatra-model",
+            "vatra-bundle",
+            "vatra-seal",
+            "vatra-formats",
+            "vatra-store",
+            "vatra-mesh",
+            "vatra-api",
+            "vatra-node",
+        ],
     ),
     (
         "chaos-tests",
         &[
             "vatra-model",
+            "vatra-seal",
             "vatra-record",
             "vatra-replica",
             "vatra-projection",
@@ -65,11 +80,14 @@ const HEAVY: &[(&str, &str)] = &[
     ("sled", "vatra-store"),
     ("quinn", "vatra-mesh"),
     ("axum", "vatra-api"),
+    ("hpke", "vatra-seal"),
+    ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
 ];
 
 /// The crates that do no IO.
-const SANS_IO: &[&str] = &["vatra-model", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats"];
+const SANS_IO: &[&str] =
+    &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats"];
 
 /// What must not be named in a crate that does no IO, tests beside the code apart.
 const IO_NAMES: &[&str] = &[

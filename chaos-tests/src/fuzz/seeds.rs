@@ -13,6 +13,7 @@ use vatra_model::{
     AudienceId, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, LogId,
     MemberCode, NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
 };
+use vatra_seal::{LogKey, Readers, SealedLog, public_key};
 
 /// Files that can be imported, one or two of each format.
 pub(super) const IMPORTS: &[&[u8]] = &[
@@ -71,6 +72,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         federation: "a federation".into(),
         members: vec![member],
         revocations: Vec::new(),
+        groups: Default::default(),
     };
     let sign = |epoch: &CharterEpoch| {
         let mut signed = SignedEpoch::draft(epoch.clone()).expect("a good epoch");
@@ -105,7 +107,7 @@ fn create() -> Create {
         Op::Add { set: "indicators".into(), key: "ip 192.0.2.1".into(), value: Value::Text("{}".into()) },
         set("starts", Value::Int(1_800_000_000_000)),
     ];
-    Create { kind: RecordKind::Alert, writers: vec![member()], naming: Naming::Nonce([8; 16]), ops }
+    Create { kind: RecordKind::Alert, writers: vec![member()], naming: Naming::Nonce([8; 16]), ops, audience: None }
 }
 
 /// The record that the changes are of.
@@ -119,12 +121,13 @@ pub(super) fn first_change() -> Change {
 }
 
 pub(super) fn changes() -> Vec<Change> {
-    let edit = |section, deps, ops| Change::Edit(Edit { record: record(), section, deps, ops });
+    let edit = |section, deps, ops| Change::Edit(Edit { record: record(), section, deps, ops, audience: None });
     let contact = Create {
         kind: RecordKind::Contact,
         writers: vec![member()],
         naming: Naming::External("urn:contact:1".into()),
         ops: vec![text("name", "Duty officer"), text("role", "duty")],
+        audience: None,
     };
     vec![
         first_change(),
@@ -142,6 +145,7 @@ pub(super) fn changes() -> Vec<Change> {
             incarnation: INCARNATION,
             audience: AudienceId::FEDERATION,
             previous: None,
+            sealing: None,
         }),
     ]
 }
@@ -256,4 +260,20 @@ pub(super) fn receipt() -> Vec<u8> {
 /// The bytes of good beacons' bodies.
 pub(super) fn beacon_bodies() -> Vec<Vec<u8>> {
     vec![codec::encode(&beacon()), codec::encode(&Beacon { certificate: None, complete: false, ..beacon() })]
+}
+
+/// The sealing key of the seeds' member.
+pub(super) const SEALING_SECRET: [u8; 32] = [5; 32];
+
+/// A sealed log of that member's.
+pub(super) fn sealed_log() -> SealedLog {
+    let audience = vec![member()].try_into().expect("one member");
+    let readers = Readers::with_keys(&audience, |_| Some(public_key(&SEALING_SECRET)));
+    SealedLog::new(LogKey::draw(&[6; 32], 0), Realm::OPS, vatra_model::LogId([7; 16]), readers)
+}
+
+/// Head and wraps of its entry 0, and a change of it.
+pub(super) fn sealed() -> Vec<Vec<u8>> {
+    let (log, sealing) = (sealed_log(), sealed_log().sealing());
+    vec![[sealing.head, sealing.wraps].concat(), log.seal(&mut Packer::new(), &changes()[0].encode())]
 }

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use vatra_bundle::{BundleReader, Part, ReadLimits, SignedReceipt};
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::Change;
+use vatra_model::change::{Change, LogSealing};
 use vatra_model::charter::{Charter, SignedEpoch};
 use vatra_model::entry::HEADER_LEN;
 use vatra_model::limits::{
@@ -17,9 +18,10 @@ use vatra_model::limits::{
 use vatra_model::pack::Packer;
 use vatra_model::schema::words::Tlp;
 use vatra_model::wire::{Beacon, Message, SignedBeacon};
-use vatra_model::{ChangeId, Entry, EntryHeader, Hlc, Public, SectionId, codec};
+use vatra_model::{ChangeId, Entry, EntryHeader, Hlc, Public, Realm, SectionId, codec};
 use vatra_record::{Applied, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
+use vatra_seal::{SealedLog, SealingKeys};
 
 use super::seeds;
 
@@ -42,11 +44,13 @@ pub enum Target {
     Saved,
     /// A file of another program, imported as alerts.
     Import,
+    /// Entry 0 of a sealed log, and a sealed change.
+    Sealed,
 }
 
 impl Target {
     /// All of them.
-    pub const ALL: [Target; 8] = [
+    pub const ALL: [Target; 9] = [
         Target::Entry,
         Target::Frame,
         Target::Change,
@@ -55,6 +59,7 @@ impl Target {
         Target::Bundle,
         Target::Saved,
         Target::Import,
+        Target::Sealed,
     ];
 
     /// Its name, and that of its folder in the corpus.
@@ -68,6 +73,7 @@ impl Target {
             Target::Bundle => "bundle",
             Target::Saved => "saved",
             Target::Import => "import",
+            Target::Sealed => "sealed",
         }
     }
 
@@ -88,6 +94,7 @@ impl Target {
             Target::Beacon => seeds::beacon_bodies(),
             Target::Bundle => vec![seeds::bundle(), seeds::receipt()],
             Target::Saved => vec![record_of(&[]).save(), record_of(&seeds::changes()).save()],
+            Target::Sealed => seeds::sealed(),
             Target::Import => seeds::IMPORTS.iter().map(|file| file.to_vec()).collect(),
         }
     }
@@ -118,7 +125,22 @@ impl Target {
             Target::Bundle => bundle(bytes),
             Target::Saved => saved(bytes),
             Target::Import => import(bytes),
+            Target::Sealed => sealed(bytes),
         }
+    }
+}
+
+/// Whatever opens is what was sealed.
+fn sealed(bytes: &[u8]) {
+    static LOG: LazyLock<SealedLog> = LazyLock::new(seeds::sealed_log);
+    if let Ok(change) = LOG.open(&mut Packer::new(), bytes) {
+        assert_eq!(change, seeds::changes()[0].encode());
+    }
+    let (head, wraps) = bytes.split_at(bytes.len().min(256));
+    let sealing = LogSealing { head: head.to_vec(), wraps: wraps.to_vec() };
+    let keys = SealingKeys::new([&seeds::SEALING_SECRET]);
+    if let Ok(log) = SealedLog::unwrap(&keys, (Realm::OPS, LOG.id(), LOG.audience_id()), seeds::member(), &sealing) {
+        assert_eq!(log.readers(), LOG.readers());
     }
 }
 

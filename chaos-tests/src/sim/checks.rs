@@ -13,6 +13,7 @@ pub mod s5_forks;
 pub mod s6_session;
 pub mod s7_causality;
 pub mod s8_stream;
+pub mod s9_sealed;
 
 pub mod l1_local_writes;
 pub mod l2_convergence;
@@ -33,8 +34,8 @@ use crate::sim::world::World;
 
 /// Codes of all invariants, as violations name them in parentheses.
 pub const CODES: &[&str] = &[
-    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S11", "S12", "L1", "L2", "L3", "L4", "R1", "R2", "R3", "R4", "O1",
-    "O4", "P2",
+    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "L1", "L2", "L3", "L4", "R1", "R2", "R3", "R4",
+    "O1", "O4", "P2",
 ];
 
 /// The code of the invariant that a violation is of.
@@ -54,6 +55,7 @@ pub fn all(world: &World) -> Vec<String> {
     found.extend(s5_forks::check(world));
     found.extend(s7_causality::check(world));
     found.extend(s8_stream::check(world));
+    found.extend(s9_sealed::check(world));
     found.extend(s11_revocation::check(world));
     found.extend(s12_clocks::check(world));
     found

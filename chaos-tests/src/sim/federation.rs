@@ -3,6 +3,7 @@
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Revocation, SignedEpoch};
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
+use vatra_seal::{SealingKeys, public_key};
 
 use crate::sim::chance;
 
@@ -28,6 +29,8 @@ pub struct Site {
     pub certificate: SignedCertificate,
     /// The charter beside its configuration.
     pub charter: Charter,
+    /// Secrets of the sealing keys that it starts with.
+    pub sealing: Vec<[u8; 32]>,
 }
 
 impl Federation {
@@ -47,6 +50,7 @@ impl Federation {
             federation: name.to_owned(),
             members: listed,
             revocations: Vec::new(),
+            groups: Default::default(),
         };
         let charter = Charter::found(signed(name, seed, members, epoch)).expect("all members have signed");
         let sites = (0..members).map(|index| site(name, seed, index, &charter)).collect();
@@ -88,6 +92,14 @@ impl Federation {
         self.charter.revoke(own).expect("the member's root has signed");
     }
 
+    /// A member replaces its sealing key; gives the new secret.
+    pub fn rekey(&mut self, site: usize) -> [u8; 32] {
+        let secret = chance::bytes(self.seed, &hex::encode(self.charter.state_hash()));
+        let root = root(&self.name, self.seed, site);
+        self.charter.rekey(code(site), public_key(&secret), &root, WallMs(0)).expect("the member's root signs");
+        secret
+    }
+
     /// A member certifies a node of another one as its own, which it needs nobody's consent for.
     pub(crate) fn claim(&self, member: MemberCode, node: &NodeCertificate) -> SignedCertificate {
         let index = self.sites.iter().position(|site| site.member == member).expect("it has a site");
@@ -100,6 +112,18 @@ fn root(name: &str, seed: u64, index: usize) -> Secret {
     Secret::from_seed(&chance::bytes(seed, &format!("{name} root {index}")))
 }
 
+impl Site {
+    /// The sealing keys that it starts with.
+    #[must_use]
+    pub fn sealing_keys(&self) -> SealingKeys {
+        SealingKeys::new(&self.sealing)
+    }
+}
+
+fn sealing_secret(name: &str, seed: u64, index: usize) -> [u8; 32] {
+    chance::bytes(seed, &format!("{name} sealing {index}"))
+}
+
 fn code(index: usize) -> MemberCode {
     format!("M{index:02}").parse().expect("a letter and two digits are a code")
 }
@@ -110,7 +134,7 @@ fn listed(name: &str, seed: u64, index: usize) -> CharterMember {
         name: format!("Centre {index}"),
         role: MemberRole::Member,
         root: root(name, seed, index).root_key(),
-        sealing: chance::bytes(seed, &format!("{name} sealing {index}")),
+        sealing: public_key(&sealing_secret(name, seed, index)),
         addresses: Vec::new(),
     }
 }
@@ -135,5 +159,12 @@ fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
         serial: 1,
     };
     let certificate = certificate.sign(&root(name, seed, index)).expect("the names are good");
-    Site { secret, key, member: code(index), certificate, charter: charter.clone() }
+    Site {
+        secret,
+        key,
+        member: code(index),
+        certificate,
+        charter: charter.clone(),
+        sealing: vec![sealing_secret(name, seed, index)],
+    }
 }

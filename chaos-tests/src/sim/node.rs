@@ -8,7 +8,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse, Want};
 use vatra_model::{CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec};
 use vatra_node::core::boot::CoreConfig;
-use vatra_node::core::{CoreInput, NodeCore, Output};
+use vatra_node::core::{CoreInput, NodeCore, Output, Sealing};
 use vatra_node::health::metrics::Metrics;
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
@@ -168,6 +168,7 @@ impl Node {
             charter: self.site.charter.clone(),
             certificates,
             software: "simulated".into(),
+            sealing: Sealing { keys: self.site.sealing_keys(), hold: Vec::new() },
             seed: chance::bytes(seed, &format!("{name} core")),
             crash_marker: CrashMarker::default(),
             metrics: Arc::new(Metrics::register(&mut Registry::default())),

@@ -156,6 +156,7 @@ fn chunks_of_automerge_are_refused_or_mere_text() {
         let text: String = chunk.iter().map(|byte| char::from(*byte)).collect();
         let op = Op::Set { field: "title".into(), value: Value::Text(text.clone()) };
         let edit = vatra_model::change::Edit {
+            audience: None,
             record: vatra_model::RecordId([1; 16]),
             section: vatra_model::SectionId::Core,
             deps: Vec::new(),

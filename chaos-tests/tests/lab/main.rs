@@ -20,6 +20,8 @@ mod relays;
 mod reload;
 mod restarts;
 mod revocations;
+mod sealing;
+mod secrecy;
 mod site;
 mod sneakernet;
 mod stores;

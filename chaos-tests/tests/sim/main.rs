@@ -10,6 +10,7 @@ mod meshes;
 mod nodes;
 mod parts;
 mod scenarios;
+mod sealing;
 mod spread;
 mod thin;
 mod trust;

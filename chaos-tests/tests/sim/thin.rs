@@ -3,7 +3,7 @@
 use chaos_tests::sim::chance;
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::wire::{Hello, Message, PROTOCOL_VERSION};
-use vatra_model::{AudienceId, Class, LogId, MonoMs};
+use vatra_model::{Class, LogId, MonoMs};
 use vatra_replica::{Cost, Input};
 
 /// 64 kbit/s and 1.2 s there and back, one packet in a hundred lost.
@@ -53,12 +53,8 @@ fn a_flash_overtakes_a_hundred_megabytes_on_every_hop() {
             // Bytes that do not compress.
             let change: Vec<u8> =
                 (0..2_000_u64).flat_map(|part| chance::bytes(seed ^ (number << 20) ^ part, "bulk")).collect();
-            let publication = Input::Publish {
-                audience: AudienceId::FEDERATION,
-                token: (1 << 40) | number,
-                class: Class::Bulk,
-                changes: vec![change],
-            };
+            let publication =
+                Input::Publish { readers: None, token: (1 << 40) | number, class: Class::Bulk, changes: vec![change] };
             world.feed(0, publication);
             world.run_for(20);
         }

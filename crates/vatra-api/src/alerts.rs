@@ -13,6 +13,7 @@ use vatra_model::{RecordId, RecordKind};
 use vatra_stream::FILTER_KEYS;
 
 use crate::api::{Api, Call, json_response, to_json_response};
+use crate::audiences::refuse_patch;
 use crate::auth::Caller;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_PIECE_BYTES, REASON_CHARS_MAX};
 use crate::pages::{self, Piece, ReadPiece};
@@ -27,9 +28,14 @@ use crate::service::{
 const VERSIONS_MAX: usize = 16;
 
 pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    call.no_parameters()?;
+    let mut parameters = call.parameters()?;
+    let is_preview = parameters.take_flag("preview")?;
+    parameters.finish(&["preview"])?;
     let nonce = call.nonce()?;
     let draft = AlertDraft::from_json(&call.json_body().await?)?;
+    if is_preview {
+        return Ok(to_json_response(StatusCode::OK, &call.service().preview_alert(&call.caller, draft).await?));
+    }
     let receipt =
         create_one(call.service(), &call.caller, NewAlert { draft, nonce, known: Known::Keep }, IfMatch::default())
             .await?;
@@ -88,7 +94,7 @@ pub(crate) async fn update<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     call.no_parameters()?;
     let id = call.record()?;
     let if_match = if_match(call.request.headers())?;
-    let patch = AlertPatch::from_json(&call.json_body().await?)?;
+    let patch = AlertPatch::from_json(&call.json_body().await?).map_err(refuse_patch)?;
     let service = call.service();
     let outcome = service.update_alert(&call.caller, id, patch, if_match.clone()).await;
     answer_change(&if_match, outcome, || service.alert(id)).await

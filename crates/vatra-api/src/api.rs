@@ -33,8 +33,8 @@ use crate::server::Connection;
 use crate::service::Service;
 use crate::shares::{Pool, Share};
 use crate::{
-    alerts, bulk, bundles, claims, console, contacts, desk, doctor, health, indicators, links, login, logs, openapi,
-    readers, reload, streams,
+    alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, health, indicators, links, login, logs,
+    openapi, readers, reload, streams,
 };
 
 /// What may be set about the API.
@@ -333,6 +333,8 @@ impl<S: Service> Call<S> {
             Operation::RespondToAlert => alerts::respond(self).await,
             Operation::CancelAlert => alerts::close(self, crate::Closing::Cancel).await,
             Operation::ResolveAlert => alerts::close(self, crate::Closing::Resolve).await,
+            Operation::ReaddressAlert => audiences::readdress(self).await,
+            Operation::ListAudiences => audiences::list(self).await,
             Operation::ClaimAlert => claims::claim(self).await,
             Operation::ReleaseAlert => claims::release(self).await,
             Operation::ReadAlertIndicators => indicators::list(self).await,

@@ -11,6 +11,7 @@ use axum::http::header::AUTHORIZATION;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConditionallySelectable, ConstantTimeEq};
 use tokio::sync::watch;
+use vatra_model::MemberCode;
 use vatra_model::schema::words::Tlp;
 
 use crate::problem::Problem;
@@ -77,6 +78,8 @@ pub struct Token {
     pub role: Role,
     /// The strictest label that the caller may read.
     pub clearance: Tlp,
+    /// The only members for which the caller may make records; all when `None`.
+    pub may_address: Option<Vec<MemberCode>>,
 }
 
 impl fmt::Debug for Token {
@@ -91,6 +94,7 @@ pub struct Caller {
     name: Arc<str>,
     role: Role,
     clearance: Tlp,
+    may_address: Option<Arc<[MemberCode]>>,
     /// Closed when the token is taken back or changed.
     token: Option<watch::Receiver<()>>,
 }
@@ -99,7 +103,7 @@ impl Caller {
     /// A caller that the API need not ask for a token, such as a test's.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
-        Caller { name: name.into(), role, clearance, token: None }
+        Caller { name: name.into(), role, clearance, may_address: None, token: None }
     }
 
     /// Its name in the configuration.
@@ -123,6 +127,12 @@ impl Caller {
     #[must_use]
     pub fn clearance(&self) -> Tlp {
         self.clearance
+    }
+
+    /// The only members for which it may make records; all when `None`.
+    #[must_use]
+    pub fn may_address(&self) -> Option<&[MemberCode]> {
+        self.may_address.as_deref()
     }
 
     /// Resolves when the caller's token is taken back or changed: what it was admitted to then ends.
@@ -259,7 +269,11 @@ impl TokenEntry {
         let caller = Caller::new(&token.name, token.role, token.clearance);
         TokenEntry {
             sha256: token.sha256,
-            caller: Caller { token: Some(receiver), ..caller },
+            caller: Caller {
+                token: Some(receiver),
+                may_address: token.may_address.as_deref().map(Arc::from),
+                ..caller
+            },
             allowance: Mutex::new(Allowance::new(rate)),
             _token: sender,
         }
@@ -269,6 +283,7 @@ impl TokenEntry {
     fn has(&self, token: &Token) -> bool {
         let Caller { name, role, clearance, .. } = &self.caller;
         (self.sha256, &**name, *role, *clearance) == (token.sha256, &*token.name, token.role, token.clearance)
+            && self.caller.may_address() == token.may_address.as_deref()
     }
 
     fn spend(&self, rate: Rate) -> Result<(), Problem> {
@@ -306,7 +321,13 @@ mod tests {
     use super::*;
 
     fn token(name: &str, text: &str, role: Role) -> Token {
-        Token { name: name.to_owned(), sha256: Sha256::digest(text).into(), role, clearance: Tlp::Green }
+        Token {
+            name: name.to_owned(),
+            sha256: Sha256::digest(text).into(),
+            role,
+            clearance: Tlp::Green,
+            may_address: None,
+        }
     }
 
     fn authenticator(burst: u32) -> Authenticator {

@@ -21,8 +21,8 @@ use futures::stream::FuturesOrdered;
 use http_body_util::BodyExt;
 use schemars::JsonSchema;
 use serde::Serialize;
-use vatra_model::RecordId;
 use vatra_model::draft::AlertDraft;
+use vatra_model::{MemberCode, RecordId};
 
 use self::answers::{AnswerSender, answer_queue};
 use self::lines::{Line, Splitter};
@@ -323,6 +323,9 @@ pub(crate) struct BulkLine<'a> {
     /// With `update`: fields that stayed as people here wrote them.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     kept: &'a [String],
+    /// Members of the audience that cannot open it.
+    #[serde(skip_serializing_if = "<[MemberCode]>::is_empty")]
+    without_key: &'a [MemberCode],
     /// Why the line was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<&'a Problem>,
@@ -330,7 +333,7 @@ pub(crate) struct BulkLine<'a> {
 
 impl BulkLine<'_> {
     fn refused(line: u64, problem: &Problem) -> BulkLine<'_> {
-        BulkLine { line, id: None, created: None, changed: None, kept: &[], problem: Some(problem) }
+        BulkLine { line, id: None, created: None, changed: None, kept: &[], without_key: &[], problem: Some(problem) }
     }
 
     /// Short, as there may be many.
@@ -341,6 +344,7 @@ impl BulkLine<'_> {
             created: Some(receipt.created),
             changed: (known == Known::Update).then_some(receipt.changed),
             kept: &receipt.kept,
+            without_key: &receipt.without_key,
             problem: None,
         }
     }

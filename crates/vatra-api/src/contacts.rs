@@ -7,6 +7,7 @@ use vatra_model::draft::{ContactDraft, ContactPatch};
 
 use crate::alerts::{answer_change, created, if_match, one_view};
 use crate::api::Call;
+use crate::audiences::refuse_patch;
 use crate::pages;
 use crate::problem::Problem;
 use crate::service::{ListQuery, NewContact, Service};
@@ -36,7 +37,7 @@ pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem>
 pub(crate) async fn update<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     let id = call.record()?;
-    let patch = ContactPatch::from_json(&call.json_body().await?)?;
+    let patch = ContactPatch::from_json(&call.json_body().await?).map_err(refuse_patch)?;
     let if_match = if_match(call.request.headers())?;
     let service = call.service();
     let outcome = service.update_contact(&call.caller, id, patch, if_match.clone()).await;

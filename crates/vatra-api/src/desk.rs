@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use vatra_model::schema::contact_parts::Phone;
 use vatra_model::schema::words::{Assessment, Severity, Tlp};
-use vatra_model::{MemberCode, NodeKey, RecordId, WallMs};
+use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::api::{Api, Call, to_json_response};
 use crate::auth::Caller;
@@ -51,6 +51,10 @@ pub struct CharterStatus {
     pub hash: String,
     /// Its members, by code.
     pub members: Vec<NamedMember>,
+    /// Sets of members that an audience can name as `@name`.
+    pub groups: BTreeMap<String, Audience>,
+    /// Hash of the first epoch: what tells federations apart.
+    pub founding_hash: String,
 }
 
 /// A member as the charter names it.
@@ -62,6 +66,8 @@ pub struct NamedMember {
     pub name: String,
     /// `member`, or `observer`: reads and relays only.
     pub role: &'static str,
+    /// The public key to which records for it are sealed now, hexadecimal.
+    pub sealing_key: String,
 }
 
 /// How far an alert has come at a member.

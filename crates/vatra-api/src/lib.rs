@@ -12,6 +12,7 @@ mod server;
 
 mod alerts;
 mod answers;
+mod audiences;
 mod bulk;
 mod bundles;
 mod claims;
@@ -45,6 +46,7 @@ mod problem;
 mod shares;
 
 pub use api::{Api, ApiConfig};
+pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressOrder, Readdressed};
 pub use auth::{Caller, Role, Token};
 pub use bundles::{
     BundleDownload, BundleIntake, BundleMaker, BundleOrder, BundlePiece, BundleProgress, BundleReason, BundleStage,

@@ -136,6 +136,8 @@ pub struct Reach {
 pub struct MemberReach {
     /// The member.
     pub member: MemberCode,
+    /// Whether it can read the record; else it only relays it. Readers are listed first.
+    pub reads: bool,
     /// Whether a node of it has said that it holds everything of the record that this node holds.
     pub holds: bool,
     /// Its nodes that said so.

@@ -79,6 +79,7 @@ routes! {
     PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert "Give this member's answer to an alert"
     POST "/api/v1/alerts/{id}/cancel" WRITE CancelAlert "Withdraw an alert"
     POST "/api/v1/alerts/{id}/resolve" WRITE ResolveAlert "Close an alert: what it warned of is over"
+    POST "/api/v1/alerts/{id}/readdress" WRITE ReaddressAlert "Give an alert to other readers: a new one takes its place"
     POST "/api/v1/alerts/{id}/claim" WRITE ClaimAlert "Take an alert: nobody else of this site has it then"
     DELETE "/api/v1/alerts/{id}/claim" WRITE ReleaseAlert "Let go of an alert"
     GET "/api/v1/alerts/{id}/indicators" READ ReadAlertIndicators "Read all indicators of an alert"
@@ -95,6 +96,7 @@ routes! {
     GET "/api/v1/duty" READ ReadDuty
         "See what a duty desk has to know: what is new, not delivered, not answered, and whom to call"
     GET "/api/v1/claims" READ ListClaims "See who of this site has which alert"
+    GET "/api/v1/audiences" READ ListAudiences "See the audiences that this node reads, with their digests"
     GET "/api/v1/charter" READ ReadCharter "Read the charter in force"
     GET "/api/v1/mesh" READ ReadMesh "See how the nodes of the mesh are linked"
     POST "/api/v1/login-codes" READ OfferLogin

@@ -14,6 +14,7 @@ use vatra_model::{
 };
 use vatra_stream::{Cursor, Filter, Start};
 
+use crate::audiences::{AudienceStatus, Preview, ReaddressOrder, Readdressed};
 use crate::auth::Caller;
 use crate::bundles::{BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload};
 use crate::claims::{Claim, ClaimOrder, ClaimedAlert};
@@ -40,6 +41,25 @@ pub trait Service: Send + Sync + 'static {
         alerts: Vec<NewAlert>,
         if_match: IfMatch,
     ) -> impl Future<Output = Vec<Result<Receipt, Refusal>>> + Send;
+
+    /// Who would be able to read an alert; writes nothing.
+    fn preview_alert(
+        &self,
+        caller: &Caller,
+        draft: AlertDraft,
+    ) -> impl Future<Output = Result<Preview, Refusal>> + Send;
+
+    /// Makes an alert anew for other readers and ends the old one, in one batch.
+    fn readdress_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        order: ReaddressOrder,
+        if_match: IfMatch,
+    ) -> impl Future<Output = Result<Readdressed, Refusal>> + Send;
+
+    /// The audiences of the records that a reader may know of.
+    fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, Refusal>> + Send;
 
     /// Changes fields of an alert's core.
     fn update_alert(
@@ -292,6 +312,9 @@ pub struct Receipt {
     /// Fields that stayed as people here wrote them although the alert's source changed them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
+    /// Members of the audience that cannot open it: they are held back, have left, or have no usable sealing key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub without_key: Vec<MemberCode>,
 }
 
 /// How an alert ends.

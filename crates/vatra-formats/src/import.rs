@@ -119,6 +119,8 @@ pub struct ImportDefaults {
     pub class: Option<Class>,
     /// Writers of the alerts. Empty: their owner alone.
     pub writers: Vec<MemberCode>,
+    /// Who alone may read the alerts, as a draft names them. With it, what is AMBER, RED or unlabelled is taken too.
+    pub audience: Option<Vec<String>>,
 }
 
 /// One item of a file.

@@ -17,6 +17,7 @@ use keys::KEY_TYPE;
 use read::Parts;
 use write::{encode_create, encode_edit, encode_open};
 
+use crate::audience::Audience;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
@@ -98,6 +99,8 @@ pub struct Create {
     pub naming: Naming,
     /// First values.
     pub ops: Vec<Op>,
+    /// The audience of its log; `None` for the federation. It is not encoded: see [`Change::within`].
+    pub audience: Option<Audience>,
 }
 
 /// A change of one section of a record.
@@ -111,6 +114,8 @@ pub struct Edit {
     pub deps: Vec<ChangeId>,
     /// What changes, in order.
     pub ops: Vec<Op>,
+    /// The audience of its log, as of a [`Create`].
+    pub audience: Option<Audience>,
 }
 
 /// One step of a create or an edit, on a flat key.
@@ -156,6 +161,17 @@ pub struct LogOpen {
     pub audience: AudienceId,
     /// The same audience's log of the origin's previous incarnation, as far as the origin knows it.
     pub previous: Option<PreviousLog>,
+    /// How the readers of a sealed log get its key.
+    pub sealing: Option<LogSealing>,
+}
+
+/// What entry 0 of a sealed log has for its readers; `vatra-seal` makes and reads it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSealing {
+    /// The log key, wrapped for each reader.
+    pub wraps: Vec<u8>,
+    /// The list of readers, sealed under that key.
+    pub head: Vec<u8>,
 }
 
 /// What an origin knew of its previous log when it opened a new one.
@@ -191,7 +207,8 @@ pub enum ChangeError {
 ///
 /// `SHA-256("vatra record v1" || kind u8 || owner [8] || writer count u8 || writers [8 each] || naming tag u8 || naming)[..16]`,
 /// naming tag 0 with the nonce or 1 with the external id. So a creation can neither be forged by another
-/// member nor collide, and importing the same foreign object twice makes one record.
+/// member nor collide, and importing the same foreign object twice makes one record. In a sealed log the label is
+/// `vatra record v2` and the audience's name follows it.
 #[must_use]
 pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     let writers: Vec<u8> = create.writers.iter().flat_map(MemberCode::padded).collect();
@@ -201,7 +218,11 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     };
     let count = u8::try_from(create.writers.len()).unwrap_or(u8::MAX);
     let head = [create.kind as u8];
-    RecordId(digest16("vatra record v1", &[&head, &owner.padded(), &[count], &writers, &[tag], naming]))
+    let (label, name) = match &create.audience {
+        None => ("vatra record v1", Vec::new()),
+        Some(audience) => ("vatra record v2", audience.name().to_vec()),
+    };
+    RecordId(digest16(label, &[&name, &head, &owner.padded(), &[count], &writers, &[tag], naming]))
 }
 
 /// The time that a register's value is; `None` for other values.
@@ -214,6 +235,24 @@ pub fn wall_time(value: &Value) -> Option<WallMs> {
 }
 
 impl Change {
+    /// The change as it counts in a log of this audience.
+    #[must_use]
+    pub fn within(mut self, of_log: &Audience) -> Change {
+        if let Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) = &mut self {
+            *audience = Some(of_log.clone());
+        }
+        self
+    }
+
+    /// The audience in whose log the change belongs; `None` for the federation.
+    #[must_use]
+    pub fn audience(&self) -> Option<&Audience> {
+        match self {
+            Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) => audience.as_ref(),
+            Change::Open(_) | Change::Unknown { .. } => None,
+        }
+    }
+
     /// When the change was made, by its maker's clock, given the stamp of its entry.
     #[must_use]
     pub fn made_at(&self, stamp: Hlc) -> WallMs {

@@ -8,6 +8,7 @@ mod ended;
 mod epoch;
 mod merging;
 mod own;
+mod rekey;
 
 use minicbor::Encoder;
 use sha2::{Digest, Sha256};
@@ -37,6 +38,12 @@ pub const REVOCATIONS_MAX: usize = 256;
 pub const REVOCATION_LOGS_MAX: usize = 64;
 /// Revocations that one member signed alone, until an epoch takes them in.
 pub const OWN_REVOCATIONS_MAX: usize = 32;
+/// Sealing keys that one member named alone; older ones are forgotten.
+pub const REKEYS_MAX: usize = 16;
+/// Groups in one epoch.
+pub const GROUPS_MAX: usize = 64;
+/// Longest name of a group in bytes.
+pub const GROUP_NAME_BYTES_MAX: usize = 32;
 
 /// A chain of epochs, each checked against the one before.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +53,8 @@ pub struct Charter {
     own: Vec<OwnRevocation>,
     /// What all of these say of revoked keys, together.
     ended: ended::Ended,
+    /// Sealing keys that members named alone, in order.
+    rekeys: Vec<rekey::Rekey>,
 }
 
 /// A charter or a change to it does not hold. Nothing was changed.
@@ -84,6 +93,9 @@ pub enum CharterError {
     /// A revocation that a member signed alone does not hold.
     #[error("revocation by {member}: {problem}")]
     Own { member: MemberCode, problem: String },
+    /// A sealing key that a member named alone does not hold.
+    #[error("the new sealing key of {member} is not signed by the root key that the charter gives it")]
+    Rekey { member: MemberCode },
     /// The chain has another epoch in a place than the one that is known.
     #[error("charter epoch {epoch} is another than the one in force here")]
     Diverged {
@@ -115,7 +127,7 @@ impl Charter {
         check_votes(&first, &first.epoch)?;
         let mut ended = ended::Ended::default();
         ended.add(&first.epoch);
-        Ok(Charter { epochs: vec![first], own: Vec::new(), ended })
+        Ok(Charter { epochs: vec![first], own: Vec::new(), ended, rekeys: Vec::new() })
     }
 
     /// Appends the next epoch.
@@ -132,6 +144,7 @@ impl Charter {
         check_votes(&next, &last.epoch)?;
         self.ended.add(&next.epoch);
         self.epochs.push(next);
+        self.keep_valid_rekeys(self.rekeys.clone());
         self.own.retain(|own| !self.ended.covers(&own.revocation, Some(own.member)));
         Ok(())
     }
@@ -215,12 +228,15 @@ impl Charter {
     /// Hash of all that the charter says, revocations by members alone included.
     #[must_use]
     pub fn state_hash(&self) -> [u8; 32] {
-        if self.own.is_empty() {
+        if self.own.is_empty() && self.rekeys.is_empty() {
             return self.hash();
         }
         let mut hash = Sha256::new_with_prefix(self.hash());
         for own in &self.own {
             hash.update(encoded(|e| own.encode(e)));
+        }
+        for rekey in &self.rekeys {
+            hash.update(encoded(|e| rekey.encode(e)));
         }
         hash.finalize().into()
     }
@@ -305,15 +321,16 @@ impl Charter {
         self.ended.end_of(member, key, log)
     }
 
-    /// The charter as CBOR: `[signed epoch bytes, .., own revocation, ..]`.
+    /// The charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encoded(|e| {
-            e.array((self.epochs.len() + self.own.len()) as u64)?;
+            e.array((self.epochs.len() + self.own.len() + self.rekeys.len()) as u64)?;
             for epoch in &self.epochs {
                 e.bytes(&epoch.encode())?;
             }
-            self.own.iter().try_for_each(|own| own.encode(e))
+            self.own.iter().try_for_each(|own| own.encode(e))?;
+            self.rekeys.iter().try_for_each(|rekey| rekey.encode(e))
         })
     }
 }

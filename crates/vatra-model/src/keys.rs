@@ -28,6 +28,8 @@ pub const LABEL_CERTIFICATE: &str = "vatra certificate v1";
 pub const LABEL_CHARTER: &str = "vatra charter v1";
 /// Label under which members revoke keys of their own nodes.
 pub const LABEL_REVOCATION: &str = "vatra revocation v1";
+/// Label under which members replace their own sealing keys.
+pub const LABEL_REKEY: &str = "vatra rekey v1";
 /// Label under which the manifest and the end of a bundle are signed.
 pub const LABEL_BUNDLE: &str = "vatra bundle v1";
 /// Label under which receipts and frontier files are signed.

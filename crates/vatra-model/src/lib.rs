@@ -13,6 +13,7 @@ pub mod keys;
 pub mod certificate;
 pub mod charter;
 
+pub mod audience;
 pub mod change;
 pub mod entry;
 pub mod limits;
@@ -32,6 +33,7 @@ pub mod pack;
 
 mod cbor;
 
+pub use audience::Audience;
 pub use change::{Change, ChangeError, Create, Edit, Naming, Op, RecordKind, SectionId, Value, record_id};
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, Slot};

@@ -60,3 +60,6 @@ pub const FRAME_ENTRIES_MAX: usize = 4096;
 pub const BEACON_BYTES_MAX: usize = 128 * 1024;
 /// Software version in a hello.
 pub const SOFTWARE_BYTES_MAX: usize = 128;
+
+/// Audiences that a node writes to in one incarnation.
+pub const AUDIENCES_MAX: usize = 32;

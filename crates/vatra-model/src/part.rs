@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use crate::audience::Audience;
 use crate::change::{Create, Naming, RecordKind, record_id};
 use crate::ids::{MemberCode, RecordId};
 
@@ -55,8 +56,9 @@ pub struct NamedPart {
 
 /// Id of a part. Its writers are those of the alert, so nobody else can make or change it.
 #[must_use]
-pub fn part_id(name: PartName, writers: &[MemberCode], owner: MemberCode) -> RecordId {
-    let create = Create { kind: RecordKind::Part, writers: writers.to_vec(), naming: name.naming(), ops: Vec::new() };
+pub fn part_id(name: PartName, writers: &[MemberCode], owner: MemberCode, audience: Option<Audience>) -> RecordId {
+    let create =
+        Create { kind: RecordKind::Part, writers: writers.to_vec(), naming: name.naming(), ops: Vec::new(), audience };
     record_id(owner, &create)
 }
 

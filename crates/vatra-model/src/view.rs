@@ -24,6 +24,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest as _, Sha256};
 
+use crate::audience::Audience;
 use crate::change::RecordKind;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::texts::inline_schema;
@@ -79,6 +80,16 @@ impl View {
             View::Alert(alert) => alert.owner,
             View::Contact(contact) => contact.owner,
             View::Part(part) => part.owner,
+        }
+    }
+
+    /// Who may read the record; `None` for the federation.
+    #[must_use]
+    pub fn audience(&self) -> Option<&Audience> {
+        match self {
+            View::Alert(alert) => alert.audience.as_ref(),
+            View::Contact(contact) => contact.audience.as_ref(),
+            View::Part(part) => part.audience.as_ref(),
         }
     }
 
@@ -157,10 +168,16 @@ impl View {
         bytes
     }
 
-    /// What the record adds to the digest of all views: `SHA-256(record id || canonical bytes)`.
+    /// What the record adds to the federation's digest: `SHA-256(record id || canonical bytes)`, or nothing if it is sealed.
     #[must_use]
     pub fn digest_item(&self) -> [u8; 32] {
-        Digest::item(self.id(), &self.canonical_bytes())
+        self.digest_item_of(&self.canonical_bytes())
+    }
+
+    /// The same where its canonical bytes are at hand.
+    #[must_use]
+    pub fn digest_item_of(&self, canonical: &[u8]) -> [u8; 32] {
+        if self.audience().is_some() { [0; 32] } else { Digest::item(self.id(), canonical) }
     }
 
     /// The few facts by which lists and filters choose.

@@ -10,6 +10,7 @@ mod error;
 mod file;
 pub mod keys;
 mod kind;
+pub mod sealing;
 mod source;
 mod tokens;
 mod values;
@@ -35,6 +36,7 @@ pub use self::kind::FileKind;
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind};
+use crate::core::Sealing;
 
 /// Name of the configuration file in a node directory.
 pub const CONFIG_FILE: &str = "node.toml";
@@ -66,6 +68,8 @@ pub struct NodeConfig {
     pub charter: Charter,
     /// That file; a running node keeps it up to date.
     pub charter_file: PathBuf,
+    /// Its sealing keys, and section `[sealing]`.
+    pub sealing: Sealing,
     /// Where and how links are made.
     pub mesh: MeshConfig,
     /// Where the API is served and to whom.
@@ -130,6 +134,8 @@ pub struct TokenConfig {
     pub role: TokenRole,
     /// The most restricted label that the caller may read.
     pub tlp: Tlp,
+    /// The only members for which the caller may make records; all when `None`.
+    pub may_address: Option<Vec<MemberCode>>,
 }
 
 /// Section `[store]`.
@@ -228,6 +234,7 @@ impl NodeConfig {
         TokensFile::read(dir)?.add_to(&mut api.tokens)?;
         Ok(NodeConfig {
             dir: dir.to_owned(),
+            sealing: Sealing { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
             mesh: file.mesh()?,
             api,
             store: file.store(dir)?,

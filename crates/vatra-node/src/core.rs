@@ -13,6 +13,7 @@ mod imports;
 mod indicators;
 pub mod local;
 mod retelling;
+mod sealing;
 mod writing;
 
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use self::calls::Calls;
 pub use self::disk::NodeDisk;
 pub use self::imports::{Holdings, ImportResult};
 use self::local::{LocalOp, LocalResult, Terms};
+pub use self::sealing::{Readdress, Sealing};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 
@@ -286,6 +288,7 @@ impl NodeCore {
     pub fn place(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
         let frontier = self.replica.frontier();
         let mut heights: BTreeMap<LogId, u64> = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
+        heights.retain(|log, _| !self.projector.has_closed_entries(log));
         for waiting in pending::all(&self.views().reader.snapshot()?)? {
             heights.entry(waiting.log).and_modify(|height| *height = waiting.seq.0.min(*height));
         }

@@ -11,12 +11,14 @@ pub mod mesh_metrics;
 pub mod metrics;
 mod others;
 mod roster;
+mod sealing;
 mod stopped;
 
 pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, Traffic, old_copies, space_of,
 };
 pub(crate) use self::roster::RosterContact;
+pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, examine};
 
 use vatra_api::{Diagnosis, Finding, Gravity, RunState, Standing};
@@ -37,6 +39,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     here::judge(facts, &mut found);
     others::judge(facts, &mut found);
     roster::judge(facts, &mut found);
+    sealing::judge(&facts.sealing, &mut found);
     if facts.lacks_site_quorum && !facts.is_settling() {
         let what = "this node reaches no majority of its site: alerts go on, but claims and named readers are refused";
         let remedy = "start the site's other nodes; revoke one that is gone for good with `vatra node revoke`";

@@ -255,7 +255,7 @@ impl Node {
             links,
             trust,
             charter_news: Notify::new(),
-            listing: Arc::new(RwLock::new(Listing::load(reader)?)),
+            listing: Arc::new(RwLock::new(Listing::load(core.views())?)),
             recent: Arc::new(Recent::at(end)),
             views: core.views().clone(),
             metrics,

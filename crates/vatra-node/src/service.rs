@@ -1,5 +1,6 @@
 //! The node as the API sees it: writes go to the driver, reads to snapshots of the store.
 
+mod audiences;
 mod bundles;
 mod desk;
 mod doctor;
@@ -19,15 +20,15 @@ use std::sync::PoisonError;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller, CharterStatus, Claim, ClaimOrder,
-    ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty, HistoryItem, HistoryQuery, Identity,
-    IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery, MeshStatus, NamedMember, NewAlert,
-    NewContact, Page, Reach, Reader, Readiness, Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status,
-    ViewJson,
+    AudienceStatus, BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller, CharterStatus,
+    Claim, ClaimOrder, ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty, HistoryItem,
+    HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery, MeshStatus,
+    NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Reader, Readiness, Receipt,
+    Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
 };
 use vatra_mesh::Mesh;
 use vatra_model::charter::CharterMember;
-use vatra_model::draft::{AlertCreates, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
+use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_parts::TimelineEntry;
 use vatra_model::schema::words::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
@@ -36,6 +37,7 @@ use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 use vatra_stream::{Cursor, Start, StoreId};
 
+use self::audiences::check_clearance;
 use crate::bundles::Bundles;
 use crate::config::NodeConfig;
 use crate::core::boot::random;
@@ -193,8 +195,10 @@ impl Service for NodeService {
         let mut answers: Vec<Option<Result<Receipt, Refusal>>> = vec![None; alerts.len()];
         let mut ops = Vec::with_capacity(alerts.len());
         let mut places = Vec::with_capacity(alerts.len());
-        for (place, alert) in alerts.into_iter().enumerate() {
-            match create_op(self.inner.member, alert) {
+        for (place, mut alert) in alerts.into_iter().enumerate() {
+            let allowed = check_clearance(caller, Some(&alert.draft.tlp))
+                .and_then(|()| self.resolve(caller, &mut alert.draft.audience));
+            match allowed.and_then(|_| create_op(self.inner.member, alert)) {
                 Ok(op) => {
                     ops.push(op);
                     places.push(place);
@@ -211,6 +215,24 @@ impl Service for NodeService {
         answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(stopping()))).collect()
     }
 
+    async fn preview_alert(&self, caller: &Caller, draft: AlertDraft) -> Result<Preview, Refusal> {
+        self.preview_of(caller, draft).await
+    }
+
+    async fn readdress_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        order: ReaddressOrder,
+        if_match: IfMatch,
+    ) -> Result<Readdressed, Refusal> {
+        self.readdress(caller, id, order, if_match).await
+    }
+
+    async fn audiences(&self, clearance: Tlp) -> Result<Vec<AudienceStatus>, Refusal> {
+        self.read(move |inner| audiences::sums(inner, clearance)).await
+    }
+
     async fn update_alert(
         &self,
         caller: &Caller,
@@ -218,6 +240,7 @@ impl Service for NodeService {
         patch: AlertPatch,
         if_match: IfMatch,
     ) -> Result<Receipt, Refusal> {
+        check_clearance(caller, patch.tlp.as_new())?;
         self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
     }
 
@@ -247,7 +270,9 @@ impl Service for NodeService {
         self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
     }
 
-    async fn create_contact(&self, caller: &Caller, contact: NewContact) -> Result<Receipt, Refusal> {
+    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, Refusal> {
+        check_clearance(caller, Some(&contact.draft.tlp.unwrap_or(Tlp::Green)))?;
+        self.resolve(caller, &mut contact.draft.audience)?;
         let class = contact.draft.class();
         let nonce = nonce(contact.nonce)?;
         let create = contact.draft.into_create(self.inner.member, nonce)?;
@@ -262,6 +287,7 @@ impl Service for NodeService {
         patch: ContactPatch,
         if_match: IfMatch,
     ) -> Result<Receipt, Refusal> {
+        check_clearance(caller, patch.tlp.as_new())?;
         self.call_one(LocalOp::PatchContact { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
     }
 
@@ -351,7 +377,7 @@ impl Service for NodeService {
 
     async fn status(&self, caller: &Caller) -> Result<Status, Refusal> {
         let mut status = self.report().await?;
-        if !reads_all(caller) {
+        if caller.clearance() < Tlp::Red {
             let clearance = caller.clearance();
             let counts = self.read(move |inner| Ok(lists::counts(inner, clearance))).await?;
             (status.alerts, status.contacts) = counts;
@@ -384,12 +410,15 @@ impl Service for NodeService {
             code: member.code,
             name: member.name.clone(),
             role: member.role.as_str(),
+            sealing_key: hex::encode(trust.charter().sealing_key(member.code).unwrap_or(member.sealing)),
         };
         Ok(CharterStatus {
             federation: current.federation.clone(),
             epoch: current.epoch,
             hash: hex::encode(trust.charter().hash()),
             members: current.members.iter().map(member).collect(),
+            groups: current.groups.clone(),
+            founding_hash: hex::encode(trust.charter().founding_hash()),
         })
     }
 
@@ -442,7 +471,8 @@ impl Service for NodeService {
     }
 
     async fn export_bundle(&self, caller: &Caller, order: BundleOrder) -> Result<BundleDownload, Refusal> {
-        if !reads_all(caller) {
+        // What is stricter is sealed in the bundle too.
+        if caller.clearance() < Tlp::Green {
             let detail =
                 format!("a bundle holds alerts up to tlp:green, the token is cleared for {}", caller.clearance());
             return Err(Refusal::new(RefusalKind::NotCleared, detail).with_remedy("use a token with tlp = \"green\""));
@@ -478,11 +508,6 @@ fn terms(caller: &Caller, IfMatch(versions): IfMatch) -> Terms {
     Terms { clearance: caller.clearance(), versions }
 }
 
-/// Whether a caller may read whatever this store holds in the clear: nothing stricter is taken without an audience.
-fn reads_all(caller: &Caller) -> bool {
-    caller.clearance() >= Tlp::Green
-}
-
 /// What the store's disk did to a read, unless what was read is damaged.
 fn disk_error(error: &anyhow::Error) -> Option<&EngineError> {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<EngineError>());
@@ -514,6 +539,7 @@ fn receipt(receipt: local::Receipt) -> Receipt {
         created: receipt.created,
         changed: receipt.changed,
         kept: receipt.kept,
+        without_key: receipt.without_key,
     }
 }
 
@@ -523,6 +549,8 @@ fn refusal(error: LocalError) -> Refusal {
         LocalError::Unknown(_) => RefusalKind::NotFound,
         LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => RefusalKind::NotOwner,
         LocalError::Ended(_) | LocalError::NoEffect | LocalError::Taken => RefusalKind::Conflict,
+        LocalError::TooManyAudiences | LocalError::NotSealed => RefusalKind::Conflict,
+        LocalError::NoSealingKey => RefusalKind::Unavailable,
         LocalError::KeyReused => RefusalKind::Invalid,
         LocalError::Stale(_) => RefusalKind::Stale,
         LocalError::StoreFull => RefusalKind::StoreFull,
@@ -532,6 +560,13 @@ fn refusal(error: LocalError) -> Refusal {
     let refusal = Refusal::new(kind, error.to_string());
     match error {
         LocalError::NotAdmitted(error) => refusal.with_remedy(error.remedy()),
+        LocalError::NoSealingKey => {
+            refusal.with_remedy("give it with `vatra node key add`, or write at a node that has it")
+        }
+        LocalError::TooManyAudiences => refusal
+            .with_field("audience")
+            .with_remedy("use one of `vatra audience list`, write at another node, or run `vatra node rotate-key`"),
+        LocalError::NotSealed => refusal.with_field("tlp").with_remedy("readdress it to those who may read on"),
         LocalError::Taken => refusal.with_field("external_id"),
         LocalError::KeyReused => refusal.with_field("Idempotency-Key").with_remedy("use a new key for new content"),
         LocalError::Stale(_) => {

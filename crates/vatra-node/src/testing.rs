@@ -40,6 +40,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         federation: "lab".into(),
         members: (0..codes.len()).map(member).collect(),
         revocations: Vec::new(),
+        groups: Default::default(),
     };
     epoch.members.sort_by_key(|member| member.code);
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");

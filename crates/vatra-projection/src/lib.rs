@@ -17,6 +17,7 @@ pub mod projector;
 pub mod quarantine;
 pub mod retelling;
 pub mod rows;
+pub mod sealed;
 pub mod strays;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -6,14 +6,15 @@ use std::collections::{BTreeSet, HashMap};
 
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, WallMs};
-use vatra_store::{PAGE_ROWS_MAX, Reader};
+use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::EventType;
 
 use crate::Result;
 use crate::error::Context;
 use crate::expiry;
 use crate::projector::ended_places;
-use crate::views::{DocumentRow, event_type};
+use crate::sealed::is_masked;
+use crate::views::{DocumentRow, Views, event_type};
 
 /// One record.
 #[derive(Clone, Copy, Debug)]
@@ -41,10 +42,10 @@ pub struct Listing {
 
 impl Listing {
     /// Reads the whole stream once.
-    pub fn load(reader: &Reader) -> Result<Listing> {
+    pub fn load(views: &Views) -> Result<Listing> {
         let mut listing = Listing::default();
         let mut retracted = BTreeSet::new();
-        let snapshot = reader.snapshot()?;
+        let snapshot = views.reader.snapshot()?;
         let ends = ended_places(&snapshot)?;
         let told_to = expiry::told_to(&snapshot)?;
         let logs: BTreeSet<LogId> = snapshot.log_rows()?.rows.into_iter().map(|(log, _)| log).collect();
@@ -54,7 +55,7 @@ impl Listing {
             for damage in &page.damaged {
                 tracing::error!(%damage, "a stream row is damaged; run `vatra fsck`");
             }
-            for row in &page.rows {
+            for row in page.rows.iter().map(|row| views.origins.unmasked(*row)).filter(|row| !is_masked(row)) {
                 let summary = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
                 listing.note(row.record, row.position, row.received, summary);
                 // What is past the end of its log, or beside a log, and cannot be read was taken back without a word.
@@ -74,7 +75,10 @@ impl Listing {
         for record in retracted {
             // A document that cannot be read says nothing; then the record is listed as its last change was told.
             let document = snapshot.document(record).ok().flatten();
-            let Some(row) = document.and_then(|row| DocumentRow::read(&row).ok()) else { continue };
+            let Some(row) = document.and_then(|row| DocumentRow::read(&views.origins.open_document(&row).ok()??).ok())
+            else {
+                continue;
+            };
             match (row.item, row.record.ok().and_then(|record| record.view())) {
                 (None, _) => listing.hide(&record),
                 (Some(_), Some(view)) => listing.describe(&record, expiry::summary(&view, told_to)),

@@ -1,13 +1,17 @@
 //! Who writes which log, for everyone who reads: replaced as a whole when a log is added.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{LogId, MemberCode, NodeKey};
+use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, codec};
 use vatra_replica::{CheckedFork, LogRow};
+use vatra_seal::SealedLog;
+use vatra_store::Snapshot;
+
+use crate::error::Result;
 
 /// The writer of a log.
 #[derive(Clone, Debug)]
@@ -18,6 +22,31 @@ pub struct OriginInfo {
     pub node: NodeKey,
     /// The log as others are told of it.
     pub descriptor: LogDescriptor,
+    key: OnceLock<Arc<SealedLog>>,
+}
+
+impl OriginInfo {
+    /// Whether the log is for an audience.
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.descriptor.audience != AudienceId::FEDERATION
+    }
+
+    /// Whether the log is sealed and this node lacks its key.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.is_sealed() && self.key().is_none()
+    }
+
+    /// The key of a sealed log that this node reads.
+    #[must_use]
+    pub fn key(&self) -> Option<&Arc<SealedLog>> {
+        self.key.get()
+    }
+
+    pub(crate) fn open_with(&self, key: SealedLog) {
+        self.key.get_or_init(|| Arc::new(key));
+    }
 }
 
 /// All logs of the store.
@@ -28,9 +57,40 @@ pub struct Origins {
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
     /// The charter in force, if it revokes any key.
     revoking: RwLock<Option<Arc<Charter>>>,
+    /// The sealed logs of strays, by the names under which these are stored.
+    sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
 }
 
 impl Origins {
+    /// The logs of a store; sealed ones are closed.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn load(snapshot: &Snapshot) -> Result<Origins> {
+        let mut rows: BTreeMap<LogId, LogRow> = BTreeMap::new();
+        for (log, row) in snapshot.log_rows()?.rows {
+            rows.insert(log, codec::decode(&row, "a log's row")?);
+        }
+        let origins = Origins::default();
+        origins.add(&rows);
+        Ok(origins)
+    }
+
+    /// All sealed logs.
+    pub fn sealed(&self) -> Vec<(LogId, Arc<OriginInfo>)> {
+        self.all().iter().filter(|(_, origin)| origin.is_sealed()).map(|(log, origin)| (*log, origin.clone())).collect()
+    }
+
+    /// The key for entries that are stored under a name, if they are sealed and this node reads them.
+    pub fn key_of(&self, stored: &LogId) -> Option<Arc<SealedLog>> {
+        let of_stray = || self.get(self.sealed_strays.read().unwrap_or_else(PoisonError::into_inner).get(stored)?);
+        self.get(stored).or_else(of_stray)?.key().cloned()
+    }
+
+    pub(crate) fn note_sealed_stray(&self, stored: LogId, log: LogId) {
+        self.sealed_strays.write().unwrap_or_else(PoisonError::into_inner).insert(stored, log);
+    }
+
     /// Adds logs; their certificates were checked before they were stored.
     pub fn add<'r>(&self, rows: impl IntoIterator<Item = (&'r LogId, &'r LogRow)>) {
         let known = self.all();
@@ -41,8 +101,12 @@ impl Origins {
             }
             let Ok(signed) = SignedCertificate::decode(&row.descriptor.certificate) else { continue };
             let certificate = signed.certificate();
-            let info =
-                OriginInfo { member: certificate.member, node: certificate.key, descriptor: row.descriptor.clone() };
+            let info = OriginInfo {
+                member: certificate.member,
+                node: certificate.key,
+                descriptor: row.descriptor.clone(),
+                key: OnceLock::new(),
+            };
             added.insert(*log, Arc::new(info));
         }
         if !added.is_empty() {

@@ -9,6 +9,7 @@ mod parts;
 mod retracting;
 mod round;
 mod rows;
+mod unsealing;
 mod waiting;
 mod working;
 
@@ -19,22 +20,22 @@ use std::time::{Duration, Instant};
 
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
-use vatra_model::codec;
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
-use vatra_model::{Change, CheckedEntry, EntryHash, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_model::{Change, CheckedEntry, EntryHash, LogId, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_record::MissingDependency;
-use vatra_replica::{Batch, LogRow};
+use vatra_replica::Batch;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
+use self::unsealing::{Unsealed, Unsealing};
 use crate::Result;
 use crate::crash_marker::CrashMarker;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::metrics::ProjectorMetrics;
-use crate::origins::Origins;
+use crate::origins::{OriginInfo, Origins};
 use crate::packing::pack_entry;
 use crate::pending;
 use crate::quarantine::{Quarantine, QuarantinedChange, Reason, WHOLE_ENTRY};
@@ -99,6 +100,7 @@ pub struct Projected {
     next_expiry: Option<Expiry>,
     /// What is left to be taken back once the commit is durable, if that changes.
     retracting: Option<Retracting>,
+    unsealed: Unsealed,
 }
 
 impl Projected {
@@ -153,6 +155,7 @@ pub struct Projector {
     retracting: Retracting,
     /// How far the rows of logs tell that they go.
     heights: BTreeMap<LogId, u64>,
+    unsealing: Unsealing,
     complained: Option<Instant>,
 }
 
@@ -168,11 +171,7 @@ impl Projector {
         metrics: ProjectorMetrics,
     ) -> Result<Projector> {
         let snapshot = reader.snapshot()?;
-        let origins = Arc::new(Origins::default());
-        for (log, row) in &snapshot.log_rows()?.rows {
-            let row: LogRow = codec::decode(row, "a log's row")?;
-            origins.add([(log, &row)]);
-        }
+        let origins = Arc::new(Origins::load(&snapshot)?);
         origins.set_forks(strays::forks(reader)?.values());
         let quarantine = Arc::new(Quarantine::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
@@ -204,6 +203,7 @@ impl Projector {
             expiring: Expiring { told_to: Expiry::FIRST, next: Some(Expiry::FIRST) },
             retracting: Retracting::default(),
             heights: BTreeMap::new(),
+            unsealing: Unsealing::default(),
             complained: None,
         }
     }
@@ -262,10 +262,11 @@ impl Projector {
         }
         self.retract(&mut round)?;
         self.process_backlog(&mut round)?;
+        if batch.entries.is_empty() {
+            self.unseal_next(&mut round)?;
+        }
         for entry in batch.entries[from..].iter().take(self.crash_marker.part_entries_max()) {
-            let others = round.unlocked + round.retracted;
-            let changes = round.out.commit.stream.len() + round.parts.len();
-            if changes >= PART_CHANGES + others || round.bytes >= PART_BYTES {
+            if round.is_full() {
                 break;
             }
             let started = Instant::now();
@@ -284,6 +285,7 @@ impl Projector {
     /// The commit is durable.
     pub fn after_commit(&mut self, projected: &Projected) {
         self.state = projected.state;
+        self.unsealing.after_commit(&projected.unsealed);
         self.expiring.next = self.expiring.next.into_iter().chain(projected.next_expiry).min();
         self.heights.extend(projected.heights.iter().copied());
         for (item, is_left) in &projected.backlog {
@@ -317,7 +319,9 @@ impl Projector {
 
     /// Whether something is left to be done beside what comes in.
     pub fn has_work(&self) -> bool {
-        !self.backlog.is_empty() || (self.retracting.is_open() && !self.retracting.awaits_charter)
+        !self.backlog.is_empty()
+            || self.unsealing.has_work()
+            || (self.retracting.is_open() && !self.retracting.awaits_charter)
     }
 
     /// Says now and then that there are changes without effect; all of them stand in the quarantine.
@@ -336,39 +340,49 @@ impl Projector {
         let header = *checked.header();
         let hash = checked.hash();
         let origin = self.views.origins.get(&header.log).context("an accepted entry's log is described")?;
-        let member = origin.member;
-        let held = match self.crash_marker.is_held(&hash) {
-            true => Some(Reason::Crashed),
-            false if origin.node != round.me && self.quarantine.is_origin_held(&origin.node) => {
-                Some(Reason::OriginHeld)
-            }
-            false => None,
-        };
-        if held.is_none() {
-            self.crash_marker.begin(hash);
-        }
+        let held = self.begin_entry(round, &origin, hash);
         let bytes = pack_entry(&mut self.packer, checked.entry());
         round.bytes += bytes.len();
         let is_stray = round.batch.strays.contains(&hash);
         let stored = if is_stray { stray_log(header.log, hash) } else { header.log };
         round.out.commit.entries.push(EntryRow { log: stored, seq: header.seq, bytes });
+        let decoded = Arc::new(DecodedEntry { entry: checked.entry().clone(), hash, stored, origin });
         // An entry whose row is there had its effects when that was written.
         let is_damaged = || matches!(round.snapshot.entry(stored, header.seq), Err(ReadError::Damaged(_)));
-        let is_put_back =
-            round.batch.mended.contains(&hash) || (is_damaged() && had_effects(round, stored, checked, member));
+        let is_put_back = round.batch.mended.contains(&hash) || (is_damaged() && had_effects(round, &decoded));
         if is_stray {
             round.out.commit.strays.push(stray_row(header.log, header.seq, hash, header.prev));
         }
+        round.entries.push(decoded.clone());
+        if decoded.origin.is_sealed() && self.keeps_closed(round, &decoded, is_put_back)? {
+            return Ok(());
+        }
+        if is_put_back && !self.views.is_past_end(&decoded) {
+            return round.put_back(round.entries.len() - 1);
+        }
+        self.project_changes(round, held)
+    }
+
+    /// Notes that an entry is under work, unless it may crash this program: then it says why it is held back.
+    fn begin_entry(&mut self, round: &mut Round<'_>, origin: &OriginInfo, hash: EntryHash) -> Option<Reason> {
         round.out.hashes.push(hash);
-        let decoded = DecodedEntry { entry: checked.entry().clone(), hash, stored, origin };
-        round.entries.push(Arc::new(decoded));
+        if self.crash_marker.is_held(&hash) {
+            return Some(Reason::Crashed);
+        }
+        if origin.node != round.me && self.quarantine.is_origin_held(&origin.node) {
+            return Some(Reason::OriginHeld);
+        }
+        self.crash_marker.begin(hash);
+        None
+    }
+
+    /// Gives the changes of the round's last entry their turn.
+    fn project_changes(&mut self, round: &mut Round<'_>, held: Option<Reason>) -> Result<()> {
         let place = round.entries.len() - 1;
+        let header = round.entries[place].entry.header;
         if self.views.is_past_end(&round.entries[place]) {
             // It is kept as evidence.
             return Ok(());
-        }
-        if is_put_back {
-            return round.put_back(place);
         }
         if let Some(reason) = held {
             let decoded = round.entries[place].clone();
@@ -393,9 +407,9 @@ impl Projector {
 
 /// Whether the stream tells of an entry's creates that they stood in this place: another entry for the place, of a
 /// writer that contradicts itself, creates something else.
-fn had_effects(round: &Round<'_>, stored: LogId, checked: &CheckedEntry, member: MemberCode) -> bool {
-    let header = checked.header();
-    let mut creates = checked.changes().filter_map(|(_, index, bytes)| match Change::decode(bytes?) {
+fn had_effects(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
+    let (header, stored, member) = (&decoded.entry.header, decoded.stored, decoded.origin.member);
+    let mut creates = (0..header.change_count).filter_map(|index| match decoded.change(index) {
         Ok(Change::Create(create)) => Some((index, record_id(member, &create))),
         _ => None,
     });

@@ -33,6 +33,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub enum Reason {
     /// Its bytes are no change.
     Malformed,
+    /// It stands in a sealed log and does not open to a change.
+    Unreadable,
+    /// Its log is not sealed as its entry 0 says; nothing in that log has an effect.
+    SealedOtherwise,
     /// Its author may not make it.
     Refused(RefuseReason),
     /// The record does not take it.
@@ -47,7 +51,10 @@ pub enum Reason {
 
 impl Reason {
     /// All of them.
-    pub const ALL: [Reason; 13] = [
+    pub const ALL: [Reason; 16] = [
+        Reason::Unreadable,
+        Reason::SealedOtherwise,
+        Reason::Refused(RefuseReason::OtherAudience),
         Reason::Malformed,
         Reason::Panicked,
         Reason::Crashed,
@@ -67,6 +74,9 @@ impl Reason {
     pub fn name(self) -> &'static str {
         match self {
             Reason::Malformed => "malformed",
+            Reason::Unreadable => "unreadable",
+            Reason::SealedOtherwise => "sealed_otherwise",
+            Reason::Refused(RefuseReason::OtherAudience) => "other_audience",
             Reason::Panicked => "panicked",
             Reason::Crashed => "crashed",
             Reason::OriginHeld => "origin_held",

@@ -246,11 +246,11 @@ pub fn create(number: u32) -> Create {
     let mut nonce = [0; 16];
     nonce[..4].copy_from_slice(&number.to_be_bytes());
     let ops = vec![text("kind", "outage"), text("title", "t"), text("severity", "minor"), text("tlp", "green")];
-    Create { kind: RecordKind::Alert, writers: vec![member(UA)], naming: Naming::Nonce(nonce), ops }
+    Create { kind: RecordKind::Alert, writers: vec![member(UA)], naming: Naming::Nonce(nonce), ops, audience: None }
 }
 
 pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -> Change {
-    Change::Edit(Edit { record, section, deps, ops: vec![op] })
+    Change::Edit(Edit { record, section, deps, ops: vec![op], audience: None })
 }
 
 pub fn answer(record: RecordId, note: &str) -> Change {
@@ -279,6 +279,7 @@ pub fn revoking(writer: u8, last: Option<&CheckedEntry>) -> Charter {
             key: secret(writer).node_key(),
             last_valid,
         }],
+        groups: Default::default(),
     };
     Charter::found(by_both(epoch)).expect("both have signed")
 }

@@ -4,6 +4,7 @@ mod documents;
 mod following;
 mod items;
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,6 +16,7 @@ use vatra_model::part::NamedPart;
 use vatra_model::view::{AlertView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
+use vatra_seal::OpenError;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{EventType, Origin, StoredEvent};
 
@@ -22,6 +24,7 @@ use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::origins::{OriginInfo, Origins};
 use crate::packing::unpack_entry;
+use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
 
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
@@ -38,6 +41,13 @@ const PACKERS_KEPT: usize = 8;
 pub const FLAG_EDITED: u8 = 1;
 /// Bit of the same: some of the record's changes have no place in the stream.
 pub const FLAG_PENDING: u8 = 2;
+
+const NO_KEY: &str = "it is sealed to a key that this node lacks; give it with `vatra node key add`";
+
+thread_local! {
+    /// Unpacks sealed changes, each when it is asked for.
+    static UNPACKER: RefCell<Packer> = RefCell::default();
+}
 
 /// Reads records; shared by all readers of a node.
 pub struct Views {
@@ -112,6 +122,18 @@ impl Views {
 
     /// The record's view; `None` if it is unknown or its creation has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+        self.read_view(snapshot, record).or_else(|error| {
+            // A record whose sealing key was taken away is as unknown as at a relay.
+            for position in all_positions(snapshot, record)? {
+                if snapshot.stream_row(position)?.is_some_and(|row| is_masked(&self.origins.unmasked(row))) {
+                    return Ok(None);
+                }
+            }
+            Err(error)
+        })
+    }
+
+    fn read_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         let Some(id) = snapshot.id(record)? else { return Ok(None) };
         if id.flags[0] & FLAG_EDITED != 0 {
             return Ok(self.record(snapshot, record)?.and_then(|record| record.view()));
@@ -269,6 +291,10 @@ impl Views {
     /// The event of a stream row, with its record's present view; `None` if there is nothing to tell: the record is not
     /// shown, or a revocation took the change's effect away. Readers were told of what has expired up to `told_to`.
     pub fn event(&self, snapshot: &Snapshot, row: &StreamRow, told_to: Expiry) -> Result<Option<StoredEvent>> {
+        let row = &self.origins.unmasked(*row);
+        if is_masked(row) {
+            return Ok(None);
+        }
         if Summary::from_bytes(&row.summary).is_some_and(|summary| summary.record_kind == RecordKind::Part) {
             // A notice of the alert that it belongs to tells of it.
             return Ok(None);
@@ -302,11 +328,23 @@ pub fn not_shown(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
 }
 
 impl DecodedEntry {
-    /// One change, decoded.
+    /// One change, decoded. Sealed ones are opened here and nowhere else.
     pub fn change(&self, index: u16) -> Result<Change> {
         let slot = self.entry.changes.get(usize::from(index)).context("the entry has fewer changes")?;
         let bytes = slot.bytes().context("the change was erased")?;
-        Ok(Change::decode(bytes)?)
+        if !self.origin.is_sealed() {
+            return Ok(Change::decode(bytes)?);
+        }
+        if self.entry.header.seq == Seq(0) {
+            // It is in clear, and what else stood in it would count for the federation at readers only.
+            let open = Some(Change::decode(bytes)?).filter(|change| matches!(change, Change::Open(_)));
+            return open.context("entry 0 of a sealed log only opens it");
+        }
+        let key = self.origin.key().context(NO_KEY)?;
+        match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
+            Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
+            plain => Ok(Change::decode(&plain.context("a sealed change")?)?.within(key.readers().audience())),
+        }
     }
 
     /// The id of one change.

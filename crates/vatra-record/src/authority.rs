@@ -5,7 +5,7 @@ use vatra_model::change::{Create, Edit, Naming, RecordKind, SectionId, record_id
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX};
 use vatra_model::part::PartName;
 use vatra_model::schema::Table;
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{Audience, MemberCode, RecordId};
 
 /// A change has no effect on the record, on any node, at any time. It stays in its log as evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
@@ -19,6 +19,9 @@ pub enum RefuseReason {
     /// Its author is not among the record's writers.
     #[error("the author is not a writer of the record")]
     NotWriter,
+    /// It stands in a log of another audience than the record's, or names a writer outside of it.
+    #[error("the change is of another audience than its record")]
+    OtherAudience,
     /// It edits another member's answer.
     #[error("the author edits another member's response")]
     NotOwnResponse,
@@ -40,6 +43,7 @@ pub(crate) struct Identity {
     pub(crate) owner: MemberCode,
     pub(crate) writers: Vec<MemberCode>,
     pub(crate) naming: Naming,
+    pub(crate) audience: Option<Audience>,
 }
 
 impl Identity {
@@ -54,6 +58,13 @@ impl Identity {
         if !create.writers.contains(&author) {
             return Err(RefuseReason::NotWriter);
         }
+        if create
+            .audience
+            .as_ref()
+            .is_some_and(|audience| !create.writers.iter().all(|writer| audience.contains(*writer)))
+        {
+            return Err(RefuseReason::OtherAudience);
+        }
         if create.kind == RecordKind::Part && PartName::of(&create.naming).is_none() {
             return Err(RefuseReason::NoAlert);
         }
@@ -62,7 +73,17 @@ impl Identity {
             owner: author,
             writers: create.writers.clone(),
             naming: create.naming.clone(),
+            audience: create.audience.clone(),
         })
+    }
+
+    /// Whether a member may make an edit of this record.
+    pub(crate) fn allows_edit(&self, author: MemberCode, edit: &Edit) -> Result<(), RefuseReason> {
+        if edit.audience == self.audience {
+            self.allows(author, edit.section)
+        } else {
+            Err(RefuseReason::OtherAudience)
+        }
     }
 
     /// Whether a member may write a section of this record.

@@ -7,7 +7,7 @@ use vatra_model::change::{Change, Create, Edit};
 use vatra_model::draft::HeldPart;
 use vatra_model::schema::Table;
 use vatra_model::view::View;
-use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::{self, Identity, RefuseReason};
 use crate::graph::Outcome;
@@ -39,7 +39,8 @@ pub enum Applied {
     Duplicate,
     /// It is kept until the record's create and all changes it rests on are there.
     Waiting,
-    /// It was not kept: too many changes wait. Bring it again when [`Record::missing`] has changed.
+    /// It was not kept: too many changes wait, or it is sealed and the create is missing.
+    /// Bring it again when [`Record::missing`] has changed.
     Overflow,
     /// It has no effect and never will have.
     Refused(RefuseReason),
@@ -131,6 +132,12 @@ impl Record {
         self.id
     }
 
+    /// Who may read it; `None` for the federation, and while its create is missing.
+    #[must_use]
+    pub fn audience(&self) -> Option<&Audience> {
+        self.identity.as_ref()?.audience.as_ref()
+    }
+
     /// Brings a change to the record.
     pub fn apply(&mut self, authored: AuthoredChange<'_>) -> Applied {
         let verdict = match authored.change {
@@ -162,8 +169,11 @@ impl Record {
 
     fn apply_edit(&mut self, authored: AuthoredChange<'_>, edit: &Edit) -> Result<Applied, RefuseReason> {
         authority::check_edit(self.id, authored.author, edit)?;
-        if let Some(identity) = &self.identity {
-            identity.allows(authored.author, edit.section)?;
+        match &self.identity {
+            Some(identity) => identity.allows_edit(authored.author, edit)?,
+            // A record without its create is saved in clear, so nothing sealed waits in it.
+            None if edit.audience.is_some() => return Ok(Applied::Overflow),
+            None => {}
         }
         if self.knows(edit.section, &authored.id) {
             return Ok(Applied::Duplicate);
@@ -189,7 +199,7 @@ impl Record {
     /// The create has come and says who may write: drops what waited for it and has no right to.
     fn judge_waiting(&mut self, identity: &Identity) {
         for (id, section) in &mut self.sections {
-            section.waiting.retain(|_, body| identity.allows(body.author, *id).is_ok());
+            section.waiting.retain(|_, body| identity.audience.is_none() && identity.allows(body.author, *id).is_ok());
         }
         self.sections.retain(|_, section| !section.waiting.is_empty());
     }
@@ -209,7 +219,7 @@ impl Record {
         let Change::Edit(edit) = authored.change else { return None };
         authority::check_edit(self.id, authored.author, edit).ok()?;
         let Some(identity) = &self.identity else { return Some(MissingDependency::Create) };
-        identity.allows(authored.author, edit.section).ok()?;
+        identity.allows_edit(authored.author, edit).ok()?;
         if self.contains(edit.section, &authored.id) {
             return None;
         }

@@ -10,7 +10,7 @@ use thiserror::Error;
 use vatra_model::change::{Change, Create, Edit, Naming, RecordKind};
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::words::AlertStatus;
-use vatra_model::{ChangeId, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::Identity;
 use crate::document::Document;
@@ -53,7 +53,10 @@ impl Record {
         match &self.identity {
             None => w.u8(0),
             Some(identity) => {
-                w.u8(1);
+                w.u8(1 + u8::from(identity.audience.is_some()));
+                if let Some(audience) = &identity.audience {
+                    write_members(&mut w, audience.members());
+                }
                 write_identity(&mut w, identity);
             }
         }
@@ -84,6 +87,10 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
     let identity = match r.u8()? {
         0 => None,
         1 => Some(read_identity(&mut r)?),
+        2 => {
+            let audience = Audience::try_from(read_members(&mut r)?).map_err(|_| damaged("the audience"))?;
+            Some(Identity { audience: Some(audience), ..read_identity(&mut r)? })
+        }
         _ => return Err(damaged("the identity")),
     };
     let mut sections = BTreeMap::new();
@@ -98,10 +105,7 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
 fn write_identity(w: &mut Writer, identity: &Identity) {
     w.u8(identity.kind as u8);
     w.text(identity.owner.as_str());
-    w.count(identity.writers.len());
-    for writer in &identity.writers {
-        w.text(writer.as_str());
-    }
+    write_members(w, &identity.writers);
     match &identity.naming {
         Naming::Nonce(nonce) => {
             w.u8(0);
@@ -117,16 +121,22 @@ fn write_identity(w: &mut Writer, identity: &Identity) {
 fn read_identity(r: &mut Reader<'_>) -> Result<Identity, LoadError> {
     let kind = RecordKind::from_u8(r.u8()?).ok_or(damaged("the kind"))?;
     let owner = read_member(r)?;
-    let mut writers = Vec::new();
-    for _ in 0..r.count()? {
-        writers.push(read_member(r)?);
-    }
+    let writers = read_members(r)?;
     let naming = match r.u8()? {
         0 => Naming::Nonce(r.array()?),
         1 => Naming::External(r.text()?.to_owned()),
         _ => return Err(damaged("the naming")),
     };
-    Ok(Identity { kind, owner, writers, naming })
+    Ok(Identity { kind, owner, writers, naming, audience: None })
+}
+
+fn write_members(w: &mut Writer, members: &[MemberCode]) {
+    w.count(members.len());
+    members.iter().for_each(|member| w.text(member.as_str()));
+}
+
+fn read_members(r: &mut Reader<'_>) -> Result<Vec<MemberCode>, LoadError> {
+    (0..r.count()?).map(|_| read_member(r)).collect()
 }
 
 fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
@@ -262,7 +272,7 @@ fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &Chan
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
     w.u64(body.hlc.0);
-    let edit = Edit { record, section, deps: body.deps.clone(), ops: body.ops.clone() };
+    let edit = Edit { record, section, deps: body.deps.clone(), ops: body.ops.clone(), audience: None };
     w.blob(&Change::Edit(edit).encode());
 }
 

@@ -1,5 +1,7 @@
 //! Who this node is: its keys, the incarnation of its store with the logs that it writes, and its stamps.
 
+use std::sync::Arc;
+
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
@@ -7,10 +9,12 @@ use vatra_model::{
     AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
     NodeKey, Realm, Secret, Seq, WallMs,
 };
+use vatra_seal::{Readers, SealedLog};
 
 use crate::input::Now;
 use crate::replica::{ReplicaConfig, Restored};
 use crate::rng::SeededRng;
+use crate::sealer::Sealer;
 
 /// How long a local write waits after a start for a peer that confirms that nothing of our log is missing here, in
 /// milliseconds. Without one it goes into a new incarnation.
@@ -22,6 +26,7 @@ pub(crate) struct Identity {
     pub(crate) certificate: SignedCertificate,
     software: String,
     rng: SeededRng,
+    pub(crate) sealer: Sealer,
     incarnation: Incarnation,
     opened: WallMs,
     pub(crate) boot: u64,
@@ -50,6 +55,7 @@ impl Identity {
             certificate: config.certificate,
             software: config.software,
             rng: SeededRng::new(config.seed),
+            sealer: Sealer::new(config.seed),
             incarnation: restored.incarnation,
             opened: restored.opened,
             boot: restored.boot,
@@ -152,7 +158,13 @@ impl Identity {
         let after = WallMs(self.opened.0.saturating_add(1));
         self.opened = self.wall.max(self.hlc.wall()).max(after);
         self.own_log = self.certificate.certificate().log(self.incarnation, &AudienceId::FEDERATION);
+        self.sealer.forget();
         self.confirm();
+    }
+
+    /// Seals changes in our log for these readers.
+    pub(crate) fn seal(&mut self, readers: &Readers, changes: &mut [Vec<u8>]) -> (AudienceId, Arc<SealedLog>) {
+        self.sealer.seal(readers, changes, |audience| self.certificate.certificate().log(self.incarnation, audience))
     }
 
     /// Somebody may hold entries of our log that we lack.

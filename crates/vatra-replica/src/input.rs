@@ -3,11 +3,10 @@
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use vatra_seal::Readers;
 
 use vatra_model::wire::{Message, Want};
-use vatra_model::{
-    AudienceId, CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs,
-};
+use vatra_model::{CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs};
 
 use crate::gossip::Cost;
 use crate::log::{AheadRow, CheckedFork, LogRow};
@@ -58,8 +57,8 @@ pub enum Input {
     Publish {
         /// Names the call in [`Effect::Published`] and [`Effect::Refused`].
         token: u64,
-        /// Who may read them: it decides in which of this node's logs they stand.
-        audience: AudienceId,
+        /// For whom they are sealed; `None` for the federation, in clear.
+        readers: Option<Arc<Readers>>,
         class: Class,
         /// Encoded changes, each within the change limit.
         changes: Vec<Vec<u8>>,

@@ -15,6 +15,7 @@ mod trust;
 
 mod intake;
 mod publish;
+mod sealer;
 mod writes;
 
 mod fetch;

@@ -1,9 +1,13 @@
 //! This node's own logs: local changes become signed entries, each in the log of its audience.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use vatra_model::change::{LogOpen, PreviousLog};
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{AudienceId, Change, Class, LogId, MonoMs, Seq};
+use vatra_model::{Audience, AudienceId, Change, Class, LogId, MonoMs, Seq};
+use vatra_seal::{PLAIN_BYTES_MAX, Readers, SealedLog};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::log::{Accepted, LogState};
@@ -26,7 +30,7 @@ pub(crate) struct Outbox {
 struct Waiting {
     token: u64,
     class: Class,
-    audience: AudienceId,
+    readers: Option<Arc<Readers>>,
     changes: Vec<Vec<u8>>,
 }
 
@@ -72,17 +76,38 @@ impl Replica {
     /// Takes changes to be signed; those that no entry can hold are refused.
     pub(crate) fn handle_publication(
         &mut self,
-        (token, class, audience): (u64, Class, AudienceId),
+        (token, class, readers): (u64, Class, Option<Arc<Readers>>),
         changes: Vec<Vec<u8>>,
         effects: &mut Vec<Effect>,
     ) {
-        if changes.iter().any(|change| change.len() > CHANGE_BYTES_MAX) {
+        let bytes_max = if readers.is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
+        if changes.iter().any(|change| change.len() > bytes_max) {
             return effects.push(Effect::Refused { token });
         }
         if changes.is_empty() {
-            return effects.push(Effect::Published { token, log: self.identity.own_log(audience), places: Vec::new() });
+            return effects.push(Effect::Published { token, log: self.own_log(), places: Vec::new() });
         }
-        self.writes.outbox.waiting.push(Waiting { token, class, audience, changes });
+        self.writes.outbox.waiting.push(Waiting { token, class, readers, changes });
+    }
+
+    /// Goes on writing a sealed log after a start, if it is one of this node's present ones.
+    pub fn resume_sealed(&mut self, log: Arc<SealedLog>) {
+        if self.is_own(&log.id()) {
+            self.identity.sealer.resume(log);
+        }
+    }
+
+    /// The audiences that this node has written to in its present incarnation, or is about to.
+    #[must_use]
+    pub fn own_audiences(&self) -> BTreeSet<&Audience> {
+        let waiting = self.writes.outbox.waiting.iter().filter_map(|waiting| waiting.readers.as_deref());
+        self.identity.sealer.audiences().chain(waiting.map(Readers::audience)).collect()
+    }
+
+    /// Whether an audience is among these.
+    #[must_use]
+    pub fn writes_to(&self, audience: &Audience) -> bool {
+        self.identity.sealer.audiences().any(|known| known == audience) || self.own_audiences().contains(audience)
     }
 
     /// Local changes that wait to be signed.
@@ -109,21 +134,27 @@ impl Replica {
         if self.writes.outbox.waiting.is_empty() || self.identity.unconfirmed_until().is_some() {
             return Vec::new();
         }
-        let mut waiting = std::mem::take(&mut self.writes.outbox.waiting);
-        waiting.retain(|waiting| {
-            let is_open = self.open_own_log(now, waiting.audience, effects);
-            effects.extend((!is_open).then_some(Effect::Refused { token: waiting.token }));
-            is_open
-        });
-        waiting.sort_by_key(|waiting| (waiting.class, waiting.audience));
-        let placed = waiting.iter().map(|waiting| Placed {
+        let mut waiting = Vec::new();
+        for mut call in std::mem::take(&mut self.writes.outbox.waiting) {
+            // Sealed only now, when the incarnation, and with it the log, is certain.
+            let (audience, sealed) =
+                call.readers.as_ref().map(|readers| self.identity.seal(readers, &mut call.changes)).unzip();
+            let audience = audience.unwrap_or(AudienceId::FEDERATION);
+            if self.open_own_log(now, audience, sealed.as_deref(), effects) {
+                waiting.push((audience, call));
+            } else {
+                effects.push(Effect::Refused { token: call.token });
+            }
+        }
+        waiting.sort_by_key(|(audience, call)| (call.class, *audience));
+        let placed = waiting.iter().map(|(audience, waiting)| Placed {
             token: waiting.token,
-            log: self.identity.own_log(waiting.audience),
+            log: self.identity.own_log(*audience),
             places: vec![(Seq(0), 0); waiting.changes.len()],
         });
         let mut placed: Vec<Placed> = placed.collect();
         let mut group = Group::new(Class::Flash, AudienceId::FEDERATION);
-        for (call, Waiting { class, audience, changes, .. }) in waiting.into_iter().enumerate() {
+        for (call, (audience, Waiting { class, changes, .. })) in waiting.into_iter().enumerate() {
             for (index, change) in changes.into_iter().enumerate() {
                 if !group.has_room(class, audience, change.len()) {
                     let full = std::mem::replace(&mut group, Group::new(class, audience));
@@ -154,13 +185,19 @@ impl Replica {
         let entry = self.identity.sign(now, (log, seq, prev), class, changes);
         let offered = self.logs.offer(&entry);
         assert_eq!(offered, Ok(Accepted::New), "our own next entry fits our own log");
-        self.writes.stage(std::sync::Arc::new(entry), EntrySource::Local, Placement::InPlace);
+        self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
         seq
     }
 
     /// Writes entry 0 of this incarnation's log for an audience, unless it is there. `false` if this node may not write: it
     /// is an observer's, or revoked, or its log cannot be opened.
-    fn open_own_log(&mut self, now: Now, audience: AudienceId, effects: &mut Vec<Effect>) -> bool {
+    fn open_own_log(
+        &mut self,
+        now: Now,
+        audience: AudienceId,
+        sealed: Option<&SealedLog>,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
         if self.trust.role(&self.identity.key()) != Some(MemberRole::Member) {
             return false;
         }
@@ -181,8 +218,11 @@ impl Replica {
             incarnation: self.identity.incarnation(),
             audience,
             previous: self.previous_log(audience),
+            sealing: sealed.map(SealedLog::sealing),
         };
-        self.sign_entry(now, Class::Priority, audience, vec![Change::Open(open).encode()]);
+        // No sealed alert can be read before entry 0 is there, however urgent it is.
+        let class = if sealed.is_some() { Class::Flash } else { Class::Priority };
+        self.sign_entry(now, class, audience, vec![Change::Open(open).encode()]);
         true
     }
 

@@ -32,7 +32,7 @@ pub struct ReplicaConfig {
     pub certificates: Vec<SignedCertificate>,
     /// Software version, told to peers.
     pub software: String,
-    /// Seed of everything that looks random in here.
+    /// Seed of everything that looks random in here, keys of sealed logs included: secret, and new at each start.
     pub seed: [u8; 32],
 }
 
@@ -156,8 +156,8 @@ impl Replica {
             Input::Entries { peer, request, logs, entries } => {
                 self.handle_entries(now, peer, request, logs, entries, effects);
             }
-            Input::Publish { token, audience, class, changes } => {
-                self.handle_publication((token, class, audience), changes, effects);
+            Input::Publish { token, readers, class, changes } => {
+                self.handle_publication((token, class, readers), changes, effects);
             }
             Input::Persisted { batch } => self.persisted(now, batch, effects),
             Input::PersistFailed { batch, logs } => self.persist_failed(now, batch, logs, effects),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter, MemberRole};
 use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
-use vatra_model::{AudienceId, ForkProof, Injected, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
+use vatra_model::{ForkProof, Injected, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
 
 use crate::input::Reject;
 use crate::log::CheckedFork;
@@ -219,7 +219,7 @@ impl Trust {
             }
         };
         let id = certificate.log(descriptor.incarnation, &descriptor.audience);
-        if descriptor.realm != Realm::OPS || descriptor.audience != AudienceId::FEDERATION {
+        if descriptor.realm != Realm::OPS {
             return Err(Reject::ForeignLog(id));
         }
         Ok(CheckedLog { id, descriptor, certificate, role, public })

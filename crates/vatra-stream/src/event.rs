@@ -454,6 +454,7 @@ mod tests {
             is_expired: false,
             texts: 0,
             answers: 0,
+            is_sealed: false,
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod exit;
 
 mod alert;
 mod api;
+mod audience;
 mod bundle;
 mod charter;
 mod console;
@@ -25,6 +26,7 @@ mod node_keys;
 mod peer;
 mod print;
 mod reload;
+mod sealing_keys;
 mod shell;
 mod status;
 mod tail;
@@ -57,6 +59,9 @@ enum Command {
     /// Publish, import, read and answer alerts.
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// See for which sets of members sealed records are read here.
+    #[command(subcommand)]
+    Audience(audience::AudienceCommand),
     /// Keep this member's roster of contacts.
     #[command(subcommand)]
     Contact(contact::ContactCommand),
@@ -70,7 +75,7 @@ enum Command {
     Status,
     /// Say what is wrong with a node, running or stopped, and what to do.
     Doctor(doctor::DoctorArgs),
-    /// Print the digest over all records of a node: equal digests, equal views.
+    /// Print the digest over the federation's records, then one for each audience: equal digests, equal views.
     Digest,
     /// Drill: cut links on purpose and heal them.
     #[command(subcommand)]
@@ -92,7 +97,7 @@ enum Command {
     /// Join a federation: ask to be taken in, and begin with the charter that it answers with.
     #[command(subcommand)]
     Join(join::JoinCommand),
-    /// Make a member's keys.
+    /// Make, replace and protect a member's keys.
     #[command(subcommand)]
     Member(member::MemberCommand),
     /// Draft, sign and verify the charter of a federation.
@@ -122,6 +127,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let exit: Exit = match command {
         Command::Alert(command) => alert::run(command, &target, &mut out)?,
         Command::Contact(command) => contact::run(command, &target, &mut out)?,
+        Command::Audience(command) => audience::run(&command, &target, &mut out)?,
         Command::Duty(args) => duty::run(&args, &target, &mut out)?,
         Command::Console(args) => console::run(&args, &target, &mut out)?,
         Command::Tail(args) => tail::run(&args, &target, &mut out)?,
@@ -135,7 +141,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Token(command) => token::run(command, &target, &mut out)?,
         Command::Fsck(args) => fsck::run(&args, &mut out)?,
         Command::Join(command) => join::run(command, &target, &mut out)?,
-        Command::Member(command) => member::run(&command, &mut out)?,
+        Command::Member(command) => member::run(&command, &target, &mut out)?,
         Command::Charter(command) => charter::run(command, &target, &mut out)?,
         Command::Lab(command) => lab::run(command, &mut out)?,
         Command::Completions(args) => shell::completions(&args, &mut out)?,

@@ -8,6 +8,7 @@ mod charter_draft;
 mod charter_file;
 mod lab;
 mod member;
+pub(crate) mod passphrase;
 mod signed_before;
 
 use vatra_store::replace_file;

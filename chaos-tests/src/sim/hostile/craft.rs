@@ -146,7 +146,7 @@ impl World {
     pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut Hostile) {
         let record = RecordId(hostile.chance.nonce());
         let deps = vec![ChangeId(hostile.chance.nonce())];
-        let edit = Edit { record, section: SectionId::Core, deps, ops: Vec::new() };
+        let edit = Edit { record, section: SectionId::Core, deps, ops: Vec::new(), audience: None };
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
     }
 
@@ -155,7 +155,13 @@ impl World {
         let victims = self.nodes[node].views.ids();
         if let Some(record) = hostile.chance.pick(&victims).copied() {
             let deps = self.nodes[node].views.record(&record).map(|known| known.deps_for_edit(SectionId::Core));
-            let edit = Edit { record, section: SectionId::Core, deps: deps.unwrap_or_default(), ops: Vec::new() };
+            let edit = Edit {
+                record,
+                section: SectionId::Core,
+                deps: deps.unwrap_or_default(),
+                ops: Vec::new(),
+                audience: None,
+            };
             self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
         }
         let (disk, key) = (self.nodes[node].disk.durable(), self.nodes[node].key());

@@ -96,7 +96,13 @@ impl World {
         let now = stopped.now(self.now_us).wall;
         let site = &stopped.site;
         let (scheme, crash_marker) = (self.setup.scheme(), CrashMarker::default());
-        let owner = Owner { certificate: &site.certificate, charter: &site.charter, scheme, crash_marker };
+        let owner = Owner {
+            certificate: &site.certificate,
+            charter: &site.charter,
+            scheme,
+            keys: site.sealing_keys(),
+            crash_marker,
+        };
         stopped.disk.repair(owner, now);
         self.start(node);
     }

@@ -11,6 +11,7 @@ import { loadClaims } from './feed.js';
 import { headOf } from './alerthead.js';
 import { conflictsOf } from './settle.js';
 import { membersByImpact, repliesOf } from './replies.js';
+import { dropped, openReaddress } from './readers.js';
 import { sayMore } from './saymore.js';
 import { factsOf, historyOf, reachOf } from './facts.js';
 import { capital, labelled, stepOf, tlpLabel } from './words.js';
@@ -22,6 +23,8 @@ export function openAlert(main, id) {
   let reach = null;
   let history = [];
   let indicators = null;
+  /** Those who read the alert whose place it took, and do not read this one. */
+  let formerReaders = [];
   /** The order of the members when the alert was opened: later answers do not move the lines. */
   let order = null;
   let isAsWritten = false;
@@ -42,6 +45,7 @@ export function openAlert(main, id) {
   const acts = {
     answer: () => openAnswer(alert, () => main.querySelector('#own-answer')?.focus()),
     end: how => openEnd(alert, etag, how),
+    readdress: () => openReaddress(alert, etag),
     keep: () => settle('status', 'active'),
     take: () => claim('POST', `/alerts/${id}/claim`, { body: { takes_over: state.claims.get(id)?.token ?? null } }),
     release: () => claim('DELETE', `/alerts/${id}/claim?token=${state.claims.get(id)?.token}`),
@@ -56,6 +60,10 @@ export function openAlert(main, id) {
         ask('GET', `/alerts/${id}`), ask('GET', `/alerts/${id}/reach`), all(`/alerts/${id}/history`)]);
       alert = whole({ received_at: state.alerts.get(id)?.received_at, ...view.data });
       [etag, reach, history] = [view.etag, held.data, changes];
+      if (alert.audience && alert.supersedes?.length) {
+        // A new reader does not have the version before.
+        formerReaders = await ask('GET', `/alerts/${alert.supersedes[0]}`).then(({ data }) => dropped(data, alert), () => []);
+      }
       if (!isClosed) draw();
     } catch (error) {
       if (!(error instanceof Refusal || error instanceof Silence)) throw error;
@@ -77,7 +85,7 @@ export function openAlert(main, id) {
     const text = textOf(isAsWritten ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.severity}`;
     sync(top, h('p', { class: 'marking', 'aria-hidden': 'true' }, tlpLabel(alert.tlp)),
-      headOf(alert, { text, isAsWritten, canWrite: canWrite(), acts }),
+      headOf(alert, { text, isAsWritten, canWrite: canWrite(), acts, formerReaders }),
       etag && conflictsOf(alert, canWrite() && settle));
     sync(left,
       alert.instruction && h('section', { class: 'todo' }, h('h2', 'What to do'),

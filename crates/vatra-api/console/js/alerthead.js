@@ -4,15 +4,18 @@ import state, { isWaiting, nameOf, own, whyNot } from './state.js';
 import { h, key } from './dom.js';
 import { ago, clock } from './time.js';
 import { languageName } from './language.js';
-import { capital, plain, severityMark, tlpLabel } from './words.js';
+import { capital, lock, plain, severityMark, tlpLabel } from './words.js';
 
 /** What somebody must know before trusting the text. */
 function warnings(alert) {
   const { outdated, answered } = alert.responses[own()] ?? {};
   const isOver = alert.status !== 'active' || alert.expired;
+  const newer = [...state.alerts.values()].find(other => other.supersedes?.includes(alert.id) && alert.writers.includes(other.owner));
   const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
   return [
     isOver && tag(`${capital(alert.expired ? 'expired' : alert.status)}. It holds no more.`),
+    alert.status === 'superseded' && (newer ? h('a', { class: 'button', href: `#/alert/${newer.id}` }, 'To the newer version')
+      : tag('Replaced; no newer version in force is shared with you.')),
     outdated && tag(`It was ${answered?.severity} when we answered.`, 'warn'),
     alert.forked && tag('Its origin contradicted itself: compare it by telephone.', 'warn'),
     alert.newer_than_node && tag('A newer version wrote a part that this node cannot show.'),
@@ -30,7 +33,7 @@ function lead(alert, language) {
     h('span', `${clock(alert.issued_at)}, ${ago(alert.issued_at)}`),
     alert.onset && h('span', `began ${clock(alert.onset)}`),
     assessed && h('span', assessed, alert.confidence > 0 && ` (${alert.confidence} %)`),
-    tlpLabel(alert.tlp), language,
+    tlpLabel(alert.tlp), alert.audience && lock(alert.audience), language,
     h('span', { class: 'grow' }), h('span', { class: 'say' }, 'say ', h('b', alert.code)));
 }
 
@@ -56,7 +59,7 @@ function claimOf(alert, isOpen, acts) {
 }
 
 /** `acts` are `answer()`, `end(how)`, `keep()`, `take()`, `release()` and `turn()`; `canWrite` says whether this member may change the alert. */
-export function headOf(alert, { text, isAsWritten, canWrite, acts }) {
+export function headOf(alert, { text, isAsWritten, canWrite, acts, formerReaders }) {
   const isWaitingForUs = isWaiting(alert);
   const canEnd = canWrite && alert.status === 'active' && !alert.expired;
   return h('header',
@@ -67,9 +70,11 @@ export function headOf(alert, { text, isAsWritten, canWrite, acts }) {
         isWaitingForUs ? 'Acknowledge' : 'Answer', key('a')),
       claimOf(alert, !whyNot() && alert.status === 'active' && !alert.expired, acts),
       canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, 'Update', key('u')),
+      canEnd && h('button', { onclick: acts.readdress }, 'Other readers'),
       canEnd && h('button', { onclick: () => acts.end('resolve') }, 'Resolve'),
       canEnd && h('button', { onclick: () => acts.end('cancel') }, 'Cancel'),
       canWrite && alert.cancel_disputed && h('button', { onclick: acts.keep }, 'Let it hold'),
       h('button', { onclick: () => window.print() }, 'Print'),
+      formerReaders.length > 0 && h('b', { class: 'tag warn' }, `The version before was already delivered to ${formerReaders.join(', ')}.`),
       warnings(alert)));
 }

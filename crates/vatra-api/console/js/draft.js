@@ -5,7 +5,7 @@ import { forget, keep, kept } from './tab.js';
 /** Fields of the form with what they hold when nothing was chosen. */
 const FIELDS = {
   title: '', severity: null, tlp: null, kind: 'incident', sectors: [], instruction: '', body: '', actions: [],
-  urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '',
+  urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '', audience: [],
 };
 
 const nameOf = id => `draft.${id ?? 'new'}`;

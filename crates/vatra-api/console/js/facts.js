@@ -12,7 +12,10 @@ const LATE_MS = 60000;
 /** `reach` is the answer of `/alerts/{id}/reach`. */
 export function reachOf(alert, reach) {
   if (!reach) return null;
-  const others = members().filter(member => member !== own());
+  const reads = member => reach.members.find(item => item.member === member)?.reads;
+  const others = members().filter(member => member !== own() && reads(member));
+  const closed = (alert.audience ?? []).filter(member => !reads(member));
+  const relays = members().filter(member => !reads(member) && !closed.includes(member));
   const lacking = others.filter(member => !reach.members.find(item => item.member === member)?.holds);
   const coming = lacking.filter(member => !isAway(member));
   const call = member => {
@@ -27,7 +30,9 @@ export function reachOf(alert, reach) {
       'aria-label': 'Members that hold it' }),
     h('p', h('b', `${others.length - lacking.length} of ${others.length}`), ' other members hold it.',
       coming.length > 0 && ` On its way to ${coming.map(nameOf).join(', ')}.`),
-    lacking.filter(isAway).map(call));
+    lacking.filter(isAway).map(call),
+    closed.length > 0 && h('p', { class: 'call hatch-edge' }, h('b', `${closed.join(', ')} cannot open it: held back, or no key.`)),
+    relays.length > 0 && h('p', { class: 'hint' }, `Relay it unread: ${relays.join(', ')}.`));
 }
 
 function describe({ section, action, ops }) {

@@ -38,9 +38,9 @@ export function controls(values, write) {
       h('div', { class: 'choice', role: 'radiogroup', 'aria-label': label },
         options.map(value => h('label', radio(field, value, disabled), show(value))))),
 
-    several: (field, label, options) => lineOf('div', field, label,
+    several: (field, label, options, show = plain) => lineOf('div', field, label,
       h('div', { class: 'several', role: 'group', 'aria-label': label },
-        options.map(value => h('label', box(field, value), plain(value))))),
+        options.map(value => h('label', box(field, value), show(value))))),
   };
 }
 

@@ -1,13 +1,13 @@
 // Publishing and updating, with those who will be able to read it beside the form.
 
-import state, { members, own, whyNot } from './state.js';
+import state, { own, whyNot } from './state.js';
 import { h, key, put, sync } from './dom.js';
 import { Refusal, Silence, ask } from './api.js';
 import { problemLine } from './dialog.js';
 import { toast } from './notice.js';
 import { changesOf, dropDraft, hasDraft, keepDraft, openDraft, publication, rebase } from './draft.js';
 import { controls, refuseField } from './fields.js';
-import { LABELS, readersOf } from './readers.js';
+import { addressees, confirmRed, labels, needsAudience, othersOf, readersOf, withoutKey } from './readers.js';
 import { capital, counted, severityMark, tlpLabel } from './words.js';
 import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES } from './words.js';
 
@@ -87,7 +87,8 @@ function drawForm(main, draft, startOver, takeOver) {
       notice,
       text('title', 'Title', { maxlength: 256 }),
       one('severity', 'Severity', SEVERITIES, value => [severityMark(value), capital(value)]),
-      one('tlp', 'May be told', LABELS, tlpLabel),
+      one('tlp', 'May be told', labels(), tlpLabel),
+      !id && several('audience', 'Sealed for', addressees(), String),
       one('kind', 'Kind', KINDS, capital, Boolean(id)),
       several('sectors', 'Sectors', SECTORS),
       longText('instruction', 'What to do', 2),
@@ -107,6 +108,9 @@ function drawForm(main, draft, startOver, takeOver) {
     if (!values.title.trim()) return 'It needs a title.';
     if (!values.severity) return 'Choose the severity.';
     if (!values.tlp) return 'Choose who may be told.';
+    if (needsAudience(values.tlp) && !values.audience.length) {
+      return id ? 'Everybody can read this alert: give it other readers first.' : 'Choose for whom it is sealed.';
+    }
     if (!values.sectors.length) return 'Choose at least one sector.';
     if (id && !Object.keys(changesOf(draft)).length) return 'Nothing is changed yet.';
     return null;
@@ -116,22 +120,23 @@ function drawForm(main, draft, startOver, takeOver) {
     const reason = whyNot() ?? missing();
     sync(readers, readersOf(values));
     button.disabled = reason !== null || isSending;
-    const target = `${id ? 'Update for' : 'Publish to'} ${counted(members().length - 1, 'other')}`;
+    const target = `${id ? 'Update for' : 'Publish to'} ${counted(othersOf(values).length, 'other')}`;
     sync(button, isSending ? 'Sending …' : target, key('Ctrl Enter'));
     sync(hint, reason);
   }
 
   async function send() {
     if (whyNot() || missing() || isSending) return;
+    if (!id && values.tlp === 'red' && !await confirmRed(values)) return;
     isSending = true;
     refuseField(form, null);
     put(problem);
     preview();
     try {
-      const target = id ? await update() : await publish();
+      const { data } = id ? await update() : await publish();
       dropDraft(id);
-      toast(id ? 'Updated, and on its way' : 'On this node’s disk and on its way');
-      location.hash = `#/alert/${target}`;
+      toast(withoutKey(data) ?? (id ? 'Updated, and on its way' : 'On this node’s disk and on its way'));
+      location.hash = `#/alert/${data.id}`;
     } catch (error) {
       isSending = false;
       preview();
@@ -142,12 +147,11 @@ function drawForm(main, draft, startOver, takeOver) {
 
   async function publish() {
     const { body, key: once } = publication(draft);
-    return (await ask('POST', '/alerts', { body, headers: { 'Idempotency-Key': once } })).data.id;
+    return ask('POST', '/alerts', { body, headers: { 'Idempotency-Key': once } });
   }
 
   async function update() {
-    await ask('PATCH', `/alerts/${id}`, { body: changesOf(draft), headers: { 'If-Match': draft.etag } });
-    return id;
+    return ask('PATCH', `/alerts/${id}`, { body: changesOf(draft), headers: { 'If-Match': draft.etag } });
   }
 
   /** Answers of members do not change the version, so only a change of the alert itself is told. */

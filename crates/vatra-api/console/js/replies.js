@@ -9,7 +9,7 @@ import { capital, labelled, stepOf } from './words.js';
 export function membersByImpact(alert) {
   const rank = member => ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment) + 1
     || 9;
-  return members().sort((a, b) => rank(a) - rank(b));
+  return members().filter(member => alert.audience?.includes(member) ?? true).sort((a, b) => rank(a) - rank(b));
 }
 
 function help({ assistance, assistance_text: text }) {

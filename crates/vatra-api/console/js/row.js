@@ -4,7 +4,7 @@ import state, { awaySince, cellOf, isAway, isObserver, isWaiting, nameOf, own, w
 import { h, sr } from './dom.js';
 import { clock, now, span } from './time.js';
 import { languageName, textOf } from './language.js';
-import { plain, stepMark, stepName, stepOf } from './words.js';
+import { lock, plain, stepMark, stepName, stepOf } from './words.js';
 
 export function columnClass(member) {
   const kinds = [member === own() && 'own', isAway(member) && 'hatch', isObserver(member) && 'observer'];
@@ -43,6 +43,7 @@ function tags(alert, isForeign) {
     alert.cancel_disputed && h('b', { class: 'tag warn' }, 'end disputed'),
     alert.responses[own()]?.outdated && h('b', { class: 'tag warn' }, 'graver since we answered'),
     !['green', 'clear'].includes(alert.tlp) && h('b', { class: 'tag' }, `TLP:${alert.tlp.toUpperCase()}`),
+    alert.audience && lock(alert.audience),
     isForeign && h('span', { class: 'tag' }, `in ${languageName(alert.lang)}`),
   ];
 }

@@ -72,10 +72,11 @@ export const whole = alert => ({ responses: {}, conflicts: {}, members: {}, time
 
 /** The marks that follow from an answer of `/alerts/{id}/reach`. */
 export const marksOf = reach => Object.fromEntries(reach.members
-  .map(({ member, holds }) => [member, { mark: holds ? 'received' : 'missing' }]));
+  .map(({ member, holds, reads }) => [member, { mark: holds && reads ? 'received' : 'missing' }]));
 
 /** How far an alert has come at a member, and how the member is. */
-export function cellOf({ owner, members: told, responses }, member) {
+export function cellOf({ owner, audience, members: told, responses }, member) {
+  if (audience && !audience.includes(member)) return { mark: 'outside', assessment: null };
   const response = responses[member];
   const known = member === owner ? 'published' : member === own() ? 'received' : told[member]?.mark ?? 'missing';
   // Whoever acknowledged what was less grave may not have the change.

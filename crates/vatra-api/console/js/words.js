@@ -29,6 +29,11 @@ export function severityMark(severity) {
 /** TLP 2.0 label in the colours that FIRST prescribes. Its text is never translated. */
 export const tlpLabel = tlp => h('span', { class: 'tlp', 'data-tlp': tlp }, `TLP:${tlp.toUpperCase()}`);
 
+/** A lock with the codes of those who can open it. */
+export const lock = audience => h('b', { class: 'tag sealed' },
+  s('svg', { viewBox: '0 0 16 16', role: 'img', 'aria-label': 'sealed for' },
+    s('path', { d: 'M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5' })), audience.join(' '));
+
 // Round: how far the message has come. Square: how the member is.
 const ring = () => s('circle', { cx: 8, cy: 8, r: 5.5 });
 const box = () => s('rect', { x: 2.5, y: 2.5, width: 11, height: 11, rx: 2 });
@@ -47,6 +52,7 @@ const STEPS = {
   contained: { name: 'contained', draw: () =>
     [box(), s('rect', { x: 5.5, y: 5.5, width: 5, height: 5, rx: .8, class: 'solid' })] },
   recovered: { name: 'recovered', draw: () => [box(), line('M5.3 8.2l1.9 1.9 3.5-4')] },
+  outside: { name: 'not a reader', draw: () => [line('M6.5 8h3')] },
   'not-affected': { name: 'not affected', draw: () => [box(), line('M5.5 8h5')] },
 };
 export const STEP_NAMES = Object.keys(STEPS);

@@ -15,6 +15,7 @@ use crate::alerts::ClosingBody;
 use crate::answers::{
     BoardAlert, CursorText, Event, Healed, ListedAlert, PageAnswer, ReadAlert, RosterPage, Shown, StatusAnswer,
 };
+use crate::audiences::{Audiences, Preview, ReaddressOrder, Readdressed};
 use crate::bulk::BulkLine;
 use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
 use crate::claims::{Claim, ClaimBody, Claims, Released};
@@ -66,6 +67,16 @@ impl Described {
                 self.idempotency_key();
                 self.json_body::<AlertDraft>(schemas, Some(alert_example()));
                 self.created(schemas);
+                let preview = "Write nothing, and answer who would be able to read it";
+                self.parameter("query", "preview", preview, json!({"type": "boolean", "default": false}));
+                let either = json!({"anyOf": [schemas.answer::<Receipt>(), schemas.answer::<Preview>()]});
+                self.ok("It was there already; or the preview", "application/json", either);
+            }
+            Operation::ReaddressAlert => {
+                self.if_match();
+                self.json_body::<ReaddressOrder>(schemas, Some(json!({"audience": ["@all"], "reason": "It spreads"})));
+                self.ok_json::<Readdressed>(schemas);
+                self.responses.insert("201".to_owned(), self.responses["200"].clone());
             }
             Operation::CreateAlerts => {
                 self.idempotency_key();
@@ -194,6 +205,7 @@ impl Described {
             Operation::ReadMe => self.ok_json::<Me<'_>>(schemas),
             Operation::ListClaims => self.ok_json::<Claims>(schemas),
             Operation::ReadCharter => self.ok_json::<CharterStatus>(schemas),
+            Operation::ListAudiences => self.ok_json::<Audiences>(schemas),
             Operation::ReadMesh => self.ok_json::<MeshStatus>(schemas),
             Operation::ReadDuty => {
                 let since = "Since when alerts count as new; for the last 12 hours unless it is given";

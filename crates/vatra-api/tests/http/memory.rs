@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use vatra_api::*;
-use vatra_model::draft::{AlertPatch, ContactPatch, ResponseDraft};
+use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, ResponseDraft};
 use vatra_model::schema::alert_parts::Indicator;
 use vatra_model::schema::words::Tlp;
 use vatra_model::view::{Summary, View, with_field};
@@ -99,6 +99,7 @@ impl Memory {
                 created: false,
                 changed: false,
                 kept: Vec::new(),
+                without_key: Vec::new(),
             };
         }
         let number = self.next_id.fetch_add(1, Ordering::Relaxed) as u128;
@@ -124,6 +125,7 @@ impl Memory {
             created: true,
             changed: true,
             kept: Vec::new(),
+            without_key: Vec::new(),
         }
     }
 
@@ -152,6 +154,7 @@ impl Memory {
             created: false,
             changed: true,
             kept: Vec::new(),
+            without_key: Vec::new(),
         })
     }
 
@@ -406,6 +409,25 @@ impl Service for Node {
         Ok(desk::duty(since))
     }
 
+    async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, Refusal> {
+        Ok(Preview::default())
+    }
+
+    async fn readdress_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        _: ReaddressOrder,
+        if_match: IfMatch,
+    ) -> Result<Readdressed, Refusal> {
+        let receipt = self.close_alert(caller, id, Closing::Cancel, None, if_match).await?;
+        Ok(Readdressed { receipt, already_delivered_to: vec![member("PL")] })
+    }
+
+    async fn audiences(&self, _: Tlp) -> Result<Vec<AudienceStatus>, Refusal> {
+        Ok(Vec::new())
+    }
+
     async fn claim_alert(&self, _: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
         let mut claim = self.0.claim.lock().unwrap();
         match &*claim {
@@ -470,6 +492,7 @@ impl Service for Node {
             nodes: vec![origin().node],
             heard_at,
             delivery: Vec::new(),
+            reads: true,
         }];
         Ok(Reach { id, members })
     }

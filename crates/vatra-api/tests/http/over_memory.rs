@@ -29,12 +29,14 @@ impl Default for Plan {
             sha256: Sha256::digest(token_of(role)).into(),
             role,
             clearance: Tlp::Green,
+            may_address: None,
         });
         let low = Token {
             name: "low".to_owned(),
             sha256: Sha256::digest("token-low").into(),
             role: Role::Admin,
             clearance: Tlp::Clear,
+            may_address: None,
         };
         let api = ApiConfig { tokens: tokens.into_iter().chain([low]).collect(), ..ApiConfig::default() };
         Plan { api, hub: HubConfig::default(), server: ServerConfig::default() }

@@ -52,7 +52,14 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         })
         .collect();
     members.sort_by_key(|member| member.code);
-    CharterEpoch { epoch: number, previous, federation: "test".into(), members, revocations: vec![] }
+    CharterEpoch {
+        epoch: number,
+        previous,
+        federation: "test".into(),
+        members,
+        revocations: vec![],
+        groups: Default::default(),
+    }
 }
 
 /// The charter of UA and LT.

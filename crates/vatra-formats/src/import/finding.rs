@@ -146,6 +146,11 @@ impl Finding {
         self.tlp = self.tlp.max(label);
     }
 
+    /// Its label so far.
+    pub(crate) fn tlp(&self) -> Tlp {
+        self.tlp
+    }
+
     pub(crate) fn reference(&mut self, mut reference: Reference) {
         let line = |text: Option<String>| {
             text.map(|text| text::line(&text, LINE_CHARS_MAX).text).filter(|text| !text.is_empty())
@@ -377,6 +382,7 @@ impl Finding {
             timeline: self.timeline.values().cloned().collect(),
             actions: self.actions.iter().copied().collect(),
             writers: defaults.writers.clone(),
+            audience: defaults.audience.clone(),
             external_id: Some(self.external_id.clone()),
             ..AlertDraft::new(self.kind, self.title.clone(), self.severity, sectors.into_iter().collect(), self.tlp)
         }

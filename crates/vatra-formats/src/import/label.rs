@@ -7,13 +7,14 @@ use vatra_model::schema::words::{Handling, Tlp};
 use crate::import::text::shown;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
 
-/// The strictest label that this version can send to the whole federation.
+/// The strictest label that can be sent to the whole federation.
 const OPEN_MAX: Tlp = Tlp::Green;
 /// Markings that a problem or a note names.
 const MARKINGS_NAMED_MAX: usize = 3;
 
-const NAME_LABEL: &str = "if its source lets you share it, say so with --unlabelled-tlp clear|green";
-const RELABEL: &str = "ask its source; if it agrees that you share it, import with --relabel-tlp clear|green";
+const NAME_LABEL: &str =
+    "name its readers with --to; if its source lets you share it with all, say so with --unlabelled-tlp clear|green";
+const RELABEL: &str = "name its readers with --to; if its source agrees that you share it with all, import with --relabel-tlp clear|green";
 const RELABEL_MARKED: &str =
     "ask its source what the marking allows; if you may share the item, import with --relabel-tlp clear|green";
 
@@ -62,6 +63,11 @@ impl Label {
         self.is_open() || defaults.relabel_tlp.is_some()
     }
 
+    /// Whether a part is restricted, but no more than the sealed alert that it stands in.
+    pub(crate) fn is_covered_by(&self, alert: Tlp) -> bool {
+        !self.narrow && self.unknown.is_empty() && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
+    }
+
     /// Whether it lets the whole federation read; what has no label does, as a part of something that has one.
     pub(crate) fn is_open(&self) -> bool {
         self.effective().is_none_or(|tlp| tlp <= OPEN_MAX)
@@ -76,6 +82,13 @@ impl Label {
                 let tlp = self.tlp.filter(|tlp| *tlp <= OPEN_MAX).map_or(chosen, |tlp| tlp.max(chosen));
                 let note = format!("At its source this {}; its importer chose TLP:{}.", self.described(), upper(tlp));
                 Ok(Decision { tlp, note: Some(note) })
+            }
+            (Some(tlp), _, None) if defaults.audience.is_some() && self.unknown.is_empty() => {
+                Ok(Decision { tlp, note: None })
+            }
+            (None, None, _) if defaults.audience.is_some() => {
+                let note = "It had no label at its source and counts as TLP:AMBER+STRICT.".to_owned();
+                Ok(Decision { tlp: Tlp::AmberStrict, note: Some(note) })
             }
             (Some(_), _, None) => Err(self.refusal(field)),
             (None, Some(tlp), _) => {
@@ -92,7 +105,7 @@ impl Label {
     fn refusal(&self, field: &str) -> ImportProblem {
         let said = self.described();
         if self.narrow || self.tlp > Some(OPEN_MAX) {
-            let detail = format!("the item {said}: it needs an explicit audience, which this version cannot seal yet");
+            let detail = format!("the item {said}: it needs an explicit audience");
             return ImportProblem::new(field, detail).caused_by(ProblemCause::TooStrict).with_remedy(RELABEL);
         }
         let detail = format!("the item {said}, which may be stricter: it counts as TLP:AMBER+STRICT");

@@ -145,7 +145,8 @@ fn reports(found: &mut Finding, event: &Event<'_>, defaults: &ImportDefaults) {
         if report.is_true("deleted") {
             continue;
         }
-        if !own_label(&report).lets_in(defaults) {
+        let label = own_label(&report);
+        if !label.lets_in(defaults) && !label.is_covered_by(found.tlp()) {
             closed += 1;
             continue;
         }

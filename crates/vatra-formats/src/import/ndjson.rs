@@ -47,7 +47,11 @@ fn draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportPro
     if json::is_too_deep(line) {
         return Err(ImportProblem::new("", format!("nests deeper than {NESTING_MAX} levels")));
     }
-    let mut draft = AlertDraft::from_json(line).map_err(|error| {
+    let read = vatra_model::draft::json::read(line, &[]).and_then(|mut draft: AlertDraft| {
+        draft.audience = draft.audience.or_else(|| defaults.audience.clone());
+        draft.check().map(|()| draft)
+    });
+    let mut draft = read.map_err(|error| {
         ImportProblem::new(shown(&error.field), format!("{}; {}", shown_whole(&error.problem), error.remedy))
     })?;
     draft.class = draft.class.or(defaults.class);

@@ -17,6 +17,8 @@ pub(super) const KEY_CERTIFICATE: u64 = 9;
 pub(super) const KEY_INCARNATION: u64 = 10;
 pub(super) const KEY_AUDIENCE: u64 = 11;
 pub(super) const KEY_PREVIOUS: u64 = 12;
+pub(super) const KEY_WRAPS: u64 = 13;
+pub(super) const KEY_HEAD: u64 = 14;
 
 pub(super) const OP_SET: u64 = 1;
 pub(super) const OP_ADD: u64 = 2;

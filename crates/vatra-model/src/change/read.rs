@@ -6,7 +6,10 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 
 use super::keys::*;
-use super::{Change, ChangeError, Create, Edit, LogOpen, Naming, Op, PreviousLog, RecordKind, SectionId, Value};
+use super::keys::{KEY_HEAD, KEY_WRAPS};
+use super::{
+    Change, ChangeError, Create, Edit, LogOpen, LogSealing, Naming, Op, PreviousLog, RecordKind, SectionId, Value,
+};
 use crate::cbor;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
 use crate::limits::{
@@ -32,6 +35,8 @@ pub(super) struct Parts {
     incarnation: Option<Incarnation>,
     audience: Option<AudienceId>,
     previous: Option<PreviousLog>,
+    wraps: Option<Vec<u8>>,
+    head: Option<Vec<u8>>,
     newer: bool,
 }
 
@@ -74,10 +79,9 @@ impl Parts {
                 self.section = Some(SectionId::Response(member));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),
-            KEY_CERTIFICATE => {
-                let bytes = d.bytes().map_err(|_| ChangeError::Malformed { what: "certificate" })?;
-                self.certificate = Some(bytes.to_vec());
-            }
+            KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
+            KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
+            KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
             KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
             KEY_AUDIENCE => self.audience = Some(AudienceId(cbor::fixed(d, "audience")?)),
             KEY_PREVIOUS => self.previous = Some(read_previous(d)?),
@@ -95,22 +99,29 @@ impl Parts {
                 writers: self.writers.ok_or(missing("writers"))?,
                 naming: self.naming.ok_or(missing("nonce or external id"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
+                audience: None,
             })),
             TYPE_EDIT => Ok(Change::Edit(Edit {
                 record: self.record.ok_or(missing("record"))?,
                 section: self.section.unwrap_or(SectionId::Core),
                 deps: self.deps.ok_or(missing("deps"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
+                audience: None,
             })),
             TYPE_OPEN => Ok(Change::Open(LogOpen {
                 certificate: self.certificate.ok_or(missing("certificate"))?,
                 incarnation: self.incarnation.ok_or(missing("incarnation"))?,
                 audience: self.audience.ok_or(missing("audience"))?,
                 previous: self.previous,
+                sealing: self.wraps.zip(self.head).map(|(wraps, head)| LogSealing { wraps, head }),
             })),
             kind => Ok(Change::Unknown { kind }),
         }
     }
+}
+
+fn read_bytes(d: &mut Decoder<'_>, what: &'static str) -> Result<Vec<u8>, ChangeError> {
+    d.bytes().map(<[u8]>::to_vec).map_err(|_| ChangeError::Malformed { what })
 }
 
 fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {

@@ -3,6 +3,7 @@
 use minicbor::Encoder;
 
 use super::keys::*;
+use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{Create, Edit, LogOpen, Naming, Op, SectionId, Value};
 
 pub(super) type Written = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
@@ -40,13 +41,18 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> Written {
 }
 
 pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> Written {
-    e.map(4 + u64::from(open.previous.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_OPEN)?;
+    e.map(4 + u64::from(open.previous.is_some()) + 2 * u64::from(open.sealing.is_some()))?
+        .u64(KEY_TYPE)?
+        .u64(TYPE_OPEN)?;
     e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
     e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
     e.u64(KEY_AUDIENCE)?.bytes(&open.audience.0)?;
     if let Some(previous) = &open.previous {
         e.u64(KEY_PREVIOUS)?.array(3)?.bytes(&previous.log.0)?;
         e.u64(previous.height.0)?.bytes(&previous.head.0)?;
+    }
+    if let Some(sealing) = &open.sealing {
+        e.u64(KEY_WRAPS)?.bytes(&sealing.wraps)?.u64(KEY_HEAD)?.bytes(&sealing.head)?;
     }
     Ok(())
 }

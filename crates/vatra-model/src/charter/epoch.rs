@@ -6,7 +6,11 @@ use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 use sha2::{Digest, Sha256};
 
-use super::{CHARTER_NAME_BYTES_MAX, CharterError, MEMBER_ADDRESSES_MAX, REVOCATION_LOGS_MAX, REVOCATIONS_MAX};
+use super::{
+    CHARTER_NAME_BYTES_MAX, CharterError, GROUP_NAME_BYTES_MAX, GROUPS_MAX, MEMBER_ADDRESSES_MAX, REVOCATION_LOGS_MAX,
+    REVOCATIONS_MAX,
+};
+use crate::audience::Audience;
 use crate::cbor;
 use crate::ids::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
 use crate::keys::{LABEL_CHARTER, Public, Secret, SignatureBytes};
@@ -77,6 +81,8 @@ pub struct CharterEpoch {
     pub members: Vec<CharterMember>,
     /// Node keys that this epoch revokes, sorted by key and member. What earlier ones revoked stays revoked.
     pub revocations: Vec<Revocation>,
+    /// Sets of members that writers can name as `@name`.
+    pub groups: BTreeMap<String, Audience>,
 }
 
 /// An epoch with its signed bytes and the signatures collected so far.
@@ -131,7 +137,27 @@ impl CharterEpoch {
         if self.revocations.len() > REVOCATIONS_MAX || !self.revocations.is_sorted_by(|a, b| a.place() < b.place()) {
             return rule(format!("revocations must be sorted by key and member, at most {REVOCATIONS_MAX}"));
         }
+        self.check_groups().or_else(rule)?;
         self.revocations.iter().try_for_each(|revocation| revocation.check().or_else(rule))
+    }
+
+    fn check_groups(&self) -> Result<(), String> {
+        if self.groups.len() > GROUPS_MAX {
+            return Err(format!("{} groups, allowed are {GROUPS_MAX}", self.groups.len()));
+        }
+        for (name, group) in &self.groups {
+            let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+            let is_reserved = ["all", "federation"].iter().any(|word| word.eq_ignore_ascii_case(name));
+            if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) || !is_plain || is_reserved {
+                return Err(format!(
+                    "a group's name is 1 to {GROUP_NAME_BYTES_MAX} letters, digits and '-', and not all or federation"
+                ));
+            }
+            if let Some(stranger) = group.members().iter().find(|code| self.member(**code).is_none()) {
+                return Err(format!("the group {name} names {stranger}, which is no member"));
+            }
+        }
+        Ok(())
     }
 
     /// The members that originate alerts and sign charters.
@@ -149,7 +175,10 @@ impl CharterEpoch {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(5)?.u64(self.epoch)?.bytes(&self.previous)?.str(&self.federation)?;
+            e.array(5 + u64::from(!self.groups.is_empty()))?
+                .u64(self.epoch)?
+                .bytes(&self.previous)?
+                .str(&self.federation)?;
             e.array(self.members.len() as u64)?;
             for member in &self.members {
                 e.array(6)?.str(member.code.as_str())?.str(&member.name)?.u8(member.role as u8)?;
@@ -159,7 +188,17 @@ impl CharterEpoch {
                 }
             }
             e.array(self.revocations.len() as u64)?;
-            self.revocations.iter().try_for_each(|revocation| revocation.encode(&mut e))
+            self.revocations.iter().try_for_each(|revocation| revocation.encode(&mut e))?;
+            if !self.groups.is_empty() {
+                e.array(self.groups.len() as u64)?;
+            }
+            for (name, group) in &self.groups {
+                e.array(2)?.str(name)?.array(group.members().len() as u64)?;
+                for code in group.members() {
+                    e.str(code.as_str())?;
+                }
+            }
+            Ok(())
         })();
         written.expect("writing to memory does not fail");
         bytes
@@ -167,7 +206,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        exactly(&mut d, "epoch", 5)?;
+        let items = cbor::array(&mut d, "epoch", 6)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -179,10 +218,15 @@ impl CharterEpoch {
         for _ in 0..cbor::array(&mut d, "revocations", REVOCATIONS_MAX)? {
             revocations.push(Revocation::decode(&mut d)?);
         }
+        let groups = match items {
+            5 => BTreeMap::new(),
+            6 => decode_groups(&mut d)?,
+            _ => return Err(CharterError::Malformed { what: "epoch" }),
+        };
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        let epoch = CharterEpoch { epoch, previous, federation, members, revocations };
+        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, groups };
         epoch.check()?;
         Ok(epoch)
     }
@@ -194,6 +238,20 @@ pub(super) fn exactly(d: &mut Decoder<'_>, what: &'static str, count: usize) -> 
 
 pub(super) fn decode_code(d: &mut Decoder<'_>) -> Result<MemberCode, CharterError> {
     cbor::text(d, "member code", 8)?.parse().map_err(|_| CharterError::Malformed { what: "member code" })
+}
+
+fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, CharterError> {
+    let malformed = || CharterError::Malformed { what: "group" };
+    let mut groups = BTreeMap::new();
+    for _ in 0..cbor::array(d, "groups", GROUPS_MAX)? {
+        exactly(d, "group", 2)?;
+        let name = cbor::text(d, "group name", GROUP_NAME_BYTES_MAX)?.to_owned();
+        let codes: Result<Vec<_>, _> = (0..cbor::array(d, "group", MEMBERS_MAX)?).map(|_| decode_code(d)).collect();
+        if groups.insert(name, Audience::try_from(codes?).map_err(|_| malformed())?).is_some() {
+            return Err(malformed());
+        }
+    }
+    Ok(groups)
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {

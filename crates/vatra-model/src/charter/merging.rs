@@ -6,9 +6,10 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 
 use super::own::Room;
+use super::rekey::Rekey;
 use super::{
     CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, CharterEpoch, CharterError, OWN_REVOCATIONS_MAX, OwnRevocation,
-    SignedEpoch,
+    REKEYS_MAX, SignedEpoch,
 };
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -33,6 +34,7 @@ pub struct Merged {
 struct Parts<'b> {
     epochs: Vec<&'b [u8]>,
     own: Vec<OwnRevocation>,
+    rekeys: Vec<Rekey>,
 }
 
 impl Charter {
@@ -46,6 +48,7 @@ impl Charter {
         let first = epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?;
         let mut charter = Charter::found(SignedEpoch::decode(first)?)?;
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
+        parts.rekeys.into_iter().try_for_each(|rekey| charter.add_rekey(rekey))?;
         for own in parts.own {
             // One that was taken in stays in force when a later epoch gives the member another root key.
             let named = charter.epochs.iter().rev().filter_map(|epoch| epoch.epoch.member(own.member));
@@ -85,8 +88,18 @@ impl Charter {
                 *failed += 1;
             }
         }
-        let is_news_there =
-            theirs.epochs.len() < charter.epochs.len() || charter.own.iter().any(|own| !theirs.own.contains(own));
+        // The newest first: then no more of them are verified than are kept.
+        let mut rekeys: Vec<&Rekey> = theirs.rekeys.iter().collect();
+        rekeys.sort_unstable_by(|a, b| b.cmp(a));
+        for rekey in rekeys {
+            let failed = failures.entry(rekey.member).or_default();
+            if *failed < FAILURES_MAX && charter.add_rekey(rekey.clone()).is_err() {
+                *failed += 1;
+            }
+        }
+        let is_news_there = charter.rekeys.iter().any(|rekey| !theirs.rekeys.contains(rekey))
+            || theirs.epochs.len() < charter.epochs.len()
+            || charter.own.iter().any(|own| !theirs.own.contains(own));
         let charter = Some(charter).filter(|charter| charter.state_hash() != self.state_hash());
         Ok(Merged { charter, is_news_there, diverged })
     }
@@ -118,6 +131,7 @@ impl Charter {
             if have < need || !charter.keeps(self.current()) {
                 return Ok((self.clone(), differing));
             }
+            charter.keep_valid_rekeys(self.rekeys.clone());
         }
         Ok((charter, None))
     }
@@ -145,11 +159,14 @@ fn split(bytes: &[u8]) -> Result<Parts<'_>, CharterError> {
         return Err(CharterError::Malformed { what: "too long" });
     }
     let mut d = Decoder::new(bytes);
-    let mut parts = Parts { epochs: Vec::new(), own: Vec::new() };
-    for _ in 0..cbor::array(&mut d, "epochs", CHARTER_EPOCHS_MAX + MEMBERS_MAX * OWN_REVOCATIONS_MAX)? {
+    let mut parts = Parts { epochs: Vec::new(), own: Vec::new(), rekeys: Vec::new() };
+    for _ in 0..cbor::array(&mut d, "epochs", CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX))? {
         match d.datatype() {
-            Ok(Type::Bytes) if parts.own.is_empty() => {
+            Ok(Type::Bytes) if parts.own.is_empty() && parts.rekeys.is_empty() => {
                 parts.epochs.push(d.bytes().map_err(|_| CharterError::Malformed { what: "epoch" })?);
+            }
+            Ok(Type::Array) if d.probe().array().is_ok_and(|items| items == Some(Rekey::ITEMS)) => {
+                parts.rekeys.push(Rekey::decode(&mut d)?)
             }
             Ok(Type::Array) => parts.own.push(OwnRevocation::decode(&mut d)?),
             _ => return Err(CharterError::Malformed { what: "epoch" }),

@@ -31,6 +31,7 @@ fn founding() -> CharterEpoch {
             member("UA", 1, MemberRole::Member),
         ],
         revocations: vec![],
+        groups: Default::default(),
     }
 }
 
@@ -271,4 +272,28 @@ fn a_stolen_founders_key_does_not_rule_those_who_have_the_second_epoch() {
     let taken_over = extended(&rival, vec![member("UA", 1, MemberRole::Member)], &[1, 7, 8]);
     let merged = ours.merged(&taken_over.encode()).expect("of one federation");
     assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
+}
+
+#[test]
+fn a_members_newest_sealing_key_counts_until_its_root_key_is_replaced() {
+    let lt = "LT".parse().unwrap();
+    let base = Charter::found(signed(founding(), &[1, 2])).unwrap();
+    let [older, newer] = [7, 8].map(|key| {
+        let mut charter = base.clone();
+        charter.rekey(lt, [key; 32], &root(2), WallMs(key.into())).unwrap();
+        charter
+    });
+    assert_eq!(base.clone().rekey(lt, [9; 32], &root(1), WallMs(9)), Err(CharterError::Rekey { member: lt }));
+    let mut both = older.merged(&newer.encode()).unwrap().charter.unwrap();
+    assert_eq!(newer.merged(&older.encode()).unwrap().charter.as_ref(), Some(&both));
+
+    // An epoch that was drafted before brings no old key back.
+    let groups = [("solo".to_owned(), vec![lt].try_into().unwrap())].into();
+    both.extend(signed(CharterEpoch { epoch: 2, previous: both.hash(), groups, ..founding() }, &[1, 3])).unwrap();
+    assert_eq!((both.sealing_key(lt), Charter::decode(&both.encode())), (Some([8; 32]), Ok(both.clone())));
+
+    let mut third = CharterEpoch { epoch: 3, previous: both.hash(), ..founding() };
+    third.members[0] = member("LT", 5, MemberRole::Member);
+    both.extend(signed(third, &[1, 3])).unwrap();
+    assert_eq!((both.sealing_key(lt), both.merged(&newer.encode()).unwrap().charter), (Some([5; 32]), None));
 }

@@ -6,21 +6,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::audience::{self, Audience};
 use crate::change::{Create, Naming, RecordKind, Value};
 use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
 use crate::draft::{DraftError, json};
 use crate::ids::{MemberCode, RecordId};
-use crate::limits::{EXTERNAL_ID_BYTES_MAX, RECORD_WRITERS_MAX};
+use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
 use crate::schema::alert_parts::{
     Attachment, Element, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
 use crate::schema::check::{self, Checked};
-use crate::schema::texts::{Country, Id, Language, Line, OpenTlp, Text, Token};
+use crate::schema::texts::{Country, Id, Language, Line, Text, Token};
 use crate::schema::words::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
+use crate::view::AlertView;
 
 /// A new alert as people and programs send it. Unknown fields are refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -36,9 +38,12 @@ pub struct AlertDraft {
     /// Sectors that are affected, at least one.
     #[schemars(length(min = 1, max = ELEMENTS_MAX))]
     pub sectors: Vec<Sector>,
-    /// Who may be told: clear or green in this version.
-    #[schemars(with = "OpenTlp")]
+    /// Who may be told; stricter than green needs an audience.
     pub tlp: Tlp,
+    /// Who alone can read it, beside the own member: codes, `@group` of the charter, or `@all`. Everybody when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<Token<64>>>", length(min = 1, max = MEMBERS_MAX))]
+    pub audience: Option<Vec<String>>,
     /// Lane; by severity when absent.
     pub class: Option<Class>,
     /// Description, Markdown.
@@ -128,9 +133,6 @@ pub struct AlertDraft {
     pub source_partial: bool,
 }
 
-const SEAL_PROBLEM: &str = "needs an explicit audience, which this version cannot seal yet";
-const SEAL_REMEDY: &str = "use clear or green, or share it outside the mesh";
-
 impl AlertDraft {
     /// The smallest alert.
     #[must_use]
@@ -141,6 +143,7 @@ impl AlertDraft {
             severity,
             sectors,
             tlp,
+            audience: None,
             class: None,
             body: None,
             instruction: None,
@@ -171,6 +174,38 @@ impl AlertDraft {
         }
     }
 
+    /// A draft of what the core of an alert shows, with the indicators that the view has.
+    #[must_use]
+    pub fn of(alert: AlertView) -> AlertDraft {
+        AlertDraft {
+            audience: alert.audience.as_ref().map(Audience::codes),
+            class: Some(alert.class).filter(|class| *class != alert.severity.class()),
+            body: alert.body,
+            instruction: alert.instruction,
+            lang: alert.lang,
+            translations: alert.translations,
+            urgency: alert.urgency,
+            certainty: alert.certainty,
+            confidence: alert.confidence.map(i64::from),
+            effective: alert.effective,
+            onset: alert.onset,
+            expires: alert.expires,
+            countries: alert.countries,
+            classification: alert.classification,
+            handling: alert.handling,
+            references: alert.references,
+            vulnerabilities: alert.vulnerabilities,
+            indicators: alert.indicators,
+            attachments: alert.attachments,
+            timeline: alert.timeline,
+            supersedes: alert.supersedes,
+            related: alert.related,
+            actions: alert.actions,
+            writers: alert.writers,
+            ..AlertDraft::new(alert.kind, alert.title, alert.severity, alert.sectors, alert.tlp)
+        }
+    }
+
     /// Reads and checks a draft.
     ///
     /// # Errors
@@ -191,7 +226,7 @@ impl AlertDraft {
             return Err(DraftError::new("sectors", "is empty", "name at least one sector"));
         }
         check::count("sectors", self.sectors.len(), ELEMENTS_MAX)?;
-        check_tlp(self.tlp)?;
+        audience::check_names(self.audience.as_deref(), self.tlp)?;
         if self.exercise.is_some() {
             let problem = "names an exercise, which has a realm of its own that this version cannot open yet";
             return Err(DraftError::new("exercise", problem, "send null or leave it out"));
@@ -265,6 +300,7 @@ impl AlertDraft {
     pub fn into_creates(self, owner: MemberCode, nonce: [u8; 16]) -> Result<AlertCreates, DraftError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
+        let audience = Audience::of_draft(self.audience, &writers)?;
         let mut ops = Ops::with_capacity(16);
         ops.word("kind", Some(self.kind.as_str()));
         ops.text("title", Some(self.title));
@@ -301,12 +337,8 @@ impl AlertDraft {
             ops.element("source_states", state.hash.clone(), &state);
         }
         let naming = self.external_id.map_or(Naming::Nonce(nonce), Naming::External);
-        split_create(owner, Create { kind: RecordKind::Alert, writers, naming, ops: ops.into_all() })
+        split_create(owner, Create { kind: RecordKind::Alert, writers, naming, ops: ops.into_all(), audience })
     }
-}
-
-pub(super) fn check_tlp(tlp: Tlp) -> Checked {
-    if tlp <= Tlp::Green { Ok(()) } else { Err(DraftError::new("tlp", SEAL_PROBLEM, SEAL_REMEDY)) }
 }
 
 pub(super) fn check_translation(lang: &str, translation: &Translation) -> Checked {

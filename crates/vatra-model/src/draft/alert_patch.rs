@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::{Op, Value};
 use crate::class::Class;
-use crate::draft::alert::{check_tlp, check_translation};
+use crate::draft::alert::check_translation;
 use crate::draft::ops::{OPS_MAX, Ops, check_fit, portions, time_value};
 use crate::draft::parts::{AlertChanges, HeldPart, patch_indicators};
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::{MemberCode, RecordId};
 use crate::schema::alert_parts::{Attachment, Element, Indicator, Reference, TimelineEntry, Translation};
 use crate::schema::check::{self, Checked};
-use crate::schema::texts::{Country, Id, Language, Line, ListOrChange, OpenTlp, Text};
+use crate::schema::texts::{Country, Id, Language, Line, ListOrChange, Text};
 use crate::schema::words::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
@@ -34,7 +34,7 @@ pub struct AlertPatch {
     pub severity: Patched<Severity>,
     /// Label; `null` is refused.
     #[serde(skip_serializing_if = "Patched::is_keep")]
-    #[schemars(with = "OpenTlp")]
+    #[schemars(with = "Tlp")]
     pub tlp: Patched<Tlp>,
     /// Where it stands.
     #[serde(skip_serializing_if = "Patched::is_keep")]
@@ -133,6 +133,7 @@ const FIXED: &[(&str, &str)] = &[
     ("kind", "it cannot change; publish a new alert that supersedes this one"),
     ("writers", "they cannot change; publish a new alert that supersedes this one"),
     ("external_id", "it cannot change; publish a new alert that supersedes this one"),
+    ("audience", "it cannot change; readdress the alert"),
     ("exercise", "it cannot change; publish a new alert in the right realm"),
 ];
 
@@ -173,7 +174,6 @@ impl AlertPatch {
         check::optional(&new(&self.body), |text| check::text("body", text, BODY_BYTES_MAX))?;
         check::optional(&new(&self.instruction), |text| check::text("instruction", text, BODY_BYTES_MAX))?;
         check::optional(&new(&self.lang), |text| check::language("lang", text))?;
-        self.tlp.as_new().map_or(Ok(()), |tlp| check_tlp(*tlp))?;
         self.confidence.as_new().map_or(Ok(()), |c| check::number("confidence", c, &0, &CONFIDENCE_MAX))?;
         for (lang, translation) in &self.translations {
             check::language(&format!("translations.{lang}"), lang)?;

@@ -3,17 +3,18 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::audience::{self, Audience};
 use crate::change::{Create, Naming, Op, RecordKind, Value};
 use crate::class::Class;
 
 use crate::draft::ops::{Ops, time_value};
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::MemberCode;
-use crate::limits::EXTERNAL_ID_BYTES_MAX;
+use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use crate::schema::alert_parts::{Element, write_element};
 use crate::schema::check::{self, Checked};
 use crate::schema::contact_parts::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
-use crate::schema::texts::{Language, Line, ListOrChange, Note, OpenTlp, Token, Url};
+use crate::schema::texts::{Language, Line, ListOrChange, Note, Token, Url};
 use crate::schema::words::{ContactRole, ContactStatus, Party, Tlp};
 use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX};
 use crate::time::WallMs;
@@ -77,9 +78,12 @@ pub struct ContactDraft {
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub shifts: Vec<Shift>,
-    /// Who may be told of it: clear or green in this version.
-    #[schemars(with = "Option<OpenTlp>")]
+    /// Who may be told of it; stricter than green needs an audience.
     pub tlp: Option<Tlp>,
+    /// Who alone can read it, as of an alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<Token<64>>>", length(min = 1, max = MEMBERS_MAX))]
+    pub audience: Option<Vec<String>>,
     /// The most restrictive label that it may read.
     pub tlp_clearance: Option<Tlp>,
     /// Need-to-know groups.
@@ -122,6 +126,7 @@ impl ContactDraft {
     /// # Errors
     /// The first field that is not acceptable.
     pub fn check(&self) -> Checked {
+        audience::check_names(self.audience.as_deref(), self.tlp.unwrap_or(Tlp::Green))?;
         if let Some(id) = &self.external_id {
             check::token("external_id", id, EXTERNAL_ID_BYTES_MAX)?;
         }
@@ -141,8 +146,9 @@ impl ContactDraft {
     /// Repeated elements, or more than one change can hold.
     pub fn into_create(mut self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
         let naming = self.external_id.take().map_or(Naming::Nonce(nonce), Naming::External);
+        let audience = Audience::of_draft(self.audience.take(), &[owner])?;
         let ops = self.into_patch().into_ops_on(None)?;
-        Ok(Create { kind: RecordKind::Contact, writers: vec![owner], naming, ops })
+        Ok(Create { kind: RecordKind::Contact, writers: vec![owner], naming, ops, audience })
     }
 
     fn into_patch(self) -> ContactPatch {
@@ -272,9 +278,9 @@ pub struct ContactPatch {
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Shift, 0, ELEMENTS_MAX>")]
     pub shifts: SetPatch<Shift>,
-    /// Who may be told of it: clear or green in this version.
+    /// Who may be told of it; stricter than green needs an audience.
     #[serde(skip_serializing_if = "Patched::is_keep")]
-    #[schemars(with = "OpenTlp")]
+    #[schemars(with = "Tlp")]
     pub tlp: Patched<Tlp>,
     /// The most restrictive label that it may read.
     #[serde(skip_serializing_if = "Patched::is_keep")]
@@ -306,7 +312,10 @@ pub struct ContactPatch {
     pub note: Patched<String>,
 }
 
-const FIXED: &[(&str, &str)] = &[("external_id", "it cannot change; remove this contact and add a new one")];
+const FIXED: &[(&str, &str)] = &[
+    ("audience", "it cannot change; remove this contact and add a new one"),
+    ("external_id", "it cannot change; remove this contact and add a new one"),
+];
 
 impl ContactPatch {
     /// Reads and checks a patch.
@@ -360,10 +369,6 @@ impl ContactPatch {
         }
         for (field, patched) in [("rfc2350", &self.rfc2350), ("security_txt", &self.security_txt)] {
             patched.as_new().map_or(Ok(()), |text| check::url(field, text))?;
-        }
-        if self.tlp.as_new().is_some_and(|tlp| *tlp > Tlp::Green) {
-            let problem = "needs an explicit audience, which this version cannot seal yet";
-            return Err(DraftError::new("tlp", problem, "use clear or green, or keep the contact outside the mesh"));
         }
         if let Some(hours) = self.hours.as_new() {
             hours.check().map_err(|error| error.within("hours"))?;

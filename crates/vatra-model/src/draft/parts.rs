@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::audience::Audience;
 use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Value, record_id};
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, portions};
 use crate::draft::{DraftError, SetPatch};
@@ -88,7 +89,7 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     alert.ops.extend(indicators);
     let record = record_id(owner, &alert);
     let mut counts = Vec::new();
-    let mut parts = new_parts(&alert.writers, record, &mut counts, rest)?;
+    let mut parts = new_parts(&alert.writers, alert.audience.as_ref(), record, &mut counts, rest)?;
     parts.iter_mut().for_each(|part| part.ops.extend(source.clone()));
     alert.ops.push(name_parts(owner, &counts));
     check_fit(&alert.ops)?;
@@ -99,6 +100,7 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
 /// of the new ones.
 fn new_parts(
     writers: &[MemberCode],
+    audience: Option<&Audience>,
     alert: RecordId,
     counts: &mut Vec<u32>,
     indicators: Vec<Op>,
@@ -113,7 +115,13 @@ fn new_parts(
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
         let naming = PartName { alert, number }.naming();
-        parts.push(Create { kind: RecordKind::Part, writers: writers.to_vec(), naming, ops });
+        parts.push(Create {
+            kind: RecordKind::Part,
+            writers: writers.to_vec(),
+            naming,
+            ops,
+            audience: audience.cloned(),
+        });
     }
     Ok(parts)
 }
@@ -237,12 +245,21 @@ pub(super) fn patch_indicators(
         }
         touched.insert(part.owner);
         let deps: Vec<_> = held.view.version.iter().copied().take(CHANGE_DEPS_MAX).collect();
-        let edit = |ops| Change::Edit(Edit { record: part.id, section: SectionId::Core, deps: deps.clone(), ops });
+        let edit = |ops| {
+            Change::Edit(Edit {
+                record: part.id,
+                section: SectionId::Core,
+                deps: deps.clone(),
+                ops,
+                audience: alert.audience.clone(),
+            })
+        };
         changes.extend(portions(holder.ops, OPS_MAX).into_iter().map(edit));
     }
     if !rest.is_empty() {
         let own = counts.entry(member).or_default();
-        let creates = new_parts(&alert.writers, alert.id, own, rest.into_iter().map(add).collect())?;
+        let creates =
+            new_parts(&alert.writers, alert.audience.as_ref(), alert.id, own, rest.into_iter().map(add).collect())?;
         changes.extend(creates.into_iter().map(Change::Create));
         touched.insert(member);
     }

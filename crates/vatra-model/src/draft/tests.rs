@@ -185,6 +185,7 @@ fn the_largest_patch_fits_into_a_change() {
         section: SectionId::Core,
         deps: vec![crate::ids::ChangeId([0; 16]); crate::limits::CHANGE_DEPS_MAX],
         ops: vec![title],
+        audience: None,
     };
     assert!(Change::Edit(edit).encode().len() <= CHANGE_BYTES_MAX);
 }

@@ -8,7 +8,6 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::schema::contact_parts::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
-use crate::schema::words::Tlp;
 use crate::schema::{ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX};
 
 /// Gives a type its schema, which stands wherever the type is used.
@@ -143,20 +142,6 @@ described_text!(
     TimeOfDay,
     {"type": "string", "pattern": "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)$", "examples": ["08:00"]}
 );
-
-/// The labels that a record may have as long as no audience can be sealed.
-#[derive(Clone, Copy, Debug)]
-pub struct OpenTlp;
-
-impl JsonSchema for OpenTlp {
-    fn schema_name() -> Cow<'static, str> {
-        "OpenTlp".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "string", "enum": [Tlp::Clear, Tlp::Green]})
-    }
-}
 
 /// A set in a patch, as [`SetPatch`](crate::draft::SetPatch) reads it: `MIN` to `MAX` elements as the exact content, or
 /// some to add and keys to remove.

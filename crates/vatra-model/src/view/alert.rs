@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
+use crate::audience::Audience;
 use crate::class::Class;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{NamedPart, PartName, part_id};
@@ -32,6 +33,9 @@ pub struct AlertView {
     pub owner: MemberCode,
     /// The members that may write it.
     pub writers: Vec<MemberCode>,
+    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience: Option<Audience>,
     /// Its id in the system it was imported from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_id: Option<String>,
@@ -170,7 +174,7 @@ impl AlertView {
             (1_u16..).zip(counts).map(move |(number, indicators)| (owner, number, indicators))
         };
         let named = |(owner, number, indicators)| {
-            let id = part_id(PartName { alert: self.id, number }, &self.writers, owner);
+            let id = part_id(PartName { alert: self.id, number }, &self.writers, owner, self.audience.clone());
             NamedPart { owner, number, id, indicators }
         };
         self.parts.iter().flat_map(numbered).map(named).collect()

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
+use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::contact_parts::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
 use crate::schema::words::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
@@ -23,6 +24,9 @@ pub struct ContactView {
     pub owner: MemberCode,
     /// The members that may write it.
     pub writers: Vec<MemberCode>,
+    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience: Option<Audience>,
     /// Its id in the system it was imported from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_id: Option<String>,

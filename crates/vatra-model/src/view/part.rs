@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::alert_parts::Indicator;
 use crate::view::{Conflicts, WallUs};
@@ -21,6 +22,9 @@ pub struct PartView {
     pub owner: MemberCode,
     /// The members that may write it: those of the alert.
     pub writers: Vec<MemberCode>,
+    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience: Option<Audience>,
     /// What to look for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indicators: Vec<Indicator>,

@@ -30,6 +30,8 @@ pub struct Summary {
     pub cancel_disputed: bool,
     /// Whether the view lists conflicts.
     pub has_conflicts: bool,
+    /// Whether the record has an audience.
+    pub is_sealed: bool,
     /// Urgency of an alert; `None` for other records.
     pub class: Option<Class>,
     /// Bits of the sectors that are affected.
@@ -71,6 +73,7 @@ pub const SUMMARY_BYTES: usize = 32;
 const FLAG_DISPUTED: u8 = 1;
 const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;
+const FLAG_SEALED: u8 = 8;
 /// Alert kind of a record that is none; no word has this number.
 const NO_ALERT_KIND: u8 = 15;
 
@@ -104,6 +107,7 @@ impl Summary {
                 (&alert.instruction, &alert.vulnerabilities),
             )),
             answers: hash_of(answered(alert)),
+            is_sealed: alert.audience.is_some(),
         }
     }
 
@@ -126,6 +130,7 @@ impl Summary {
             is_expired: false,
             texts: hash_of((&contact.external_id, &contact.name, &contact.agency, &contact.team)),
             answers: 0,
+            is_sealed: contact.audience.is_some(),
         }
     }
 
@@ -146,6 +151,7 @@ impl Summary {
             is_expired: false,
             texts: 0,
             answers: 0,
+            is_sealed: part.audience.is_some(),
         }
     }
 
@@ -158,7 +164,8 @@ impl Summary {
         let disputed = if self.cancel_disputed { FLAG_DISPUTED } else { 0 };
         let conflicts = if self.has_conflicts { FLAG_CONFLICTS } else { 0 };
         let expired = if self.is_expired { FLAG_EXPIRED } else { 0 };
-        bytes[2] = ((self.status as u8) << 4) | disputed | conflicts | expired;
+        let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
+        bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
         bytes[3] = self.class.map_or(0, |class| class as u8 + 1);
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
@@ -196,6 +203,7 @@ impl Summary {
             is_expired: status_flags & FLAG_EXPIRED != 0,
             texts: u32::from_le_bytes(*texts),
             answers: u32::from_le_bytes(answers.try_into().ok()?),
+            is_sealed: status_flags & FLAG_SEALED != 0,
         })
     }
 }
@@ -238,6 +246,7 @@ mod tests {
             is_expired: true,
             texts: 0x0102_0304,
             answers: 0x0506_0708,
+            is_sealed: false,
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
         let contact = Summary { record_kind: RecordKind::Contact, alert_kind: None, item: None, ..summary };

@@ -155,7 +155,7 @@ impl Bundles {
     /// Reads all of a bundle and believes it, or changes nothing.
     fn check(&self, spool: &Spool, limits: ReadLimits, progress: &BundleProgress) -> Result<Checked, Refusal> {
         let trust = self.trust();
-        let input = spool.reader().map_err(|error| refused(&ReadError::Io(error)))?;
+        let input = self.read_spool(spool).map_err(|error| refused(&ReadError::Io(error)))?;
         let mut reader = BundleReader::open(input, Some(trust.charter()), limits).map_err(|error| refused(&error))?;
         let (stage, total) = (BundleStage::Check, spool.bytes());
         while reader.next_part().map_err(|error| refused(&error))?.is_some() {
@@ -170,6 +170,11 @@ impl Bundles {
             entries: reader.entry_count(),
             limits,
         })
+    }
+
+    fn read_spool(&self, spool: &Spool) -> std::io::Result<Box<dyn std::io::Read>> {
+        let keys = self.config.borrow().sealing.keys.clone();
+        spool.reader(&keys, &self.trust().charter().founding_hash())
     }
 
     /// Hands the entries to the driver, again while more of them fit.
@@ -187,7 +192,7 @@ impl Bundles {
     }
 
     fn apply_round(&self, spool: &Spool, checked: &Checked, progress: &BundleProgress) -> Result<Tally, Refusal> {
-        let input = spool.reader().map_err(|error| half_applied(&ReadError::Io(error)))?;
+        let input = self.read_spool(spool).map_err(|error| half_applied(&ReadError::Io(error)))?;
         let mut reader =
             BundleReader::open(input, Some(&checked.charter), checked.limits).map_err(|error| half_applied(&error))?;
         let mut round = Round {
@@ -334,6 +339,12 @@ impl Portion {
 
 /// The bundle is refused; nothing was changed.
 fn refused(error: &ReadError) -> Refusal {
+    if let ReadError::Io(error) = error
+        && error.kind() == std::io::ErrorKind::InvalidData
+    {
+        return Refusal::new(RefusalKind::Invalid, format!("the bundle does not open: {error}; nothing was changed"))
+            .with_remedy("import it at a node that has the receiver's sealing key, or copy it again");
+    }
     let kind = match error {
         ReadError::Io(_) => RefusalKind::Fault,
         _ => RefusalKind::Invalid,

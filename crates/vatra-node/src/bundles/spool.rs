@@ -1,12 +1,13 @@
 //! The file that holds a bundle while it is checked and applied: bounded by the cap and by what the disk can spare.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Seek, Write};
+use std::io::{self, BufRead, BufReader, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use vatra_api::{BundleProgress, BundleStage, BundleStep, BundleUpload, Refusal, RefusalKind, bundle_too_large};
+use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
 
 /// Space on the disk that neither a bundle nor a copy of the store takes: the store goes before.
@@ -65,11 +66,15 @@ impl Spool {
         self.bytes
     }
 
-    /// The bundle from its beginning.
-    pub(super) fn reader(&self) -> io::Result<impl io::Read + use<>> {
+    /// The bundle from its beginning, opened if it is sealed to one of these keys in the federation with this founding hash.
+    pub(super) fn reader(&self, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<Box<dyn io::Read>> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
-        Ok(BufReader::with_capacity(64 * 1024, file))
+        let mut file = BufReader::with_capacity(64 * 1024, file);
+        if file.fill_buf()?.starts_with(&SEALED_MAGIC) {
+            return Ok(Box::new(SealedReader::new(file, keys, founding)?));
+        }
+        Ok(Box::new(file))
     }
 }
 

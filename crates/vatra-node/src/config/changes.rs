@@ -35,6 +35,7 @@ impl NodeConfig {
             ),
             ("limits.subscribers", limits.subscribers == newer_limits.subscribers),
             ("limits.bundle_mib", limits.bundle_mib == newer_limits.bundle_mib),
+            ("sealing", self.sealing == newer.sealing),
             ("log.level", self.log_level == newer.log_level),
         ];
         let changed = |needs_restart: bool| {
@@ -59,6 +60,7 @@ impl NodeConfig {
             charter: newer.charter,
             charter_file: newer.charter_file,
             peers: newer.peers,
+            sealing: newer.sealing,
             log_level: newer.log_level,
             warnings: newer.warnings,
         }

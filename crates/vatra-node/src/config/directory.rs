@@ -108,7 +108,7 @@ impl NodePlan {
              [mesh]\nlisten = \"{mesh}\"\npeers = \"{peers}\"\n\n\
              [api]\nlisten = \"{api}\"\n\n\
              # The token itself stands in {ADMIN_TOKEN_FILE}; keep it elsewhere and delete that file.\n\
-             [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"green\"\n\n\
+             [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\n\n\
              [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 32\n",
             name = certified.node,
             member = certified.member,

@@ -12,6 +12,7 @@ use toml::Spanned;
 use vatra_api::{Tls, TlsFiles};
 use vatra_mesh::ParseAddressError;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
+use vatra_model::charter::Charter;
 use vatra_model::limits::LINKS_MAX;
 use vatra_model::{MemberCode, NodeKey};
 
@@ -62,6 +63,15 @@ struct Raw {
     limits: RawLimits,
     #[serde(default)]
     log: RawLog,
+    #[serde(default)]
+    sealing: RawSealing,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawSealing {
+    #[serde(default)]
+    hold: Vec<Spanned<String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -319,6 +329,21 @@ impl ConfigFile {
             subscribers: self.number("limits.subscribers", limits.subscribers.as_ref(), 4096, 1, 4096)?,
             bundle_mib: self.number("limits.bundle_mib", limits.bundle_mib.as_ref(), 256, 1, 65_536)?,
         })
+    }
+
+    /// Section `[sealing]`: members that are held back. A mistyped code would hold back nobody.
+    pub(super) fn hold(&self, own: MemberCode, charter: &Charter) -> Result<Vec<MemberCode>, ConfigError> {
+        let is_other = |code: &MemberCode| {
+            *code != own && charter.epochs().iter().any(|signed| signed.epoch().member(*code).is_some())
+        };
+        let member = |raw: &Spanned<String>| {
+            raw.get_ref()
+                .parse()
+                .ok()
+                .filter(is_other)
+                .ok_or_else(|| self.error("sealing.hold", raw, "codes of other members"))
+        };
+        self.raw.sealing.hold.iter().map(member).collect()
     }
 
     /// Section `[log]`.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use vatra_model::Secret;
+use vatra_seal::passphrase;
 use vatra_store::inherit_owner;
 
 /// Largest key file that is read.
@@ -42,7 +43,7 @@ impl KeyKind {
     fn public_of(self, seed: &[u8; 32]) -> [u8; 32] {
         match self {
             KeyKind::Root | KeyKind::Node => Secret::from_seed(seed).node_key().0,
-            KeyKind::Sealing => x25519_dalek::PublicKey::from(&x25519_dalek::StaticSecret::from(*seed)).to_bytes(),
+            KeyKind::Sealing => vatra_seal::public_key(seed),
         }
     }
 }
@@ -77,6 +78,9 @@ pub enum KeyError {
         /// Its permission bits.
         mode: u32,
     },
+    /// The key is under a passphrase, and none or another was given.
+    #[error("key file {path} does not open without its passphrase")]
+    Passphrase { path: PathBuf },
     /// The content is not a key file, or not one of this kind.
     #[error("key file {path}: {problem}")]
     Content {
@@ -97,6 +101,8 @@ struct KeyFile {
     secret: String,
     #[serde(default)]
     lab: bool,
+    #[serde(default)]
+    passphrase: bool,
 }
 
 /// A key read from or just written to disk.
@@ -116,26 +122,62 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// Makes a random key and writes it to a new file.
     pub fn create(path: &Path, kind: KeyKind, purpose: Purpose) -> Result<Key, KeyError> {
+        let key = Key::random(kind, purpose)?;
+        key.write(path, kind)?;
+        Ok(key)
+    }
+
+    /// Makes a random key.
+    pub fn random(kind: KeyKind, purpose: Purpose) -> Result<Key, KeyError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)?;
-        let public = kind.public_of(&seed);
-        let (note, lab) = match purpose {
+        Ok(Key { seed, public: kind.public_of(&seed), purpose })
+    }
+
+    /// Writes the key to a new file.
+    pub fn write(&self, path: &Path, kind: KeyKind) -> Result<(), KeyError> {
+        write_new(path, self.to_text(kind, None)?.as_bytes(), 0o600)
+    }
+
+    /// The text of its file, with the secret under a passphrase if one is given.
+    pub fn to_text(&self, kind: KeyKind, passphrase: Option<&str>) -> Result<String, KeyError> {
+        let (secret, under) = match passphrase {
+            None => (self.seed.to_vec(), ""),
+            Some(passphrase) => {
+                let mut salt = [0; 16];
+                getrandom::fill(&mut salt)?;
+                (passphrase::encrypt(&self.seed, passphrase, &salt), "passphrase = true\n")
+            }
+        };
+        let (note, lab) = match self.purpose {
             Purpose::Real => ("Keep it secret", ""),
             Purpose::Lab => ("LAB KEY: made for a test, never to be used in operations", "lab = true\n"),
         };
-        let text = format!(
-            "# Vatra {} key. {note}.\nkind = \"{}\"\npublic = \"{}\"\nsecret = \"{}\"\n{lab}",
+        Ok(format!(
+            "# Vatra {} key. {note}.\nkind = \"{}\"\npublic = \"{}\"\nsecret = \"{}\"\n{under}{lab}",
             kind.as_str(),
             kind.as_str(),
-            hex::encode(public),
-            hex::encode(seed),
-        );
-        write_new(path, text.as_bytes(), 0o600)?;
-        Ok(Key { seed, public, purpose })
+            hex::encode(self.public),
+            hex::encode(secret)
+        ))
     }
 
     /// Reads a key file of this kind.
     pub fn load(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
+        Key::read(path, kind, 0o077, None)
+    }
+
+    /// The same of one that is under a passphrase.
+    pub fn unlock(path: &Path, kind: KeyKind, passphrase: &str) -> Result<Key, KeyError> {
+        Key::read(path, kind, 0o077, Some(passphrase))
+    }
+
+    /// The same of a credential of systemd, which lets the service read by an access list: that shows in the group's bits.
+    pub(super) fn load_credential(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
+        Key::read(path, kind, 0o037, None)
+    }
+
+    fn read(path: &Path, kind: KeyKind, forbidden_mode: u32, passphrase: Option<&str>) -> Result<Key, KeyError> {
         let io = |source| KeyError::Io { path: path.to_owned(), source };
         let content = |problem: &str| KeyError::Content { path: path.to_owned(), problem: problem.to_owned() };
         let file = File::open(path).map_err(io)?;
@@ -143,7 +185,7 @@ impl Key {
         if !metadata.is_file() {
             return Err(content("not a regular file"));
         }
-        if metadata.mode() & 0o077 != 0 {
+        if metadata.mode() & forbidden_mode != 0 {
             return Err(KeyError::Readable { path: path.to_owned(), mode: metadata.mode() & 0o7777 });
         }
         let mut text = String::new();
@@ -155,9 +197,13 @@ impl Key {
             let problem = format!("a {} key, expected is a {} key", parsed.kind.as_str(), kind.as_str());
             return Err(content(&problem));
         }
-        let mut seed = [0; 32];
-        hex::decode_to_slice(&parsed.secret, &mut seed)
-            .map_err(|_| content("secret is not 64 hexadecimal characters"))?;
+        let secret = hex::decode(&parsed.secret).unwrap_or_default();
+        let seed = match parsed.passphrase {
+            true => passphrase
+                .and_then(|passphrase| passphrase::decrypt(&secret, passphrase))
+                .ok_or_else(|| KeyError::Passphrase { path: path.to_owned() })?,
+            false => secret.try_into().map_err(|_| content("secret is not 64 hexadecimal characters"))?,
+        };
         let public = kind.public_of(&seed);
         if hex::encode(public) != parsed.public {
             return Err(content("public does not belong to secret: the file is damaged"));

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 use toml::Spanned;
+use vatra_model::MemberCode;
 use vatra_model::schema::words::Tlp;
 
 use super::error::ConfigError;
@@ -28,6 +29,7 @@ pub(super) struct RawToken {
     sha256: Spanned<String>,
     role: Spanned<String>,
     tlp: Option<Spanned<String>>,
+    may_address: Option<Vec<MemberCode>>,
 }
 
 /// The tokens that commands have made: `tokens.toml`.
@@ -90,6 +92,10 @@ impl TokensFile {
             token.role.as_str(),
             token.tlp,
         ));
+        if let Some(members) = &token.may_address {
+            let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
+            text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
+        }
         TokensFile::parse(Source { path, text })
     }
 
@@ -130,7 +136,7 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         .ok_or_else(|| source.error("api.token.role", role, one_of(TokenRole::WORDS)))?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
     let tlp = source.word("api.token.tlp", raw.tlp.as_ref(), Tlp::Green, Tlp::find, &labels)?;
-    Ok(TokenConfig { name, sha256, role, tlp })
+    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone() })
 }
 
 /// The name of a token, or what a name may be.
@@ -146,7 +152,13 @@ mod tests {
     use super::*;
 
     fn token(name: &str) -> TokenConfig {
-        TokenConfig { name: name.to_owned(), sha256: [7; 32], role: TokenRole::Operator, tlp: Tlp::Amber }
+        TokenConfig {
+            name: name.to_owned(),
+            sha256: [7; 32],
+            role: TokenRole::Operator,
+            tlp: Tlp::Amber,
+            may_address: None,
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ use vatra_store::{
 };
 use vatra_stream::StoreId;
 
-use super::{NodeCore, NodeDisk};
+use super::{NodeCore, NodeDisk, Sealing};
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
@@ -42,6 +42,8 @@ pub struct CoreConfig {
     pub software: String,
     /// Everything that looks random comes from it.
     pub seed: [u8; 32],
+    /// What it seals and opens with.
+    pub sealing: Sealing,
     /// Which entry is under work, kept beside the store.
     pub crash_marker: CrashMarker,
     /// What it counts.
@@ -67,6 +69,7 @@ impl NodeCore {
             certificates: config.peers.iter().map(|peer| peer.certificate.clone()).collect(),
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
             seed: random()?,
+            sealing: config.sealing.clone(),
             crash_marker: CrashMarker::open(&crash_marker_path(config)),
             metrics,
         };
@@ -151,10 +154,10 @@ impl NodeCore {
             Projector::open(&reader, incarnation, replica.trust().charter(), metrics.projector.clone())?;
         projector.crash_marker = config.crash_marker;
         let wait = Arc::new(DiskWait::new(&metrics));
-        Ok((
-            NodeCore::new(me, replica, projector, NodeDisk::new((store, fence), unnoted, now.wall, wait), metrics),
-            store_id,
-        ))
+        let mut core =
+            NodeCore::new(me, replica, projector, NodeDisk::new((store, fence), unnoted, now.wall, wait), metrics);
+        core.use_sealing(config.sealing)?;
+        Ok((core, store_id))
     }
 }
 

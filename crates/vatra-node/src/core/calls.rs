@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::change::{Create, Op, SERIAL, Value};
 use vatra_model::charter::{AdmitError, MemberRole};
 use vatra_model::view::AlertView;
-use vatra_model::{AudienceId, Change, Class, LogId, Position, RecordId, RecordKind, Seq};
+use vatra_model::{Change, Class, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
 use vatra_projection::ProjectionError;
 use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
 
 use super::local::{LocalError, LocalOp, LocalResult, Receipt, Terms, Writes, encode_change};
+use super::sealing::KnownReaders;
 use super::{NodeCore, Output};
 use crate::config::NotAdmitted;
 
@@ -21,6 +22,7 @@ pub(super) struct Calls {
     pending: BTreeMap<u64, PendingCall>,
     publications: BTreeMap<u64, Publication>,
     next_token: u64,
+    pub(super) readers: KnownReaders,
     /// Records with a change of this round: what else touches them waits for the next.
     touched: BTreeSet<RecordId>,
     deferred: Vec<(u64, usize, LocalOp)>,
@@ -39,8 +41,8 @@ struct Publication {
     call: u64,
     index: usize,
     kept: Vec<String>,
-    /// They are of the record's parts: the answer is about the record, and waits for them.
-    is_of_parts: bool,
+    /// They are of the record's parts, or of what it supersedes: the answer is about the record, and waits for them.
+    is_secondary: bool,
 }
 
 impl Calls {
@@ -135,7 +137,7 @@ impl NodeCore {
         let (first, index) = *places.first().expect("a change was published for each token");
         let has_effect = places.iter().all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
         let result = match positions.get(&(log, first, index)).filter(|_| has_effect) {
-            Some(_) if publication.is_of_parts => None,
+            Some(_) if publication.is_secondary => None,
             Some(stored) => Some(Ok(Receipt {
                 record: stored.record,
                 position: stored.position,
@@ -144,6 +146,7 @@ impl NodeCore {
                 changed: true,
                 created: stored.is_new,
                 kept: publication.kept,
+                without_key: self.without_key(&log),
             })),
             None => Some(Err(LocalError::NoEffect)),
         };
@@ -213,28 +216,29 @@ impl NodeCore {
         writes: Writes,
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
-        let encoded = |changes: Vec<Change>| -> Result<Vec<Vec<u8>>, LocalError> {
-            changes.into_iter().map(|change| self.encoded(now, change)).collect()
-        };
-        let (own, parts) = (encoded(writes.own)?, encoded(writes.parts)?);
+        let groups = [
+            (false, writes.class, writes.own, writes.kept),
+            (true, writes.class.max(Class::Routine), writes.parts, Vec::new()),
+            (true, writes.class, writes.superseded.into_iter().map(|change| *change).collect(), Vec::new()),
+        ];
+        // All is checked before anything is signed.
+        let mut checked = Vec::new();
+        for (is_secondary, class, changes, kept) in groups {
+            let Some(first) = changes.first() else { continue };
+            assert!(changes.iter().all(|change| change.audience() == first.audience()), "a record has one audience");
+            let readers = self.readers_of(first)?;
+            let changes = changes.into_iter().map(|change| self.encoded(now, change)).collect::<Result<_, _>>()?;
+            checked.push((is_secondary, class, readers, changes, kept));
+        }
         self.calls.touched.insert(record);
-        let lanes =
-            [(false, writes.class, own, writes.kept), (true, writes.class.max(Class::Routine), parts, Vec::new())];
-        for (is_of_parts, class, changes, kept) in lanes {
-            if changes.is_empty() {
-                continue;
-            }
-            if is_of_parts && let Some(pending) = self.calls.pending.get_mut(&call) {
+        for (is_secondary, class, readers, changes, kept) in checked {
+            if is_secondary && let Some(pending) = self.calls.pending.get_mut(&call) {
                 pending.missing += 1;
             }
             self.calls.next_token += 1;
             let token = self.calls.next_token;
-            self.calls.publications.insert(token, Publication { call, index, kept, is_of_parts });
-            self.replica.handle(
-                now,
-                Input::Publish { token, audience: AudienceId::FEDERATION, class, changes },
-                effects,
-            );
+            self.calls.publications.insert(token, Publication { call, index, kept, is_secondary });
+            self.replica.handle(now, Input::Publish { token, readers, class, changes }, effects);
         }
         Ok(())
     }
@@ -289,6 +293,9 @@ impl NodeCore {
         let shown = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = shown else { return Err(LocalError::Unknown(record)) };
         terms.check(&view)?;
+        if let (LocalOp::Readdress { order, .. }, Some(alert)) = (&op, view.as_alert()) {
+            return self.readdress(now, snapshot, (&loaded, alert), order.clone());
+        }
         let parts = |alert: &AlertView| self.projector.views.held_parts(snapshot, alert).map_err(unreadable);
         match op.into_writes(self.me.member, &loaded, &view, parts, now.wall)? {
             Some(writes) => Ok(Outcome::Writes(writes)),
@@ -300,7 +307,7 @@ impl NodeCore {
     }
 
     /// A create with the number that the alert gets, if there is one at hand.
-    fn numbered(&self, now: Now, record: RecordId, mut create: Create) -> Create {
+    pub(super) fn numbered(&self, now: Now, record: RecordId, mut create: Create) -> Create {
         let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert);
         let serial = serials.and_then(|serials| serials.take(record, now.wall));
         create.ops.extend(serial.map(|text| Op::Set { field: SERIAL.to_owned(), value: Value::Text(text) }));
@@ -330,6 +337,19 @@ impl NodeCore {
     ) -> Result<Receipt, LocalError> {
         let row = snapshot.stream_row(position)?;
         let row = row.ok_or_else(|| LocalError::Unreadable(format!("position {position} is gone")))?;
-        Ok(Receipt { record, position, log: row.log, seq: row.seq, changed: false, created: false, kept: Vec::new() })
+        Ok(Receipt {
+            record,
+            position,
+            log: row.log,
+            seq: row.seq,
+            changed: false,
+            created: false,
+            kept: Vec::new(),
+            without_key: self.without_key(&row.log),
+        })
+    }
+
+    fn without_key(&self, log: &LogId) -> Vec<MemberCode> {
+        self.views().origins.without_key([log], self.replica.trust().charter())
     }
 }

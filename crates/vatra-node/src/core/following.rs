@@ -62,7 +62,13 @@ impl NodeCore {
                 let own = own.into_iter().map(|ops| edit(&loaded, SectionId::Core, ops).map(Change::Edit));
                 let parts = large.parts.into_iter().map(|change| with_op(change, &state)).collect();
                 let kept = changes.kept.into_iter().collect();
-                Ok(Outcome::Writes(Writes { class, own: own.collect::<Result<_, _>>()?, parts, kept }))
+                Ok(Outcome::Writes(Writes {
+                    class,
+                    own: own.collect::<Result<_, _>>()?,
+                    parts,
+                    kept,
+                    superseded: None,
+                }))
             }
             (LocalOp::Create { create, parts, class }, _) => {
                 let is_once = matches!(create.naming, Naming::Nonce(_));
@@ -88,7 +94,10 @@ impl NodeCore {
                 if lost.is_empty() {
                     return Ok(Outcome::Nothing(receipt));
                 }
-                Ok(Outcome::Parts(receipt, Writes { class, own: Vec::new(), parts: lost, kept: Vec::new() }))
+                Ok(Outcome::Parts(
+                    receipt,
+                    Writes { class, own: Vec::new(), parts: lost, kept: Vec::new(), superseded: None },
+                ))
             }
             _ => Err(LocalError::Unknown(record)),
         }

@@ -3,13 +3,15 @@
 use thiserror::Error;
 use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, HeldPart, ResponseDraft};
-use vatra_model::limits::CHANGE_BYTES_MAX;
+use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
 use vatra_model::schema::words::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs};
 use vatra_record::Record;
+use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
+use super::Readdress;
 use crate::config::NotAdmitted;
 
 /// For whom a call is done, and under which condition.
@@ -68,6 +70,8 @@ pub enum LocalOp {
     PatchContact { record: RecordId, patch: Box<ContactPatch> },
     /// A number for an alert that was made without one.
     Number { record: RecordId, serial: String },
+    /// A new alert for other readers takes the place of this one.
+    Readdress { record: RecordId, order: Readdress },
 }
 
 /// What an operation writes.
@@ -80,12 +84,14 @@ pub(crate) struct Writes {
     pub(crate) parts: Vec<Change>,
     /// Fields that stay although the record's source changed them.
     pub(crate) kept: Vec<String>,
+    /// The edit that ends the record whose place it takes.
+    pub(crate) superseded: Option<Box<Change>>,
 }
 
 impl Writes {
     /// One change of a record without parts.
     pub(crate) fn one(class: Class, change: Change) -> Writes {
-        Writes { class, own: vec![change], parts: Vec::new(), kept: Vec::new() }
+        Writes { class, own: vec![change], parts: Vec::new(), kept: Vec::new(), superseded: None }
     }
 }
 
@@ -106,6 +112,8 @@ pub struct Receipt {
     pub created: bool,
     /// Fields that stayed as people here wrote them although the record's source changed them.
     pub kept: Vec<String>,
+    /// Members of its audience that cannot open the change.
+    pub without_key: Vec<MemberCode>,
 }
 
 /// What an operation came to.
@@ -146,6 +154,15 @@ pub enum LocalError {
     /// The charter does not admit this node.
     #[error("{0}; it publishes nothing")]
     NotAdmitted(NotAdmitted),
+    /// The sealing key that the charter names for this member is not here.
+    #[error("this node lacks its member's present sealing key, so it cannot write for an audience")]
+    NoSealingKey,
+    /// Each audience takes a log.
+    #[error("this node has written to {AUDIENCES_MAX} audiences, the most for one node key")]
+    TooManyAudiences,
+    /// The label of a record that everybody can read was to be raised.
+    #[error("the whole federation can read this record, so its tlp cannot be stricter than green")]
+    NotSealed,
     /// The disk is full.
     #[error("the disk of the store is full, so nothing was stored")]
     StoreFull,
@@ -187,6 +204,7 @@ impl LocalOp {
             LocalOp::PatchAlert { record, .. }
             | LocalOp::Respond { record, .. }
             | LocalOp::PatchContact { record, .. }
+            | LocalOp::Readdress { record, .. }
             | LocalOp::Number { record, .. } => *record,
         }
     }
@@ -203,7 +221,7 @@ impl LocalOp {
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
             LocalOp::Create { class, .. } | LocalOp::Follow { class, .. } => class.is_urgent(),
-            LocalOp::PatchAlert { .. } | LocalOp::Respond { .. } => true,
+            LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
             LocalOp::PatchContact { .. } | LocalOp::Number { .. } => false,
         }
     }
@@ -222,6 +240,7 @@ impl LocalOp {
             (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
                 check_writer(member, &alert.writers)?;
                 check_open(alert)?;
+                check_label(view, patch.tlp.as_new())?;
                 let class = patch.class(alert);
                 let parts = if patch.indicators.is_keep() { Vec::new() } else { parts(alert)? };
                 return patched(*patch, class, member, record, alert, &parts);
@@ -236,6 +255,7 @@ impl LocalOp {
             }
             (LocalOp::PatchContact { patch, .. }, View::Contact(contact)) => {
                 check_writer(member, &contact.writers)?;
+                check_label(view, patch.tlp.as_new())?;
                 (SectionId::Core, Class::Routine, patch.into_ops(contact).map_err(LocalError::Invalid)?)
             }
             (LocalOp::Number { serial, .. }, View::Alert(alert)) => {
@@ -265,12 +285,18 @@ pub(crate) fn patched(
     let edits = changes.core.into_iter().map(|ops| edit(record, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
     // Whatever changes parts changes the core too.
-    Ok((!own.is_empty()).then_some(Writes { class, own, parts: changes.parts, kept: Vec::new() }))
+    Ok((!own.is_empty()).then_some(Writes { class, own, parts: changes.parts, kept: Vec::new(), superseded: None }))
 }
 
 /// An edit of a section as it is here, if it has room for it: one without effect would only alarm others.
 pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<Edit, LocalError> {
-    let edit = Edit { record: record.id(), section, deps: record.deps_for_edit(section), ops };
+    let edit = Edit {
+        record: record.id(),
+        section,
+        deps: record.deps_for_edit(section),
+        ops,
+        audience: record.audience().cloned(),
+    };
     if record.refuses(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }
 }
 
@@ -285,14 +311,19 @@ pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
 /// A change as bytes, if it is not too large.
 pub(crate) fn encode_change(change: &Change) -> Result<Vec<u8>, LocalError> {
     let bytes = change.encode();
-    if bytes.len() > CHANGE_BYTES_MAX {
+    let limit = if change.audience().is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
+    if bytes.len() > limit {
         return Err(LocalError::Invalid(DraftError::new(
             "",
-            format!("is {} bytes as a change, the limit is {CHANGE_BYTES_MAX}", bytes.len()),
+            format!("is {} bytes as a change, the limit is {limit}", bytes.len()),
             "shorten the texts or leave out elements",
         )));
     }
     Ok(bytes)
+}
+
+fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
+    if view.audience().is_none() && tlp > Some(&Tlp::Green) { Err(LocalError::NotSealed) } else { Ok(()) }
 }
 
 pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result<(), LocalError> {

@@ -54,7 +54,7 @@ impl NodeCore {
             let known = retold.ids.get(&row.record).copied();
             let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
             let id = id.ok_or_else(|| anyhow!("its record's id row is gone"))?;
-            let row = StreamRow { position: next, received: now.wall, ..row };
+            let row = StreamRow { position: next, received: now.wall, ..self.projector.views.origins.unmasked(row) };
             let event = self.projector.views.event(snapshot, &row, expiry::told_to(snapshot)?)?;
             let Some(event) = event else { return Ok(None) };
             // One that takes a change back keeps what that was told with.
@@ -93,6 +93,7 @@ impl NodeCore {
             return Ok(());
         }
         retold.commit.ids.extend(retold.ids);
+        self.projector.views.origins.mask(&mut retold.commit);
         self.keep(&retold.commit)?;
         let events = retold.news.events.len();
         if events > 0 {

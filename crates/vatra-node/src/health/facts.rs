@@ -11,7 +11,7 @@ use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationNote;
 use vatra_store::ReadOnlyReason;
 
-use super::{RosterContact, SETTLING_MS};
+use super::{RosterContact, SETTLING_MS, SealingFacts};
 use crate::config::{Change, NodeConfig, NotAdmitted};
 
 /// Everything known about a node at one moment.
@@ -63,6 +63,8 @@ pub(crate) struct Facts {
     pub traffic: Traffic,
     /// The node runs and reaches no majority of its site's voters.
     pub lacks_site_quorum: bool,
+    /// Its sealing keys, if it runs: those of a stopped node may be with its service manager.
+    pub sealing: SealingFacts,
     /// Drills under way.
     pub cuts: Vec<CutStatus>,
     /// What is odd in the configuration.

@@ -7,7 +7,9 @@ use vatra_api::Gravity::{Critical, Note, Warning};
 use vatra_api::{Diagnosis, Finding, RunState};
 use vatra_store::{OpenError, StoreLock};
 
-use super::{ApiCertificate, Facts, NodePaths, StoreFacts, Traffic, diagnose, finding, old_copies, space_of};
+use super::{
+    ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, Traffic, diagnose, finding, old_copies, space_of,
+};
 use crate::config::NodeConfig;
 use crate::upkeep::{self, StoppedStore};
 use crate::wall;
@@ -130,6 +132,7 @@ fn facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Fact
             is_lab: config.key.purpose() == crate::config::keys::Purpose::Lab,
             dir: config.dir,
         },
+        sealing: SealingFacts::default(),
     }
 }
 

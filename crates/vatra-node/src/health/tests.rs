@@ -96,6 +96,7 @@ fn well() -> Facts {
         api_certificate: None,
         stamp: ago(5),
         contacts: Vec::new(),
+        sealing: SealingFacts::default(),
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
             TokenRole::Admin => Role::Admin,
         },
         clearance: token.tlp,
+        may_address: token.may_address.clone(),
     });
     ApiConfig {
         tokens: tokens.collect(),

@@ -126,6 +126,12 @@ impl Reloader {
         if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, Item::PeerPolicy(peer_policy)).is_err() {
             reloaded.warnings.push("peers are not taken over: the node has too much to do; reload again".to_owned());
         }
+        if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, Item::Sealing(config.sealing.clone())).is_err()
+        {
+            reloaded
+                .warnings
+                .push("sealing keys and hold are not taken over: the node has too much to do; reload again".to_owned());
+        }
         self.origin_rate.store(config.limits.origin_entries_per_second, std::sync::atomic::Ordering::Relaxed);
         self.hub.set_subscribers_max(config.limits.subscribers);
         self.api.reconfigure(api_config(&config));

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use vatra_api::limits::DUTY_ALERTS_MAX;
 use vatra_api::{
@@ -11,10 +12,11 @@ use vatra_api::{
 use vatra_model::schema::contact_parts::Phone;
 use vatra_model::schema::words::{AlertStatus, ContactRole, PhoneUsage, Tlp};
 use vatra_model::view::{AlertView, ContactView, View, with_field};
-use vatra_model::{LogId, MemberCode, NodeKey, RecordKind, WallMs};
+use vatra_model::{Audience, LogId, MemberCode, NodeKey, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
+use vatra_projection::origins::Origins;
 use vatra_projection::views::{Answer, SourceEntry, answers, received_at};
-use vatra_replica::{Cost, Replica};
+use vatra_replica::{Cost, Replica, Trust};
 
 use super::lists::{self, PageItem};
 use super::{Inner, NodeService, stopping};
@@ -48,6 +50,8 @@ impl KnownFrontiers {
 struct MemberFrontiers {
     members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)>,
     own: MemberCode,
+    trust: Arc<Trust>,
+    origins: Arc<Origins>,
 }
 
 impl NodeService {
@@ -63,7 +67,12 @@ impl NodeService {
             let nodes = trust.nodes().filter(|node| node.member == member.code);
             (member.code, nodes.filter_map(|node| frontiers.heights.remove(&node.key)).collect())
         });
-        Ok(MemberFrontiers { members: members.collect(), own: self.inner.member })
+        Ok(MemberFrontiers {
+            members: members.collect(),
+            own: self.inner.member,
+            trust: trust.clone(),
+            origins: self.inner.shared.views.origins.clone(),
+        })
     }
 
     /// Alerts with what is known of each member.
@@ -72,7 +81,7 @@ impl NodeService {
         self.read(move |inner| {
             let Page { items, next, total } = lists::items(inner, RecordKind::Alert, &query)?;
             let items = items.into_iter().map(|PageItem { mut view, shown }| {
-                let marks = holdings.marks(&shown.answers, &shown.sources);
+                let marks = holdings.marks(shown.audience.as_ref(), &shown.answers, &shown.sources);
                 view.json = with_field(view.json.to_vec(), "members", &marks).into();
                 view
             });
@@ -154,12 +163,15 @@ impl NodeService {
 }
 
 impl MemberFrontiers {
-    /// How far an alert, written in these entries, has come at each member.
+    /// How far an alert, written in these entries, has come at each member that may read it.
     fn marks(
         &self,
+        audience: Option<&Audience>,
         answers: &BTreeMap<MemberCode, Answer>,
         written: &[SourceEntry],
     ) -> BTreeMap<MemberCode, MemberMark> {
+        let logs = written.iter().map(|entry| &entry.log).filter(|_| audience.is_some());
+        let without_key = self.origins.without_key(logs, self.trust.charter());
         let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
             let answer = answers.get(member);
             // What a member wrote itself it has, whether we have heard so or not, and whether a node of it is left or not.
@@ -172,6 +184,8 @@ impl MemberFrontiers {
                         .all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
             };
             let mark = match answer {
+                // It may hold the entries, but cannot open them.
+                _ if without_key.contains(member) => Mark::Missing,
                 Some(answer) if answer.is_acknowledged && !answer.is_outdated => Mark::Acknowledged,
                 // It answered what was less grave, and does not know of the change.
                 Some(answer) if answer.is_outdated && !nodes.iter().any(holds) => Mark::Missing,
@@ -183,7 +197,11 @@ impl MemberFrontiers {
             let (assessment, at) = (answer.and_then(|answer| answer.assessment), answer.map(|answer| answer.at));
             (*member, MemberMark { mark, assessment, at })
         };
-        self.members.iter().map(mark).collect()
+        self.members
+            .iter()
+            .filter(|(member, _)| audience.is_none_or(|audience| audience.contains(*member)))
+            .map(mark)
+            .collect()
     }
 }
 
@@ -210,7 +228,7 @@ fn add_alert(
     written: &[SourceEntry],
 ) {
     let received_at = received_at.unwrap_or(alert.issued_at);
-    let marks = holdings.marks(&answers(&alert.responses), written);
+    let marks = holdings.marks(alert.audience.as_ref(), &answers(&alert.responses), written);
     let missing = marks.iter().filter(|(_, mark)| mark.mark == Mark::Missing).map(|(member, _)| *member).collect();
     let line = DutyAlert {
         id: alert.id,

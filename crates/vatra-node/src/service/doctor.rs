@@ -13,7 +13,7 @@ use vatra_store::Health;
 use super::{NodeService, reports, roster};
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
-use crate::health::{self, ApiCertificate, Facts, RevokedEntries, SharedKey, StoreFacts, Traffic};
+use crate::health::{self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts, Traffic};
 use crate::threads::clock::wall;
 use crate::upkeep::revoked;
 
@@ -127,6 +127,7 @@ impl NodeService {
             unapplied: Ok(Vec::new()),
             stamp: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
+            sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter(), own_logs(replica).len()),
         }
     }
 

@@ -256,7 +256,7 @@ pub(crate) fn history_page(
     }
     positions.sort_unstable();
     positions.truncate(query.limit + 1);
-    let closed_to = closed_to(&snapshot, record, query.clearance)?;
+    let closed_to = closed_to(views, &snapshot, record, query.clearance)?;
     let mut items = Vec::with_capacity(positions.len());
     // One that readers went past, because it could not be read, stands there again where it was told again.
     let mut seen = BTreeSet::new();
@@ -307,15 +307,15 @@ pub(crate) fn history_page(
 
 /// The last position at which a record's label was stricter than a reader's clearance. A label is often lowered together with
 /// the texts that must not be read by more people, so what was written until then stays closed to it.
-fn closed_to(snapshot: &Snapshot, record: RecordId, clearance: Tlp) -> anyhow::Result<Position> {
-    // Nothing stricter is taken without an audience.
-    if clearance >= Tlp::Green {
+fn closed_to(views: &Views, snapshot: &Snapshot, record: RecordId, clearance: Tlp) -> anyhow::Result<Position> {
+    if clearance == Tlp::Red {
         return Ok(Position(0));
     }
     let mut closed_to = Position(0);
     for position in all_positions(snapshot, record)? {
         let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-        let summary = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
+        let summary =
+            Summary::from_bytes(&views.origins.unmasked(row).summary).context("a stream row's summary is damaged")?;
         if summary.tlp > clearance {
             closed_to = closed_to.max(position);
         }

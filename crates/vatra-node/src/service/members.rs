@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use vatra_api::{Behind, ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Standing};
-use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, WallMs};
+use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::quarantine::WHOLE_ENTRY;
 use vatra_replica::{ReplicaStatus, Trust};
 
@@ -94,18 +94,15 @@ impl NodeService {
     /// Logs whose origin contradicted itself.
     pub(super) fn forks(&self, replica: &ReplicaStatus) -> Vec<ForkStatus> {
         let trust = self.trust();
-        let present_log = |(member, node): (MemberCode, NodeKey)| {
-            let incarnation = if node == replica.node {
-                Some(replica.incarnation)
-            } else {
-                replica.nodes.iter().find(|status| status.node == node).and_then(|status| status.incarnation)
-            };
-            incarnation.map(|incarnation| LogId::derive(member, &node, incarnation, &AudienceId::FEDERATION))
+        let present = |node: NodeKey| match node == replica.node {
+            true => Some(replica.incarnation),
+            false => replica.nodes.iter().find(|status| status.node == node).and_then(|status| status.incarnation),
         };
         let forks = replica.logs.iter().filter_map(|log| {
             let seq = log.forked?;
             let name = trust.node(&log.origin).map_or_else(|| log.origin.short(), |node| node.node.clone());
-            let settled = present_log((log.member, log.origin)).is_some_and(|present| present != log.log);
+            let forked = self.inner.shared.views.origins.descriptor(&log.log).map(|descriptor| descriptor.incarnation);
+            let settled = present(log.origin).zip(forked).is_some_and(|(present, forked)| present != forked);
             Some(ForkStatus {
                 log: log.log,
                 node: log.origin,

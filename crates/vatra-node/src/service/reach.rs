@@ -16,6 +16,9 @@ impl NodeService {
         if places.is_empty() {
             return Err(Refusal::new(RefusalKind::NotFound, format!("record {record} is not known here")));
         }
+        let origins = &self.inner.shared.views.origins;
+        let key = places.keys().find_map(|log| origins.key_of(log));
+        let without_key = origins.without_key(places.keys(), self.trust().charter());
         let mut logs = Vec::with_capacity(places.len());
         for (log, seq) in places {
             let answer = self.inner.shared.ask(move |core, _| core.replica().reach(&log, seq)).ok_or_else(stopping)?;
@@ -32,13 +35,17 @@ impl NodeService {
             let nodes: Vec<NodeKey> = holders.map(|node| node.node).collect();
             MemberReach {
                 member: member.code,
+                reads: key.as_ref().is_none_or(|key| key.readers().audience().contains(member.code))
+                    && !without_key.contains(&member.code),
                 holds: !nodes.is_empty(),
                 nodes,
                 heard_at: self.heard(&replica, member.code),
                 delivery,
             }
         });
-        Ok(Reach { id: record, members: members.collect() })
+        let mut members: Vec<MemberReach> = members.collect();
+        members.sort_by_key(|member| !member.reads);
+        Ok(Reach { id: record, members })
     }
 
     /// The logs that a record and its parts stand in, each with the place of its last entry there.

@@ -19,8 +19,14 @@ fn revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> Charter {
         addresses: vec![],
     };
     let revocations = vec![Revocation { name: String::new(), only_of: None, key, last_valid }];
-    let epoch =
-        CharterEpoch { epoch: 1, previous: [0; 32], federation: "test".into(), members: vec![member], revocations };
+    let epoch = CharterEpoch {
+        epoch: 1,
+        previous: [0; 32],
+        federation: "test".into(),
+        members: vec![member],
+        revocations,
+        groups: Default::default(),
+    };
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
     signed.sign(&root);
     Charter::found(signed).expect("more than half have signed")

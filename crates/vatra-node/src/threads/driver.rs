@@ -22,7 +22,7 @@ use vatra_stream::NodeChangeCounts;
 
 use self::neighbours::Neighbours;
 use crate::core::local::{LocalOp, LocalResult, Terms};
-use crate::core::{CoreInput, ImportResult, NodeCore, ReaderNews};
+use crate::core::{CoreInput, ImportResult, NodeCore, ReaderNews, Sealing};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 use crate::service::recent::Recent;
@@ -54,6 +54,8 @@ pub(crate) enum Item {
     FromLink { node: NodeKey, link: LinkId, input: Input },
     /// The operator wants to be linked with others than before.
     PeerPolicy(PeerPolicy),
+    /// The node has other sealing keys, or holds other members back.
+    Sealing(Sealing),
     /// A link came up.
     LinkUp { node: NodeKey, link: LinkId, cost: Cost },
     /// A link went down.
@@ -262,6 +264,15 @@ impl Driver {
                 self.trust_changed();
                 return None;
             }
+            Item::Sealing(sealing) => {
+                if let Err(error) = self.use_sealing(sealing) {
+                    tracing::error!(
+                        error = format!("{error:#}"),
+                        "the sealing keys were not taken over; start the node again"
+                    );
+                }
+                return None;
+            }
             Item::Call { ops, terms, reply } => {
                 let call = self.number();
                 self.callers.insert(call, reply);
@@ -284,6 +295,14 @@ impl Driver {
                 return None;
             }
         })
+    }
+
+    fn use_sealing(&mut self, sealing: Sealing) -> anyhow::Result<()> {
+        if self.core.use_sealing(sealing)? {
+            let listing = Listing::load(&self.shared.views)?;
+            *self.shared.listing.write().unwrap_or_else(PoisonError::into_inner) = listing;
+        }
+        Ok(())
     }
 
     fn number(&mut self) -> u64 {

@@ -1,6 +1,7 @@
 //! Checking a stopped node's store: what the store knows, and every hash, signature and view above it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
@@ -8,8 +9,10 @@ use vatra_model::charter::Charter;
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
 use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
+use vatra_projection::origins::Origins;
 use vatra_projection::packing::unpack_entry;
 use vatra_projection::rows::{STATE, StateRow};
+use vatra_projection::sealed::is_masked;
 use vatra_projection::strays::{forks, is_name_of};
 use vatra_projection::views::DocumentRow;
 use vatra_replica::{CheckedFork, LogRow};
@@ -39,7 +42,13 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
         Ok(None) | Err(ReadError::Damaged(_)) => config.charter.clone(),
         Err(error) => return Err(error.into()),
     };
+    let snapshot = reader.snapshot()?;
+    // A row of a log that cannot be read is found below.
+    let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
+    origins.reopen(&snapshot, &config.sealing.keys)?;
+    origins.apply_charter(&charter);
     let mut inspector = NodeInspector {
+        origins: origins.clone(),
         charter,
         packer: Packer::new(),
         logs: BTreeMap::new(),
@@ -54,7 +63,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     inspector.check_heads();
     let mut wider = std::mem::take(&mut inspector.wider);
     if report.is_clean()
-        && let Some(problem) = check_digest(&reader, &inspector.charter)?
+        && let Some(problem) = check_digest(&reader, origins)?
     {
         wider.push(problem);
     }
@@ -77,6 +86,7 @@ struct LogUnderCheck {
 }
 
 struct NodeInspector<P> {
+    origins: Arc<Origins>,
     charter: Charter,
     packer: Packer,
     logs: BTreeMap<LogId, LogUnderCheck>,
@@ -189,7 +199,13 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let entry: &Entry = entry.entry();
         let slot = entry.changes.get(usize::from(row.change_index)).ok_or("the entry has fewer changes")?;
         let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else { return Ok(()) };
-        match Change::decode(bytes).map_err(|error| error.to_string())? {
+        let opened = match self.origins.key_of(&row.log) {
+            Some(key) => Some(key.open(&mut self.packer, bytes).map_err(|error| error.to_string())?),
+            // Without the key, its hash and signature are all there is to check.
+            None if is_masked(row) => return Ok(()),
+            None => None,
+        };
+        match Change::decode(opened.as_deref().unwrap_or(bytes)).map_err(|error| error.to_string())? {
             Change::Edit(edit) if edit.record != row.record => Err("the change is about another record".into()),
             Change::Create(_) | Change::Edit(_) => Ok(()),
             Change::Open(_) | Change::Unknown { .. } => Err("the change is about no record".into()),
@@ -197,6 +213,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     }
 
     fn document(&mut self, record: RecordId, bytes: &[u8]) -> Result<(), String> {
+        let Some(bytes) = &self.origins.open_document(bytes).map_err(|error| format!("{error:#}"))? else {
+            return Ok(());
+        };
         let DocumentRow { item, record: loaded } = DocumentRow::read(bytes).map_err(|error| format!("{error:#}"))?;
         if DocumentRow::is_without_record(bytes) {
             return Ok(());
@@ -212,19 +231,13 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
 }
 
 /// Adds up the digest anew.
-fn check_digest(reader: &Reader, charter: &Charter) -> anyhow::Result<Option<String>> {
+fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option<String>> {
     let Some(bytes) = reader.meta(STATE)? else { return Ok(None) };
     let state: StateRow = codec::decode(&bytes, "the store's state")?;
-    let origins = std::sync::Arc::new(vatra_projection::origins::Origins::default());
-    for (log, bytes) in reader.log_rows()?.rows {
-        let row: LogRow = codec::decode(&bytes, "a log's row")?;
-        origins.add([(&log, &row)]);
-    }
-    origins.apply_charter(charter);
     let views = vatra_projection::views::Views::new(reader.clone(), origins);
     let snapshot = reader.snapshot()?;
     let mut digest = Digest::default();
-    let listing = vatra_projection::listing::Listing::load(reader)?;
+    let listing = vatra_projection::listing::Listing::load(&views)?;
     for row in listing.oldest_first(None) {
         if let Some(view) = views.view(&snapshot, row.record)? {
             digest.add(&view.digest_item());

@@ -18,7 +18,8 @@ impl Projector {
         let decoded = round.entries[place].clone();
         let Ok(change) = decoded.change(index) else {
             // The entry is kept and relayed; the change has no effect, here as everywhere.
-            round.quarantine(&decoded, index, Reason::Malformed);
+            let reason = if decoded.origin.is_sealed() { Reason::Unreadable } else { Reason::Malformed };
+            round.quarantine(&decoded, index, reason);
             return Ok(());
         };
         let Some(record) = record_of(&change, &decoded) else {

@@ -87,6 +87,7 @@ impl Projector {
         if !notices.commit.stream.is_empty() {
             expiry::note_told(&mut notices.commit, notices.told_to);
         }
+        self.views.origins.mask(&mut notices.commit);
         Ok(Some(notices))
     }
 
@@ -111,7 +112,7 @@ impl Projector {
         let summary = match self.views.view(snapshot, expiry.record) {
             Ok(view) => view.map(|view| view.summary()),
             Err(error) if error.is_of_the_disk() => return Err(error),
-            Err(_) => Summary::from_bytes(&latest.summary),
+            Err(_) => Summary::from_bytes(&self.views.origins.unmasked(latest).summary),
         };
         // What somebody ended does not expire.
         let Some(summary) = summary.filter(|summary| summary.status == AlertStatus::Active) else { return Ok(()) };

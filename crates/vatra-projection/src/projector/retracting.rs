@@ -317,7 +317,10 @@ impl Projector {
         }
         let last = all_positions(snapshot, record)?.last().copied();
         let last = last.map(|position| snapshot.stream_row(position)).transpose()?.flatten();
-        let kind = last.map(|row| summary_of(&row)).transpose()?.map(|summary| summary.record_kind);
+        let kind = last
+            .map(|row| summary_of(&self.views.origins.unmasked(row)))
+            .transpose()?
+            .map(|summary| summary.record_kind);
         Ok((told, whole, kind))
     }
 
@@ -327,6 +330,7 @@ impl Projector {
         let mut places: BTreeMap<ChangeLocation, usize> = BTreeMap::new();
         for position in all_positions(snapshot, record)? {
             let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
+            let row = self.views.origins.unmasked(row);
             let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
             let place = ChangeLocation::of(&row);
             match places.get(&place) {

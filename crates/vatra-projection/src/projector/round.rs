@@ -12,8 +12,9 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
+use super::unsealing::Unsealed;
 use super::working::Working;
-use super::{At, Projected, Stored};
+use super::{At, PART_BYTES, PART_CHANGES, Projected, Stored};
 use crate::Result;
 use crate::expiry::Expiry;
 use crate::pending::{self, ChangeLocation};
@@ -96,6 +97,7 @@ impl<'b> Round<'b> {
                 hidden: Vec::new(),
                 next_expiry: None,
                 retracting: None,
+                unsealed: Unsealed::default(),
             },
             batch,
             skipped,
@@ -106,6 +108,12 @@ impl<'b> Round<'b> {
             told_to: Expiry::FIRST,
             parts: BTreeMap::new(),
         }
+    }
+
+    /// Whether the commit takes no further entry.
+    pub(super) fn is_full(&self) -> bool {
+        let changes = self.out.commit.stream.len() + self.parts.len();
+        changes >= PART_CHANGES + self.unlocked + self.retracted || self.bytes >= PART_BYTES
     }
 
     /// Notes a change, or an entry as a whole, that has no effect.

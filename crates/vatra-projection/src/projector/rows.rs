@@ -1,7 +1,10 @@
 //! The rows that a worked-out batch comes to.
 
-use vatra_model::{Head, codec};
+use std::sync::Arc;
+
+use vatra_model::{Head, Position, codec};
 use vatra_replica::LogRow;
+use vatra_seal::SealedLog;
 use vatra_store::MetaKey;
 
 use super::round::Round;
@@ -11,6 +14,7 @@ use crate::expiry;
 use crate::incarnations::{self, IncarnationNote};
 use crate::pending;
 use crate::rows::{IncarnationRow, STATE};
+use crate::sealed::seal_document;
 use crate::strays::fork_row;
 use crate::views::{DocumentRow, FLAG_EDITED, FLAG_PENDING};
 
@@ -24,6 +28,8 @@ impl Projector {
         let mut document_bytes = 0;
         for (record, mut working) in std::mem::take(&mut round.working) {
             let will_wait = working.is_changed && working.will_wait(&round, record)?;
+            let is_sealed = working.record.as_ref().is_some_and(|record| record.audience().is_some());
+            let key = is_sealed.then(|| self.key_at(&round, working.id.latest)).flatten();
             let out = &mut round.out;
             let waiting = std::mem::take(&mut working.waiting);
             out.commit.index.extend(waiting.into_iter().map(|(key, row)| (key, row.map(|_| Vec::new()))));
@@ -31,8 +37,10 @@ impl Projector {
                 working.id.flags[0] |= FLAG_EDITED;
                 let loaded = working.record.as_ref().expect("an edited record was loaded");
                 let mut row = DocumentRow::write(working.item, loaded);
-                if document_bytes + row.len() > PART_DOCUMENT_BYTES_MAX {
+                if document_bytes + row.len() > PART_DOCUMENT_BYTES_MAX || (is_sealed && key.is_none()) {
                     row = DocumentRow::without_record(working.item);
+                } else if let Some(key) = &key {
+                    row = seal_document(key, &row);
                 }
                 document_bytes += row.len();
                 out.commit.documents.push((record, row));
@@ -92,7 +100,18 @@ impl Projector {
         if out.noted.iter().any(|(_, _, summary)| summary.is_expired) {
             expiry::note_told(&mut out.commit, round.told_to);
         }
+        self.views.origins.mask(&mut out.commit);
         Ok(round.out)
+    }
+
+    /// The key of the sealed change at a position. A record's latest has the newest key, which a replaced one does not open.
+    fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<SealedLog>> {
+        let fresh = &round.out.commit.stream;
+        let stored = match fresh.binary_search_by_key(&position, |row| row.position) {
+            Ok(place) => fresh[place].log,
+            Err(_) => round.snapshot.stream_row(position).ok()??.log,
+        };
+        self.views.origins.key_of(&stored)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::view::{Digest, Summary, View};
+use vatra_model::view::{Summary, View};
 use vatra_model::{Position, RecordId};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::IdRow;
@@ -128,7 +128,11 @@ impl Working {
             round.parts.insert(part.alert, record);
         }
         let bytes = view.canonical_bytes();
-        let item = Digest::item(record, &bytes);
+        let item = view.digest_item_of(&bytes);
+        if view.audience().is_some() {
+            // A sealed change is packed inside, so its entry does not tell how large it is.
+            round.bytes += bytes.len();
+        }
         round.digest.add(&item);
         self.item = Some(item);
         let shown = (expiry::summary(view, round.told_to), Expiry::of(view));

@@ -8,7 +8,7 @@ use vatra_record::{LoadError, Record};
 use vatra_store::{ReadError, Snapshot};
 use vatra_stream::EventType;
 
-use super::{DecodedEntry, Views, all_positions, event_type};
+use super::{DecodedEntry, NO_KEY, Views, all_positions, event_type};
 use crate::error::Context;
 use crate::pending::{self, ChangeLocation};
 use crate::{ProjectionError, Result};
@@ -54,7 +54,7 @@ impl Views {
     /// damaged is made anew from its changes.
     pub fn edited(&self, snapshot: &Snapshot, record: RecordId) -> Result<(Option<[u8; 32]>, Record)> {
         let problem = match snapshot.document(record) {
-            Ok(Some(row)) => match DocumentRow::read(&row) {
+            Ok(Some(row)) => match DocumentRow::read(&self.origins.open_document(&row)?.context(NO_KEY)?) {
                 Ok(DocumentRow { item, record: Ok(loaded) }) => return Ok((item, loaded)),
                 Ok(DocumentRow { item, record: Err(_) }) => return Ok((item, self.rebuild(snapshot, record)?)),
                 Err(error) => error,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_model::schema::words::Assessment;
 use vatra_model::view::{ResponseView, Summary, View, with_field};
-use vatra_model::{LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_model::{Audience, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
@@ -25,6 +25,8 @@ pub struct ListItem {
     json: Arc<[u8]>,
     /// What tells this state of the record's core from others.
     pub version: String,
+    /// Who may read it; `None` for the federation.
+    pub audience: Option<Audience>,
     /// The answers to an alert.
     pub answers: BTreeMap<MemberCode, Answer>,
     /// The entries that it is made of, answers left out.
@@ -160,6 +162,7 @@ impl Views {
             expires,
             json: json.into(),
             version: view.version_tag(),
+            audience: view.audience().cloned(),
             answers,
             sources,
         }))

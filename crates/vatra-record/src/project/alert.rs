@@ -56,6 +56,7 @@ fn blank(head: &Head<'_>) -> AlertView {
         serial: None,
         owner: head.identity.owner,
         writers: head.identity.writers.clone(),
+        audience: head.identity.audience.clone(),
         external_id: head.external_id(),
         kind: AlertKind::Advisory,
         status: head.core.standing.status,

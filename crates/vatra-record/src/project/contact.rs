@@ -34,6 +34,7 @@ fn blank(head: &Head<'_>) -> ContactView {
         code: head.id.code(),
         owner: head.identity.owner,
         writers: head.identity.writers.clone(),
+        audience: head.identity.audience.clone(),
         external_id: head.external_id(),
         status: ContactStatus::Active,
         party: None,

@@ -17,6 +17,7 @@ pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>]) -> Option<PartView> {
         number: name.number,
         owner: head.identity.owner,
         writers: head.identity.writers.clone(),
+        audience: head.identity.audience.clone(),
         indicators: Vec::new(),
         modified_at: head.modified_at,
         version: head.core.facts.heads,

@@ -78,7 +78,13 @@ fn what_waits_is_bounded_and_comes_in_when_brought_again() {
         .map(|n| {
             let number = |n: usize| ChangeId([2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (n >> 8) as u8, n as u8]);
             let deps = vec![if n == 0 { id(2) } else { number(n - 1) }];
-            let edit = Edit { record: joint_record(), section: SectionId::Core, deps, ops: vec![set("title", "x")] };
+            let edit = Edit {
+                record: joint_record(),
+                section: SectionId::Core,
+                deps,
+                ops: vec![set("title", "x")],
+                audience: None,
+            };
             Made { id: number(n), change: Change::Edit(edit), ..edit_like() }
         })
         .collect();
@@ -133,7 +139,7 @@ fn a_part_says_of_which_alert_it_is() {
     let part = |naming| Create { kind: RecordKind::Part, naming, ..joint_create(Vec::new()) };
     let made = |create: Create| Made { change: Change::Create(create), ..create_like() };
     let named = part(PartName { alert: joint_record(), number: 1 }.naming());
-    let id = part_id(PartName { alert: joint_record(), number: 1 }, &named.writers, member("UA"));
+    let id = part_id(PartName { alert: joint_record(), number: 1 }, &named.writers, member("UA"), None);
     let record = built_of(id, &[made(named)]);
     assert_eq!(record.held_part().map(|part| part.view.alert), Some(joint_record()));
     let stray = part(Naming::External("vatra-test:1".into()));

@@ -18,7 +18,7 @@ fn link(n: usize) -> ChangeId {
 }
 
 fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> Made {
-    let change = Change::Edit(Edit { record: joint_record(), section: SectionId::Core, deps, ops });
+    let change = Change::Edit(Edit { record: joint_record(), section: SectionId::Core, deps, ops, audience: None });
     Made { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
 }
 

@@ -93,7 +93,7 @@ fn changes(steps: Vec<Step>) -> Vec<Made> {
         if place < 8 {
             known.push(id(number));
         }
-        let edit = Edit { record: joint_record(), section, deps, ops };
+        let edit = Edit { record: joint_record(), section, deps, ops, audience: None };
         let hlc = Hlc(hlc(at).0 + u64::from(number % 2));
         made.push(Made { id: id(number), author: member(author), hlc, change: Change::Edit(edit) });
     }

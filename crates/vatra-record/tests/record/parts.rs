@@ -51,7 +51,15 @@ impl Desk {
         let held: Vec<_> = named.filter_map(|part| self.records.get(&part.id)?.held_part()).collect();
         let patch = AlertPatch { indicators: patch, ..AlertPatch::default() };
         let changes = patch.into_changes(member(author), &alert, &held).expect("a good patch");
-        let edit = |ops| Change::Edit(Edit { record: id, section: SectionId::Core, deps: alert.version.clone(), ops });
+        let edit = |ops| {
+            Change::Edit(Edit {
+                record: id,
+                section: SectionId::Core,
+                deps: alert.version.clone(),
+                ops,
+                audience: None,
+            })
+        };
         let changes = changes.core.into_iter().map(edit).chain(changes.parts);
         changes.zip(from..).map(|(change, number)| made(author, number, change)).collect()
     }

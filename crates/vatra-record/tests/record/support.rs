@@ -66,6 +66,7 @@ pub(crate) fn joint_create(ops: Vec<Op>) -> Create {
         writers: vec![member("LT"), member("UA")],
         naming: Naming::External("vatra-test:1".into()),
         ops,
+        audience: None,
     }
 }
 
@@ -89,7 +90,13 @@ pub(crate) fn create(number: u8, at: u64, ops: Vec<Op>) -> Made {
 
 /// A contact of UA.
 pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, Made) {
-    let create = Create { kind: RecordKind::Contact, writers: vec![member("UA")], naming: Naming::Nonce([9; 16]), ops };
+    let create = Create {
+        kind: RecordKind::Contact,
+        writers: vec![member("UA")],
+        naming: Naming::Nonce([9; 16]),
+        ops,
+        audience: None,
+    };
     let record = record_id(member("UA"), &create);
     (record, Made { id: id(number), author: member("UA"), hlc: hlc(0), change: Change::Create(create) })
 }
@@ -117,7 +124,7 @@ pub(crate) fn edit_in(
     ops: Vec<Op>,
 ) -> Made {
     let deps: BTreeSet<ChangeId> = deps.iter().map(|number| id(*number)).collect();
-    let edit = Edit { record, section, deps: deps.into_iter().collect(), ops };
+    let edit = Edit { record, section, deps: deps.into_iter().collect(), ops, audience: None };
     Made { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
 }
 

@@ -101,7 +101,7 @@ proptest! {
             RecordKind::Part => PartName { alert: joint_record(), number: 1 }.naming(),
             RecordKind::Alert | RecordKind::Contact => Naming::Nonce([3; 16]),
         };
-        let create = Create { kind, writers: vec![member("UA")], naming, ops };
+        let create = Create { kind, writers: vec![member("UA")], naming, ops, audience: None };
         let (short, long) = both(&create);
         prop_assert!(short.is_some());
         prop_assert_eq!(short.map(|view| view.canonical_bytes()), long.map(|view| view.canonical_bytes()));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use vatra_model::wire::{FrontierDigest, Message};
-use vatra_model::{AudienceId, CheckedEntry, Class, EntryHash, Frontier};
+use vatra_model::{CheckedEntry, Class, EntryHash, Frontier};
 use vatra_replica::{Effect, Event, IncarnationReason, Input};
 
 use crate::liar::*;
@@ -146,12 +146,7 @@ fn a_start_that_nobody_confirms_writes_in_a_new_life() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     let old = node.replica.own_log();
-    let publish = |token| Input::Publish {
-        audience: AudienceId::FEDERATION,
-        token,
-        class: Class::Flash,
-        changes: vec![b"x".to_vec()],
-    };
+    let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
 
     let mut alone = node.restarted(0);
     assert_eq!(published(&alone.act([publish(1)])), 0, "a peer may yet say that it holds more");
@@ -173,12 +168,7 @@ fn a_start_that_nobody_confirms_writes_in_a_new_life() {
 fn a_copy_from_before_the_first_own_entry_needs_confirmation_too() {
     let node = Node::new(0);
     let log = node.replica.own_log();
-    let publish = |token| Input::Publish {
-        audience: AudienceId::FEDERATION,
-        token,
-        class: Class::Flash,
-        changes: vec![b"x".to_vec()],
-    };
+    let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
     assert_eq!(
         published(&Node::new(0).act([publish(1)])),
         1,

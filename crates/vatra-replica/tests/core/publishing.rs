@@ -1,14 +1,17 @@
 //! Local changes become entries: grouping, limits, incarnations.
 
+use std::sync::Arc;
+
 use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::wire::Message;
-use vatra_model::{AudienceId, Class, Frontier, LogId};
+use vatra_model::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, FLASH_ENTRY_CHANGES_MAX, IncarnationReason, Input};
+use vatra_seal::Readers;
 
 use crate::support::*;
 
 fn publication(token: u64, class: Class, changes: usize, bytes: usize) -> Input {
-    Input::Publish { audience: AudienceId::FEDERATION, token, class, changes: vec![vec![1; bytes]; changes] }
+    Input::Publish { readers: None, token, class, changes: vec![vec![1; bytes]; changes] }
 }
 
 #[test]
@@ -44,14 +47,20 @@ fn one_round_makes_few_entries_and_flash_goes_first() {
 }
 
 #[test]
-fn an_audience_that_this_version_does_not_write_to_is_refused_alone() {
+fn a_readers_new_key_opens_a_new_log_and_the_same_keys_do_not() {
     let mut node = Node::new(0);
-    let audience = AudienceId([7; 16]);
-    let restricted = Input::Publish { token: 1, audience, class: Class::Flash, changes: vec![vec![1]] };
-    let effects = node.act([restricted, publication(2, Class::Flash, 1, 1)]);
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::Refused { token: 1 })), "{effects:?}");
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::Published { token: 2, .. })), "{effects:?}");
-    assert_eq!(node.entries.len(), 2, "entry 0 and one more, both of the log for all");
+    let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
+    let sealed = |(token, secret): (u64, u8)| {
+        let readers = Readers::with_keys(&audience, |_| Some(vatra_seal::public_key(&[secret; 32])));
+        Input::Publish { token, readers: Some(Arc::new(readers)), class: Class::Flash, changes: vec![vec![1]] }
+    };
+    let logs = [(1, 1), (2, 1), (3, 2)].map(|call| {
+        node.act([sealed(call)]).into_iter().find_map(|effect| match effect {
+            Effect::Published { log, .. } => Some(log),
+            _ => None,
+        })
+    });
+    assert!(logs[0] == logs[1] && logs[1] != logs[2] && !logs.contains(&None), "{logs:?}");
 }
 
 #[test]

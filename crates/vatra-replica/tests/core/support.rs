@@ -7,8 +7,8 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
 use vatra_model::{
-    AudienceId, CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey,
-    Secret, SignedHeader, WallMs,
+    CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Secret,
+    SignedHeader, WallMs,
 };
 use vatra_replica::{
     AheadRow, Batch, CheckedFork, Cost, Effect, Event, Input, LogRow, Now, Replica, ReplicaConfig, Restored,
@@ -94,6 +94,7 @@ pub(crate) fn charter(members: u8) -> Charter {
         federation: "test".into(),
         members: (0..members).map(|index| listed(index, MemberRole::Member)).collect(),
         revocations: vec![],
+        groups: Default::default(),
     };
     Charter::found(signed(epoch, members)).expect("all have signed")
 }
@@ -126,6 +127,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         federation: "test".into(),
         members: (0..3).map(|index| listed(index, role(index))).collect(),
         revocations: vec![],
+        groups: Default::default(),
     };
     let before = Charter::found(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);
@@ -327,7 +329,7 @@ impl Node {
             let token = self.next_token;
             self.next_token += 1;
             let changes = vec![format!("change {token}").into_bytes()];
-            told.extend(self.act([Input::Publish { audience: AudienceId::FEDERATION, token, class, changes }]));
+            told.extend(self.act([Input::Publish { readers: None, token, class, changes }]));
         }
         told
     }

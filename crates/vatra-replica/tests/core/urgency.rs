@@ -2,7 +2,7 @@
 
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX};
 use vatra_model::wire::{Message, Want};
-use vatra_model::{AudienceId, Class, Frontier, LogId};
+use vatra_model::{Class, Frontier, LogId};
 use vatra_replica::{FLASH_ENTRY_BYTES_MAX, Input};
 
 use crate::support::*;
@@ -29,7 +29,7 @@ impl ThinLine {
                 Class::Flash => vec![vec![7; FLASH_ENTRY_BYTES_MAX]],
                 _ => vec![vec![7; CHANGE_BYTES_MAX]; ENTRY_BYTES_MAX / CHANGE_BYTES_MAX],
             };
-            writer.act([Input::Publish { audience: AudienceId::FEDERATION, token, class, changes }]);
+            writer.act([Input::Publish { readers: None, token, class, changes }]);
         }
         node.greet(9, &Frontier::default());
         let mut line = ThinLine { node, writer, log, asked: Vec::new(), answers: 0 };

@@ -2,7 +2,7 @@
 
 use vatra_model::charter::MemberRole;
 use vatra_model::wire::{FrontierDigest, Message};
-use vatra_model::{AudienceId, Class, EntryHash, Frontier, Head, Hlc, Incarnation};
+use vatra_model::{Class, EntryHash, Frontier, Head, Hlc, Incarnation};
 use vatra_replica::{
     Effect, Event, IncarnationReason, Input, LogRow, Reject, Replica, Restored, RestoredLog, UNSOLICITED,
 };
@@ -15,12 +15,7 @@ fn nothing_is_told_before_it_is_durable() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     let mut effects = Vec::new();
-    let publish = Input::Publish {
-        audience: AudienceId::FEDERATION,
-        token: 1,
-        class: Class::Flash,
-        changes: vec![b"x".to_vec()],
-    };
+    let publish = Input::Publish { readers: None, token: 1, class: Class::Flash, changes: vec![b"x".to_vec()] };
     node.replica.handle(node.now, publish, &mut effects);
     node.replica.flush(node.now, &mut effects);
     let batch = match effects.as_slice() {
@@ -47,12 +42,7 @@ fn a_failed_write_refuses_and_keeps_what_a_link_told_once() {
     let own = node.replica.own_log();
     node.writes_fail = true;
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1)]);
-    let publish = Input::Publish {
-        audience: AudienceId::FEDERATION,
-        token: 77,
-        class: Class::Flash,
-        changes: vec![b"x".to_vec()],
-    };
+    let publish = Input::Publish { readers: None, token: 77, class: Class::Flash, changes: vec![b"x".to_vec()] };
     let effects = node.act([input, publish]);
     assert_eq!((refused(&effects), published(&effects)), (1, 0));
     assert_eq!((node.height(own), node.height(log)), (3, 0));

@@ -20,6 +20,7 @@ fn alert() -> Summary {
         is_expired: false,
         texts: 0,
         answers: 0,
+        is_sealed: false,
     }
 }
 

@@ -77,6 +77,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             is_expired: false,
             texts: 0,
             answers: 0,
+            is_sealed: false,
         }),
         view: Arc::from(format!("{{\"title\":\"number {position}\"}}").into_bytes()),
     }

@@ -17,6 +17,7 @@ use vatra_model::RecordPrefix;
 pub(crate) use self::view::short_minutes;
 use super::exit::Exit;
 use super::print::{self, Printer};
+use super::status::flat;
 use super::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -33,6 +34,8 @@ pub(crate) enum AlertCommand {
     Indicators(indicators::IndicatorsArgs),
     /// Change fields of an alert that this member may write.
     Update(publish::UpdateArgs),
+    /// Give an alert to more or fewer readers: a new one takes its place.
+    Readdress(publish::ReaddressArgs),
     /// Answer an alert for this member.
     Respond(respond::RespondArgs),
     /// Take an alert, so that nobody else of this site works on it.
@@ -65,6 +68,7 @@ pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> 
         AlertCommand::Show(args) => read::show(&args, target, out),
         AlertCommand::Indicators(args) => indicators::run(&args, target, out),
         AlertCommand::Update(args) => publish::update(&args, target, out),
+        AlertCommand::Readdress(args) => publish::readdress(&args, target, out),
         AlertCommand::Respond(args) => respond::run(&args, target, out),
         AlertCommand::Claim(args) => claim::claim(&args, target, out),
         AlertCommand::Release(args) => claim::release(&args, target, out),
@@ -88,6 +92,9 @@ fn close(args: &CloseArgs, verb: &str, done: &str, target: &Target, out: &mut Pr
 
 /// Tells that a write was taken: the node's answer as JSON, or one line.
 fn print_written(answer: &Value, done: &str, out: &mut Printer) -> anyhow::Result<()> {
+    if let Some(members) = answer.get("without_key") {
+        print::warning(&format!("{} cannot open it: held back, gone, or without a usable sealing key", flat(members)));
+    }
     if out.is_json() {
         out.json(answer)?;
         return Ok(());

@@ -49,6 +49,12 @@ pub(crate) struct ExportArgs {
     /// Leave out what every node of this member is known to hold; what was not heard lately counts as not held.
     #[arg(long = "for", value_name = "MEMBER")]
     receiver: Option<MemberCode>,
+    /// Seal the whole file to the member of --to: its courier learns nothing but its size.
+    #[arg(long, requires = "to")]
+    sealed: bool,
+    /// The member that alone can open the file.
+    #[arg(long, value_name = "MEMBER", requires = "sealed")]
+    to: Option<MemberCode>,
     /// Replace a file that is there.
     #[arg(long)]
     force: bool,

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_model::charter::{CharterMember, MemberRole, Revocation};
-use vatra_model::{EntryHash, LogId, MemberCode, Seq};
+use vatra_model::{Audience, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::keys::write_new;
 use vatra_node::config::read_charter;
 
@@ -34,6 +34,16 @@ pub(crate) enum CharterCommand {
     Add(AddArgs),
     /// Remove a member from a draft.
     Remove(RemoveArgs),
+    /// Name a set of members in a draft, which writers can then address as @NAME.
+    Group {
+        /// Draft file.
+        draft: PathBuf,
+        /// Its name, as UA-LT.
+        name: String,
+        /// Its members; without any the group is removed.
+        #[arg(value_name = "MEMBER", value_delimiter = ',')]
+        members: Vec<MemberCode>,
+    },
     /// Revoke a node's key in a draft; a running node says how far its logs stay valid.
     Revoke(revoke::RevokeArgs),
     /// Sign a draft with a member's root key.
@@ -121,6 +131,13 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
         CharterCommand::Add(args) => add(&args, out),
         CharterCommand::Remove(args) => remove(&args, out),
         CharterCommand::Revoke(args) => revoke::run(&args, target, out),
+        CharterCommand::Group { draft: path, name, members } => {
+            let mut draft = CharterDraft::read(&path)?;
+            let members = (!members.is_empty()).then(|| Audience::try_from(members)).transpose()?;
+            draft.set_group(name.trim_start_matches('@'), members)?;
+            draft.replace(&path)?;
+            print_draft(&draft, out)
+        }
         CharterCommand::Sign(args) => sign(&args, out),
         CharterCommand::Verify(args) => verify(&args, target, out),
         CharterCommand::Show(args) => show(&args, target, out),
@@ -255,11 +272,15 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
             "members": members_json(&current.members), "revoked": revoked_json(&charter.revocations()),
+            "groups": current.groups,
         }))?;
         return Ok(Exit::Done);
     }
     let name = print::clean(&current.federation);
     out.line(&format!("charter of {name}, epoch {}, hash {}", current.epoch, hex::encode(charter.hash())))?;
+    for (name, members) in &current.groups {
+        out.line(&format!("group @{name}: {members}"))?;
+    }
     print_members(&current.members, out)?;
     print_revoked(&charter.revocations(), out)?;
     Ok(Exit::Done)

@@ -12,6 +12,7 @@ use vatra_model::{MemberCode, RecordPrefix, WallMs};
 
 use self::fields::ContactFields;
 use super::api::{next_page, query};
+use super::audience::To;
 use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
@@ -45,6 +46,8 @@ pub(crate) struct AddArgs {
     /// Id of the contact where it comes from: adding it twice makes one contact.
     #[arg(long, value_name = "ID")]
     external_id: Option<String>,
+    #[command(flatten)]
+    to: To,
     #[command(flatten)]
     fields: ContactFields,
 }
@@ -102,6 +105,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     if contact.is_empty() {
         return Err(usage("give at least --name, or --file"));
     }
+    args.to.add_to(&mut contact);
     // A repeat by anything between here and the node makes no second contact.
     let key = uuid::Uuid::new_v4().to_string();
     let headers = [("idempotency-key", key.as_str())];

@@ -7,8 +7,8 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use vatra_model::certificate::SignedCertificate;
-use vatra_node::config::NodeConfig;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
+use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::upkeep;
 
 use super::exit::Exit;
@@ -122,6 +122,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     let (charter, entries) = upkeep::clone_store(&source, &args.to.join("store"))?;
     plan.charter = Some(charter.encode());
     let certificate = plan.create(&args.to, (member.public.code, &member.root), input::now())?;
+    sealing::add(&args.to, &sealing::of_node(&source.dir)?)?;
     let acquainted = acquaint(args, &source, &certificate)?;
     let key = certificate.certificate().key;
     if out.is_json() {

@@ -104,6 +104,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     anyhow::ensure!(code == args.code, "{} has the keys of {code}, not of {}", keys_dir.display(), args.code);
     if let Some((dir, plan)) = &node {
         plan.create(dir, (keys.public.code, &keys.root), input::now())?;
+        keys.give_sealing_keys(dir)?;
     }
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
     let name = args.name.clone().unwrap_or_else(|| keys.public.name.clone());

@@ -10,12 +10,27 @@ use vatra_node::config::keys::Purpose;
 
 use super::exit::Exit;
 use super::print::Printer;
-use crate::founding::MemberKeys;
+use super::sealing_keys::{self, RekeyArgs};
+use super::target::Target;
+use crate::founding::{MemberKeys, passphrase};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// Make a member's root and sealing keys, and the public file to hand over.
     New(NewArgs),
+    /// Replace the member's sealing key at once, by its own root key.
+    Rekey(RekeyArgs),
+    /// Put the root key under a passphrase, or change it.
+    ///
+    /// Scripts name files in VATRA_PASSPHRASE_FILE and VATRA_NEW_PASSPHRASE_FILE.
+    Passphrase {
+        /// Directory of the member's keys.
+        #[arg(long, value_name = "DIR")]
+        member: PathBuf,
+        /// Take the passphrase off.
+        #[arg(long)]
+        remove: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -36,8 +51,26 @@ pub(crate) struct NewArgs {
 }
 
 /// Runs a member command.
-pub(crate) fn run(command: &MemberCommand, out: &mut Printer) -> anyhow::Result<Exit> {
-    let MemberCommand::New(args) = command;
+pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    match command {
+        MemberCommand::New(args) => new(args, out),
+        MemberCommand::Rekey(args) => sealing_keys::rekey(args, target, out),
+        MemberCommand::Passphrase { member, remove } => {
+            let keys = MemberKeys::load(member)?;
+            keys.set_passphrase((!remove).then(passphrase::ask_new).transpose()?.as_deref())?;
+            match (out.is_json(), remove) {
+                (true, _) => out.json(&json!({"passphrase": !remove}))?,
+                (false, true) => out.line("the root key has no passphrase now")?,
+                (false, false) => {
+                    out.line("the root key is under the passphrase; copies that were made before are not")?
+                }
+            }
+            Ok(Exit::Done)
+        }
+    }
+}
+
+fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let keys = MemberKeys::create(&args.out, args.code, &args.name, &args.addresses, Purpose::Real)?;
     let public = &keys.public;
     let dir = args.out.display();

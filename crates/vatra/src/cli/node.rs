@@ -21,6 +21,7 @@ use super::node_keys::{self, RevokeArgs, RotateArgs};
 use super::peer::{self, PeerCommand};
 use super::print::{self, Printer};
 use super::reload;
+use super::sealing_keys::{self, KeyCommand};
 use super::target::Target;
 use crate::founding::MemberKeys;
 
@@ -44,6 +45,9 @@ pub(crate) enum NodeCommand {
     RotateKey(RotateArgs),
     /// Revoke the key of a node of this member at once, by the member's own root key.
     Revoke(RevokeArgs),
+    /// Keep the sealing keys with which a node opens AMBER and RED alerts.
+    #[command(subcommand)]
+    Key(KeyCommand),
     /// Have a running node take over what was changed in its files, without a restart.
     Reload,
     /// The same as `vatra peer`, for scripts that were written before.
@@ -85,6 +89,9 @@ pub(crate) struct InitArgs {
     /// Charter to put beside the configuration; it can be put there later as charter.vatra.
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
+    /// Give it no sealing key: it passes sealed alerts on and cannot read them. For nodes at the border.
+    #[arg(long)]
+    relay_only: bool,
 }
 
 #[derive(Debug, Args)]
@@ -132,6 +139,7 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
         NodeCommand::Clone(args) => copies::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
+        NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
         NodeCommand::Reload => reload::run(target, out)?,
         NodeCommand::Peer(command) => peer::run(command, target, out)?,
     };
@@ -152,6 +160,9 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         engine: EngineKind::Redb,
     };
     let certificate = plan.create(&args.dir, (member.public.code, &member.root), input::now())?;
+    if !args.relay_only {
+        member.give_sealing_keys(&args.dir)?;
+    }
     let key = certificate.certificate().key;
     let dir = args.dir.display();
     if out.is_json() {

@@ -156,7 +156,7 @@ fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn keys_of(dir: &Path, member: MemberCode) -> anyhow::Result<MemberKeys> {
+pub(super) fn keys_of(dir: &Path, member: MemberCode) -> anyhow::Result<MemberKeys> {
     let keys = MemberKeys::load(dir)?;
     let code = keys.public.code;
     anyhow::ensure!(code == member, "{} has the keys of {code}, but the node is of {member}", dir.display());

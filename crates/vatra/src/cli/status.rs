@@ -143,13 +143,18 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     let status = api.get("/api/v1/status")?;
     let digest = status.get("digest").and_then(Value::as_str).map(str::to_owned);
     let digest = digest.ok_or_else(|| api.unexpected("the status has no digest".to_owned()))?;
+    let audiences = super::audience::read(&api)?;
     if out.is_json() {
         let counts = |name: &str| status.get(name).cloned().unwrap_or(Value::Null);
         out.json(&serde_json::json!({
             "digest": digest, "alerts": counts("alerts"), "contacts": counts("contacts"), "node": counts("node"),
+            "audiences": audiences,
         }))?;
     } else {
         out.line(&print::clean(&digest))?;
+        for sum in &audiences {
+            out.line(&print::clean(&format!("{}  {}", text(sum, "digest"), text(sum, "audience"))))?;
+        }
     }
     Ok(Exit::Done)
 }
@@ -218,7 +223,7 @@ fn link_row(link: &Value) -> Vec<String> {
 }
 
 /// The items of a list field, none when it is absent.
-fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
+pub(crate) fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 
 use super::api::{Api, ApiError, percent_encode, query};
+use super::audience::labelled;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
@@ -235,7 +236,7 @@ fn human(event: &Value) -> String {
         "{time} {kind:<16} {severity:<8} {:<5} {} {}",
         text(data, "owner"),
         text(event, "subject").get(..8).unwrap_or("-"),
-        print::shortened(&name, TITLE_CHARS_MAX),
+        print::shortened(&labelled(data, &name), TITLE_CHARS_MAX),
     );
     print::severity(&severity, &print::clean(&line))
 }

@@ -5,6 +5,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use vatra_model::MemberCode;
 use vatra_model::schema::words::Tlp;
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::{CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name};
@@ -36,6 +37,9 @@ pub(crate) struct AddArgs {
     /// The strictest label that the caller may read.
     #[arg(long, value_name = "TLP", default_value = "green", value_parser = labels())]
     tlp: Tlp,
+    /// Let the caller make only records that are sealed for some of these members.
+    #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
+    may_address: Option<Vec<MemberCode>>,
 }
 
 #[derive(Debug, Args)]
@@ -69,7 +73,7 @@ fn tokens_of(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> 
 }
 
 fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let AddArgs { name, role, tlp } = args;
+    let AddArgs { name, role, tlp, may_address } = args;
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = tokens_of(target)?;
@@ -80,7 +84,8 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
              token remove`"
         );
     }
-    let file = file.with(&TokenConfig { name: name.clone(), sha256: Sha256::digest(&token).into(), role, tlp })?;
+    let file =
+        file.with(&TokenConfig { name: name.clone(), sha256: Sha256::digest(&token).into(), role, tlp, may_address })?;
     save(&file, target)?;
     drop(lock);
     // Before anything else can fail: it is told this one time.
@@ -99,7 +104,7 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let files = std::iter::repeat_n(CONFIG_FILE, configured).chain(std::iter::repeat(TOKENS_FILE));
     let tokens = tokens.iter().zip(files);
     if out.is_json() {
-        let row = |(token, file): (&TokenConfig, &str)| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "file": file});
+        let row = |(token, file): (&TokenConfig, &str)| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address, "file": file});
         out.json(&tokens.map(row).collect::<Vec<Value>>())?;
     } else {
         let row = |(token, file): (&TokenConfig, &str)| {

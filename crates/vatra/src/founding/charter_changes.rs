@@ -26,6 +26,16 @@ pub(crate) fn changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Ve
     for member in before.members.iter().filter(|member| after.member(member.code).is_none()) {
         changes.push(format!("{} leaves: {}; what it published stays", member.code, member.name));
     }
+    for (name, members) in after.groups.iter().filter(|(name, members)| before.groups.get(*name) != Some(members)) {
+        changes.push(format!("what is addressed to @{name} is read by {members}"));
+    }
+    changes.extend(
+        before
+            .groups
+            .keys()
+            .filter(|name| !after.groups.contains_key(*name))
+            .map(|name| format!("the group @{name} ends")),
+    );
     changes.extend(after.revocations.iter().map(revoked));
     changes
 }

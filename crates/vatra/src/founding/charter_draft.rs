@@ -3,6 +3,7 @@
 //! What is signed is the epoch built from the file's plain fields; signatures are kept beside them
 //! and hold for exactly these fields.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use vatra_model::charter::{
     CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, REVOCATIONS_MAX, Revocation, SignedEpoch,
 };
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
+use vatra_model::{Audience, EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
 use vatra_node::config::keys::write_new;
 use vatra_node::config::{FileKind, read_file};
 
@@ -30,6 +31,7 @@ pub(crate) struct CharterDraft {
     members: Vec<CharterMember>,
     /// New ones, by key and member; what earlier epochs revoked stays so.
     revocations: Vec<Revocation>,
+    groups: BTreeMap<String, Audience>,
     /// Present once somebody has signed; its epoch equals the plain fields.
     signed: Option<SignedEpoch>,
 }
@@ -58,6 +60,8 @@ struct DraftFile {
     previous: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     signed: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    groups: BTreeMap<String, Audience>,
     #[serde(default, rename = "member")]
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
@@ -112,6 +116,7 @@ impl CharterDraft {
             federation: federation.to_owned(),
             members: Vec::new(),
             revocations: Vec::new(),
+            groups: BTreeMap::new(),
             signed: None,
         }
     }
@@ -122,6 +127,7 @@ impl CharterDraft {
         CharterDraft {
             federation: current.federation.clone(),
             members: current.members.clone(),
+            groups: current.groups.clone(),
             revocations: previous.own_for_epoch(),
             previous: Some(previous),
             signed: None,
@@ -158,7 +164,26 @@ impl CharterDraft {
         let count = self.members.len();
         self.members.retain(|member| member.code != code);
         anyhow::ensure!(self.members.len() < count, "{code} is not in the draft");
+        let others = |group: Audience| {
+            Audience::try_from(Vec::from_iter(group.members().iter().copied().filter(|other| *other != code)))
+        };
+        self.groups = std::mem::take(&mut self.groups)
+            .into_iter()
+            .filter_map(|(name, group)| Some((name, others(group).ok()?)))
+            .collect();
         Ok(())
+    }
+
+    /// Adds, replaces or removes a group.
+    pub(crate) fn set_group(&mut self, name: &str, members: Option<Audience>) -> anyhow::Result<()> {
+        self.refuse_signed()?;
+        match members {
+            Some(members) => drop(self.groups.insert(name.to_owned(), members)),
+            None => {
+                anyhow::ensure!(self.groups.remove(name).is_some(), "the draft has no group {name}; name its members")
+            }
+        }
+        Ok(self.epoch().check()?)
     }
 
     /// Keys that this epoch revokes.
@@ -309,6 +334,7 @@ impl CharterDraft {
             federation: self.federation.clone(),
             members: self.members.clone(),
             revocations: self.revocations.clone(),
+            groups: self.groups.clone(),
         }
     }
 
@@ -321,7 +347,14 @@ impl CharterDraft {
         let members: anyhow::Result<Vec<CharterMember>> =
             file.members.into_iter().map(DraftMember::into_charter).collect();
         let revocations = file.revocations.into_iter().map(DraftRevocation::into_charter).collect();
-        let draft = CharterDraft { previous, federation: file.federation, members: members?, revocations, signed };
+        let draft = CharterDraft {
+            previous,
+            federation: file.federation,
+            members: members?,
+            revocations,
+            groups: file.groups,
+            signed,
+        };
         let number = draft.epoch_number();
         anyhow::ensure!(
             file.epoch == number,
@@ -340,6 +373,7 @@ impl CharterDraft {
 
     fn to_text(&self) -> anyhow::Result<String> {
         let file = DraftFile {
+            groups: self.groups.clone(),
             federation: self.federation.clone(),
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),

@@ -121,6 +121,7 @@ impl LabPlan {
                 engine: EngineKind::Redb,
             };
             certificates.push(plan.create(&node.dir, (keys.public.code, &keys.root), now)?);
+            keys.give_sealing_keys(&node.dir)?;
         }
         // Nodes that may all link find each other by the charter.
         if self.topology != Topology::Full {

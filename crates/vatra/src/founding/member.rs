@@ -11,10 +11,11 @@ use vatra_model::charter::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
 };
 use vatra_model::{MemberCode, Public, RootKey};
-use vatra_node::config::keys::{Key, KeyKind, Purpose, write_new};
-use vatra_node::config::{CONFIG_FILE, FileKind, read_file};
+use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, write_new};
+use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
+use vatra_store::replace_file;
 
-use super::{create_private_dir, refuse_existing};
+use super::{create_private_dir, passphrase, refuse_existing};
 
 const ROOT_FILE: &str = "root.key";
 const SEALING_FILE: &str = "sealing.key";
@@ -29,6 +30,8 @@ pub(crate) struct MemberKeys {
     pub(crate) root: Key,
     /// What the others may know.
     pub(crate) public: PublicMember,
+    /// Where they are.
+    dir: PathBuf,
 }
 
 /// What a member hands to the keeper of the charter.
@@ -79,19 +82,34 @@ impl MemberKeys {
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         write_new(&dir.join(PUBLIC_FILE), public.to_text()?.as_bytes(), 0o644)?;
-        Ok(MemberKeys { root, public })
+        Ok(MemberKeys { root, public, dir: dir.to_owned() })
+    }
+
+    /// Lets a node show what is sealed to the member.
+    pub(crate) fn give_sealing_keys(&self, node: &Path) -> anyhow::Result<()> {
+        sealing::add(node, &sealing::keys_in(&self.dir)?)
+    }
+
+    /// Writes the root key anew, under a passphrase or without one.
+    pub(crate) fn set_passphrase(&self, passphrase: Option<&str>) -> anyhow::Result<()> {
+        let path = self.dir.join(ROOT_FILE);
+        replace_file(&path, self.root.to_text(KeyKind::Root, passphrase)?.as_bytes())
+            .with_context(|| path.display().to_string())
     }
 
     /// Reads a member's directory; the root key must be the one that the public file names.
     pub(crate) fn load(dir: &Path) -> anyhow::Result<MemberKeys> {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
-        let root = Key::load(&dir.join(ROOT_FILE), KeyKind::Root)?;
+        let root = match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
+            Err(KeyError::Passphrase { path }) => Key::unlock(&path, KeyKind::Root, &passphrase::ask(&path)?)?,
+            root => root?,
+        };
         anyhow::ensure!(
             root.public() == public.root.0,
             "{}: root is not the public half of {ROOT_FILE}",
             dir.join(PUBLIC_FILE).display()
         );
-        Ok(MemberKeys { root, public })
+        Ok(MemberKeys { root, public, dir: dir.to_owned() })
     }
 }
 

@@ -10,8 +10,20 @@ use vatra_model::{Incarnation, NodeKey, WallMs};
 use super::{Memory, member, origin};
 
 pub(super) fn charter() -> CharterStatus {
-    let ua = NamedMember { code: member("UA"), name: "Ukraine, CERT-UA".to_owned(), role: "member" };
-    CharterStatus { federation: "test".to_owned(), epoch: 1, hash: "ab".repeat(32), members: vec![ua] }
+    let ua = NamedMember {
+        code: member("UA"),
+        name: "Ukraine, CERT-UA".to_owned(),
+        role: "member",
+        sealing_key: "ef".repeat(32),
+    };
+    CharterStatus {
+        federation: "test".to_owned(),
+        epoch: 1,
+        hash: "ab".repeat(32),
+        members: vec![ua],
+        groups: BTreeMap::new(),
+        founding_hash: "cd".repeat(32),
+    }
 }
 
 pub(super) fn mesh() -> MeshStatus {

@@ -136,13 +136,14 @@ impl Sorter<'_> {
         if let Some(object) = object {
             label.add(object.label.clone());
         }
-        if !label.lets_in(self.defaults) {
+        let is_covered = label.is_covered_by(self.found.tlp());
+        if !label.lets_in(self.defaults) && !is_covered {
             self.closed += 1;
             return;
         }
         match label.tlp {
             Some(tlp) if label.is_open() => self.found.contains(tlp),
-            _ if !label.is_open() => self.opened += 1,
+            _ if !label.is_open() && !is_covered => self.opened += 1,
             _ => {}
         }
         self.onset = earlier(self.onset, attribute.time("first_seen"));

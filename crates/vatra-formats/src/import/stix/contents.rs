@@ -112,13 +112,14 @@ impl<'c, 'a> Contents<'c, 'a> {
         }
         let part = self.bundle.read(index)?;
         let label = self.bundle.label(&part);
-        if !label.lets_in(self.defaults) {
+        let is_covered = label.is_covered_by(self.found.tlp());
+        if !label.lets_in(self.defaults) && !is_covered {
             self.closed += 1;
             return Ok(());
         }
         match label.tlp {
             Some(tlp) if label.is_open() => self.found.contains(tlp),
-            _ if !label.is_open() => self.opened += 1,
+            _ if !label.is_open() && !is_covered => self.opened += 1,
             _ => {}
         }
         self.take_in(index, &part);

@@ -12,7 +12,7 @@ fn listed(count: u32) -> (Desk, RwLock<Listing>) {
     let mut desk = Desk::new();
     let entries = (0..count).map(|number| desk.entry(UA, &[Change::Create(create(number))])).collect();
     desk.take(entries);
-    let listing = RwLock::new(Listing::load(&desk.store.reader()).expect("readable"));
+    let listing = RwLock::new(Listing::load(&desk.projector.views).expect("readable"));
     (desk, listing)
 }
 
@@ -82,7 +82,7 @@ fn what_was_listed_before_follows_its_alert() {
     let (record, _) = before[1];
     let entry = desk.entry(LT, &[answer(record, "seen here")]);
     desk.take(vec![entry]);
-    let after = read(&desk, &RwLock::new(Listing::load(&desk.store.reader()).expect("readable")));
+    let after = read(&desk, &RwLock::new(Listing::load(&desk.projector.views).expect("readable")));
     assert!(after[1].1.contains("seen here"), "{after:?}");
     assert_eq!(after[0], before[0]);
 }

@@ -28,6 +28,7 @@ fn ingest() -> Ingest {
         federation: "test".into(),
         members: vec![member],
         revocations: Vec::new(),
+        groups: Default::default(),
     };
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
     signed.sign(&root);

@@ -23,6 +23,7 @@ use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, present_incarnation, stored_state};
 use vatra_projection::strays;
 use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
+use vatra_seal::SealingKeys;
 use vatra_store::{Commit, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Snapshot, Store, hand_over};
 
 use super::files::{beside, exchange, leave, named, remove_dir};
@@ -68,7 +69,13 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
     check_room(place, old.reader().disk_bytes())?;
     let made = boot::open_at(config, &staged).and_then(|mut new| {
         let crash_marker = CrashMarker::open(&boot::crash_marker_path(config));
-        let owner = Owner { certificate: &config.certificate, charter: &config.charter, scheme: None, crash_marker };
+        let owner = Owner {
+            certificate: &config.certificate,
+            charter: &config.charter,
+            scheme: None,
+            keys: config.sealing.keys.clone(),
+            crash_marker,
+        };
         let made = rebuild(&old, &mut new, owner, now, progress)?;
         drop(new);
         leave(&staged)?;
@@ -120,6 +127,8 @@ pub struct Owner<'a> {
     pub charter: &'a Charter,
     /// How its world signs, if it is a simulated one.
     pub scheme: Injected,
+    /// Its sealing keys; what they do not open is opened when the node gets the key.
+    pub keys: SealingKeys,
     /// Entries that crash the program are held back here as well.
     pub crash_marker: CrashMarker,
 }
@@ -166,6 +175,7 @@ struct Survey {
     incarnation: IncarnationRow,
     /// Whose store it is.
     me: NodeKey,
+    keys: SealingKeys,
     logs: BTreeMap<LogId, KnownLog>,
     forks: Vec<CheckedFork>,
     /// In the order in which this node stored them.
@@ -211,7 +221,7 @@ fn survey(store: &Store, owner: Owner<'_>, now: WallMs) -> anyhow::Result<Survey
     ensure!(!found.is_empty() || lost == 0, "none of the {lost} entries can be read; the store is as it was");
     found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
     let me = owner.certificate.certificate().key;
-    Ok(Survey { charter, incarnation, me, logs, forks: forks.into_values().collect(), found, lost })
+    Ok(Survey { charter, incarnation, me, keys: owner.keys, logs, forks: forks.into_values().collect(), found, lost })
 }
 
 /// Fills a new store with what was found in the old one.
@@ -227,6 +237,7 @@ fn fill(
     let mut packer = Packer::new();
     let mut projector = Projector::open(&store.reader(), survey.incarnation, charter, ProjectorMetrics::default())?;
     projector.crash_marker = crash_marker;
+    projector.use_keys(survey.keys.clone())?;
     let row = |known: &KnownLog| LogRow { descriptor: known.checked.descriptor.clone(), head: known.head };
     let mut batch = Batch {
         logs: logs.iter().map(|(log, known)| (*log, row(known))).collect(),

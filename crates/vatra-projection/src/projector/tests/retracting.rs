@@ -34,7 +34,7 @@ impl Desk {
 
     /// Digest, counts, and the records that a list shows.
     pub(super) fn seen(&self) -> ([u8; 32], u64, BTreeSet<RecordId>) {
-        let listing = Listing::load(&self.store.reader()).expect("readable");
+        let listing = Listing::load(&self.projector.views).expect("readable");
         let records = listing.oldest_first(None).map(|row| row.record).collect();
         (self.projector.state.digest, self.projector.state.alerts, records)
     }
@@ -287,7 +287,8 @@ fn a_retraction_reaches_whom_its_change_reached() {
     assert_ne!(told, desk.alert(record).severity, "and is not any more");
     let read = desk.stream().pop().expect("events");
     assert_eq!((read.summary, read.earlier, read.view), (retraction.summary, retraction.earlier, retraction.view));
-    let listed = Listing::load(&desk.store.reader()).expect("readable").oldest_first(None).next().expect("one").summary;
+    let listed =
+        Listing::load(&desk.projector.views).expect("readable").oldest_first(None).next().expect("one").summary;
     assert_eq!(listed.severity, desk.alert(record).severity, "lists know what it is now");
 }
 

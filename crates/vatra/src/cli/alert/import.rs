@@ -25,6 +25,7 @@ use self::batch::{Batch, Sent};
 use self::source::Source;
 use self::tally::Tally;
 use crate::cli::api::Api;
+use crate::cli::audience::To;
 use crate::cli::exit::Exit;
 use crate::cli::fields::word;
 use crate::cli::input;
@@ -59,6 +60,8 @@ pub(crate) struct ImportArgs {
     /// Members that may edit the alerts; by default their owner alone.
     #[arg(long = "writer", value_name = "MEMBER", value_delimiter = ',')]
     writers: Vec<MemberCode>,
+    #[command(flatten)]
+    to: To,
     /// Read and check the file without sending anything.
     #[arg(long)]
     dry_run: bool,
@@ -96,6 +99,7 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         sectors: args.sectors.clone(),
         class: args.class,
         writers: args.writers.clone(),
+        audience: args.to.audience.clone(),
     };
     let bar = progress(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());

@@ -3,16 +3,19 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use ureq::http::Method;
 use vatra_model::RecordPrefix;
+use vatra_model::schema::words::Tlp;
 
 use super::print_written;
 use crate::cli::api::ApiError;
+use crate::cli::audience::{To, print_preview};
 use crate::cli::exit::{Exit, usage};
-use crate::cli::fields::{AlertFields, CreationFields};
+use crate::cli::fields::{AlertFields, CreationFields, word};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
+use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
 /// The fields that every alert has.
@@ -31,6 +34,26 @@ pub(crate) struct PublishArgs {
     fields: AlertFields,
     #[command(flatten)]
     creation: CreationFields,
+    #[command(flatten)]
+    to: To,
+    /// Publish nothing; say who would be able to read it.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReaddressArgs {
+    /// Id of the alert; its first 8 digits or its code will do.
+    id: RecordPrefix,
+    /// All who read it from now on: codes, @GROUP or @all; @federation publishes it unsealed.
+    #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
+    to: Vec<String>,
+    /// Its label from now on.
+    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    tlp: Option<Tlp>,
+    /// Why; only the new readers are told.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -61,6 +84,13 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
     if args.file.is_none() {
         require(&alert)?;
     }
+    args.to.add_to(&mut alert);
+    if args.dry_run {
+        let answer =
+            target.connect()?.send(Method::POST, "/api/v1/alerts?preview=true", Some(&Value::Object(alert)), &[])?;
+        print_preview(&answer.body, out)?;
+        return Ok(Exit::Done);
+    }
     let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let headers = [("idempotency-key", key.as_str())];
     let sent = target.connect()?.send(Method::POST, "/api/v1/alerts", Some(&Value::Object(alert)), &headers);
@@ -85,6 +115,22 @@ pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> a
     let id = api.alert_id(args.id)?;
     let answer = api.send(Method::PATCH, &format!("/api/v1/alerts/{id}"), Some(&Value::Object(patch)), &[])?;
     print_written(&answer.body, &format!("updated {id}"), out)?;
+    Ok(Exit::Done)
+}
+
+/// Gives an alert to other readers.
+pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let id = api.alert_id(args.id)?;
+    let order = json!({"audience": args.to, "tlp": args.tlp, "reason": args.reason});
+    let answer = api.send(Method::POST, &format!("/api/v1/alerts/{id}/readdress"), Some(&order), &[])?.body;
+    print_written(&answer, &format!("{} replaces {id}", text(&answer, "id")), out)?;
+    if !list(&answer, "already_delivered_to").is_empty() {
+        print::warning(&format!(
+            "already delivered to {}: the old version cannot be recalled",
+            text(&answer, "already_delivered_to")
+        ));
+    }
     Ok(Exit::Done)
 }
 

@@ -23,11 +23,16 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         out.json(&answer)?;
         return Ok(Exit::Done);
     }
-    let members = list(&answer, "members");
+    let (relays, members): (Vec<&Value>, Vec<&Value>) =
+        list(&answer, "members").iter().partition(|member| member["reads"] == false);
     let holders = members.iter().filter(|member| member["holds"] == true).count();
     let heading = format!("held by {holders} of {} members", members.len());
     out.line(&health(holders == members.len(), &heading))?;
-    out.table(&["member", "node", "alert", "node is", "last heard"], members.iter().flat_map(rows).collect())?;
+    out.table(&["member", "node", "alert", "node is", "last heard"], members.into_iter().flat_map(rows).collect())?;
+    if !relays.is_empty() {
+        let codes: Vec<String> = relays.iter().map(|member| text(member, "member")).collect();
+        out.line(&print::clean(&format!("relay it and cannot read it: {}", codes.join(", "))))?;
+    }
     Ok(Exit::Done)
 }
 

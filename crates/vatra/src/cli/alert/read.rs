@@ -8,6 +8,7 @@ use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view;
 use crate::cli::api::{Api, next_page, query};
+use crate::cli::audience::labelled;
 use crate::cli::exit::Exit;
 use crate::cli::fields::word;
 use crate::cli::input;
@@ -81,7 +82,7 @@ pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyho
         return Ok(Exit::Done);
     }
     let rows = items.iter().map(|alert| {
-        let title = print::shortened(&text(alert, "title"), TITLE_CHARS_MAX);
+        let title = print::shortened(&labelled(alert, &text(alert, "title")), TITLE_CHARS_MAX);
         let received = view::short_minutes(&text(alert, "received_at"));
         let id = text(alert, "id").chars().take(ID_DIGITS).collect();
         vec![id, owners(alert), text(alert, "severity"), standing(alert), received, title]

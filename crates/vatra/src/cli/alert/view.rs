@@ -8,7 +8,7 @@ use crate::cli::print::{self, Printer};
 use crate::cli::status::{flat, standing, text};
 
 /// Fields of the head, in order, as far as the alert has them.
-const HEAD: [&str; 22] = [
+const HEAD: [&str; 24] = [
     "id",
     "code",
     "owner",
@@ -16,6 +16,8 @@ const HEAD: [&str; 22] = [
     "kind",
     "severity",
     "tlp",
+    "audience",
+    "serial",
     "class",
     "sectors",
     "countries",

@@ -1,13 +1,15 @@
 //! `vatra bundle export`: takes the file from the node, and looks at it again before it gets its name.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
+use vatra_model::MemberCode;
+use vatra_seal::SealedWriter;
 
 use super::ExportArgs;
 use super::files::{NewFile, with_suffix};
@@ -16,6 +18,7 @@ use crate::cli::api::{Api, query};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input::read_bounded;
 use crate::cli::print::{self, Printer};
+use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
 /// Bytes that are copied at once.
@@ -36,11 +39,18 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
     let path = format!("/api/v1/bundle/export{}", query(&[("for", args.receiver.map(|code| code.to_string()))]));
     let mut answer = api.post_file(&path, "application/vnd.vatra.receipt", since)?;
     let mut file = NewFile::begin(&args.file)?;
-    let sha256 = copy(&api, &mut answer, &mut file)?;
+    let sealed = args.to.map(|member| seal(&api, member, &mut answer, &mut file)).transpose()?;
+    if sealed.is_none() {
+        copy(&api, &mut answer, &mut file)?;
+    }
     file.flush()?;
-    // What cannot be read here cannot be read there either.
-    let part = File::open(with_suffix(&args.file, ".part")).with_context(|| shown.to_string())?;
-    let summary = Summary::read(BufReader::new(part), None).with_context(|| shown.to_string())?;
+    let part = || File::open(with_suffix(&args.file, ".part")).with_context(|| shown.to_string());
+    let sha256 = copy(&api, &mut part()?, &mut io::sink())?;
+    let summary = match sealed {
+        Some(summary) => summary,
+        // What cannot be read here cannot be read there either.
+        None => Summary::read(BufReader::new(part()?), None).with_context(|| shown.to_string())?,
+    };
     if let Some(problem) = summary.problem {
         return Err(anyhow::Error::new(problem).context(format!("the node did not write {shown} to its end")));
     }
@@ -58,6 +68,31 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         out.line(&format!("sha256  {}", hex::encode(sha256)))?;
     }
     Ok(Exit::Done)
+}
+
+/// Checks the answer while it seals it into the file, so that nothing of it is on the medium in clear.
+fn seal(api: &Api, member: MemberCode, answer: impl Read, file: impl Write) -> anyhow::Result<Summary> {
+    let charter = api.get("/api/v1/charter")?;
+    let named = list(&charter, "members").iter().find(|named| named["code"] == member.as_str());
+    let named = named.with_context(|| format!("--to {member}: the charter names no such member"))?;
+    let [mut key, mut founding, mut random] = [[0; 32]; 3];
+    hex::decode_to_slice(text(named, "sealing_key"), &mut key)?;
+    hex::decode_to_slice(text(&charter, "founding_hash"), &mut founding)?;
+    getrandom::fill(&mut random).context("no random bytes")?;
+    let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
+    let summary = Summary::read(BufReader::new(Tee(answer, &mut sealed)), None)?;
+    sealed.finish()?;
+    Ok(summary)
+}
+
+/// Writes what is read.
+struct Tee<R, W>(R, W);
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(bytes)?;
+        self.1.write_all(&bytes[..count]).map(|()| count)
+    }
 }
 
 /// Copies the answer into the file; gives the file's SHA-256.

@@ -23,6 +23,10 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
     let mut head = Vec::new();
     let mut file = File::open(&args.file).with_context(|| shown.to_string())?;
     file.by_ref().take(RECEIPT_MAGIC.len() as u64).read_to_end(&mut head).with_context(|| shown.to_string())?;
+    anyhow::ensure!(
+        head != vatra_seal::SEALED_MAGIC,
+        "{shown} is a sealed bundle: only `vatra bundle import` at its receiver opens it"
+    );
     if head == RECEIPT_MAGIC {
         let bytes = read_bounded(&args.file, RECEIPT_BYTES_MAX as u64)?;
         return show_receipt(&bytes, charter.as_ref().map(|charter| (charter, &*against)), out);

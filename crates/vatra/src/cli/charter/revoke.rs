@@ -110,6 +110,7 @@ pub(in crate::cli) fn revocation_of(args: &RevokedNode, target: &Target) -> anyh
 impl Found {
     /// Tells how much of each log stays valid by what was written down in the end.
     pub(in crate::cli) fn print(&self, written: &Revocation, out: &mut Printer) -> anyhow::Result<()> {
+        print::hint("if the node held a sealing key, its member must replace that too: `vatra member rekey`");
         let rows = self.held.iter().map(|held| {
             let kept = written.last_valid.iter().find(|(log, _, _)| *log == held.log);
             let kept = kept.map_or_else(|| "nothing".to_owned(), |(_, seq, _)| format!("0 to {seq}"));

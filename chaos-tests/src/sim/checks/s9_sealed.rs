@@ -1,0 +1,118 @@
+//! S9: a node shows a sealed record if its keys open it and not otherwise, just as its entries say, in whatever order these
+//! came; and its disk tells nothing of it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_model::pack::Packer;
+use vatra_model::view::{Summary, View};
+use vatra_model::{AudienceId, Change, Position, RecordId, record_id};
+use vatra_projection::listing::Listing;
+use vatra_projection::origins::Origins;
+use vatra_projection::views::{DocumentRow, Views};
+use vatra_record::Record;
+use vatra_seal::SealedLog;
+
+use crate::sim::node::Node;
+use crate::sim::readings::Reading;
+use crate::sim::world::World;
+
+/// What running nodes show of sealed records otherwise than they must.
+#[must_use]
+pub fn check(world: &World) -> Vec<String> {
+    let mut found = Vec::new();
+    for (index, node) in world.nodes.iter().enumerate() {
+        let is_quiet = node.outputs.is_none() && node.disk.unreadable.is_empty() && !node.disk.has_wrong_rows;
+        let Some(core) = node.core.as_ref().filter(|core| is_quiet && core.is_caught_up()) else { continue };
+        if core.views().origins.sealed().is_empty() {
+            continue;
+        }
+        match shown(core.views()).and_then(|shown| Ok((is_on_disk_in_clear(core.views(), &shown)?, shown))) {
+            Err(error) => found.push(format!("node {index} cannot read its sealed records: {error:#} (S9)")),
+            Ok((true, _)) => found.push(format!("node {index} has a sealed record in clear on its disk (S9)")),
+            Ok((_, shown)) if shown != expected(node) => {
+                found.push(format!("node {index} shows other sealed records than its entries and keys come to (S9)"));
+            }
+            Ok(_) => {}
+        }
+    }
+    found
+}
+
+/// The sealed records that a node lists.
+///
+/// # Errors
+/// Its store cannot be read.
+pub fn shown(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
+    let (snapshot, mut shown) = (views.reader.snapshot()?, BTreeMap::new());
+    for row in Listing::load(views)?.oldest_first(None).filter(|row| row.summary.is_sealed) {
+        shown.extend(views.view(&snapshot, row.record)?.map(|view| (row.record, view)));
+    }
+    Ok(shown)
+}
+
+/// Reads the store as a thief without the key would.
+fn is_on_disk_in_clear(views: &Views, records: &BTreeMap<RecordId, View>) -> anyhow::Result<bool> {
+    let snapshot = views.reader.snapshot()?;
+    let thief = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
+    let mut is_told = false;
+    for record in records.keys() {
+        is_told |= thief.view(&snapshot, *record).is_ok_and(|view| view.is_some());
+        is_told |=
+            snapshot.document(*record)?.is_some_and(|row| DocumentRow::read(&row).is_ok_and(|row| row.record.is_ok()));
+    }
+    for position in 1..=snapshot.last_position()?.0 {
+        let row = snapshot.stream_row(Position(position))?.filter(|row| records.contains_key(&row.record));
+        is_told |= row.is_some_and(|row| {
+            row.before.iter().chain([&row.summary]).any(|bytes| Summary::from_bytes(bytes).is_some())
+        });
+    }
+    Ok(is_told)
+}
+
+/// The sealed records that all of a node's entries make, taken at once.
+fn expected(node: &Node) -> BTreeMap<RecordId, View> {
+    let (disk, keys, mut packer) = (node.disk.durable(), node.site.sealing_keys(), Packer::new());
+    let mut entries = disk.all();
+    entries.sort_by_key(|entry| entry.header().seq);
+    let mut logs = BTreeMap::new();
+    let mut records: BTreeMap<RecordId, Vec<Reading>> = BTreeMap::new();
+    for entry in &entries {
+        let header = entry.header();
+        let (Some(row), Some((author, origin))) = (disk.logs.get(&header.log), disk.origin(&header.log)) else {
+            continue;
+        };
+        if row.descriptor.audience == AudienceId::FEDERATION || !disk.covers(&header.log, header.seq.0, entry.hash()) {
+            continue;
+        }
+        for (id, bytes) in entry.changes().filter_map(|(id, _, bytes)| Some((id, bytes?))) {
+            if let (0, Ok(Change::Open(open))) = (header.seq.0, Change::decode(bytes)) {
+                let names = (header.realm, header.log, row.descriptor.audience);
+                let log = open.sealing.and_then(|sealing| SealedLog::unwrap(&keys, names, author, &sealing).ok());
+                logs.extend(log.map(|log| (header.log, log)));
+            }
+            let open = |log: &SealedLog| {
+                Some(Change::decode(&log.open(&mut packer, bytes).ok()?).ok()?.within(log.readers().audience()))
+            };
+            let Some(change) = logs.get(&header.log).and_then(open) else { continue };
+            let record = match &change {
+                Change::Create(create) => record_id(author, create),
+                Change::Edit(edit) => edit.record,
+                Change::Open(_) | Change::Unknown { .. } => continue,
+            };
+            records.entry(record).or_default().push(Reading {
+                id,
+                record,
+                author,
+                origin,
+                hlc: header.hlc,
+                change,
+                unedited: None,
+            });
+        }
+    }
+    let view = |(id, changes): (&RecordId, &Vec<Reading>)| {
+        Some((*id, Record::from_changes(*id, changes.iter().map(|reading| reading.authored(&reading.change))).view()?))
+    };
+    records.iter().filter_map(view).collect()
+}

@@ -1,0 +1,245 @@
+//! AMBER and RED between real nodes: who reads, who is refused, and what happens when readers and keys change.
+
+use std::fs;
+use std::process::Command;
+
+use chaos_tests::lab::{Lab, Plan, Topology, text};
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+const SECONDS_MAX: u64 = 20;
+const UA: usize = 0;
+const PL: usize = 1;
+const LT: usize = 2;
+
+pub(crate) fn amber(audience: Value) -> Value {
+    json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "amber", "audience": audience})
+}
+
+pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
+    lab.dir().join("lab/members").join(member).display().to_string()
+}
+
+/// Waits until all nodes hold the same entries, whether they can read them or not.
+pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
+    let is_same = || {
+        let frontiers = lab.nodes().iter().map(|node| Ok(node.client().status()?["frontier"].clone()));
+        Ok(frontiers.collect::<anyhow::Result<Vec<_>>>()?.windows(2).all(|pair| pair[0] == pair[1]))
+    };
+    lab.wait_until(SECONDS_MAX, "equal frontiers", is_same).map(drop)
+}
+
+/// All members sign an epoch with a group of UA and LT.
+pub(crate) fn add_group(lab: &Lab, name: &str) -> anyhow::Result<()> {
+    let draft = lab.dir().join("draft").display().to_string();
+    lab.cli(UA).run(["charter", "new", "--out", &draft])?.expect_code(0)?;
+    lab.vatra(["charter", "group", &draft, name, "UA,LT"])?.expect_code(0)?;
+    for member in ["ua", "pl", "lt"] {
+        lab.vatra(["charter", "sign", &draft, "--member", &keys_of(lab, member)])?.expect_code(0)?;
+    }
+    lab.cli(UA).run(["charter", "verify", &draft])?.expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "new epoch", || Ok(lab.client(UA).status()?["charter_epoch"] == 2)).map(drop)
+}
+
+fn line() -> anyhow::Result<Lab> {
+    Lab::running(&Plan::of(&["UA", "PL", "LT"]).linked(Topology::Line))
+}
+
+fn wait_shown(lab: &Lab, node: usize, id: &str) -> anyhow::Result<Value> {
+    lab.wait_until(SECONDS_MAX, "alert", || lab.client(node).has_alert(id))?;
+    lab.client(node).alert(id)
+}
+
+#[test]
+fn an_alert_is_widened_narrowed_and_made_public() -> anyhow::Result<()> {
+    let lab = line()?;
+    add_group(&lab, "UA-LT")?;
+    let words =
+        "alert publish --kind threat --severity severe --sector energy --tlp red --title t --to @UA-LT --dry-run";
+    assert_eq!(
+        lab.cli(UA).run(words.split(' '))?.out,
+        "readable by 2 of 3 members: LT, UA; the others relay it unread\n"
+    );
+    assert_eq!(lab.client(UA).alert_count()?, 0);
+    let mut draft = amber(json!(["@UA-LT"]));
+    draft["indicators"] = (0..700)
+        .map(|number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("d{number}.example")}))
+        .collect();
+    let first = lab.client(UA).publish(&draft)?.id;
+    assert_eq!(wait_shown(&lab, LT, &first)?["audience"], json!(["LT", "UA"]));
+    assert!(!lab.client(PL).has_alert(&first)?);
+    assert!(
+        lab.client(UA).get("/api/v1/board")?.json()["items"][0]["members"].get("PL").is_none(),
+        "nobody is to call PL"
+    );
+
+    let readdress = |id: &str, words: &str| {
+        lab.cli(UA).run(["alert", "readdress", "--json", id].into_iter().chain(words.split(' ')))
+    };
+    let wide = text(&readdress(&first, "--to @all")?.json()?, "id");
+    assert_eq!(wait_shown(&lab, PL, &wide)?["supersedes"], json!([first]));
+    let answer = readdress(&wide, "--to LT --reason mole")?.json()?;
+    let narrow = text(&answer, "id");
+    assert_eq!(answer["already_delivered_to"], json!(["PL"]));
+    assert_eq!(readdress(&wide, "--to LT")?.json()?["id"], narrow, "a repeated call finds it");
+    assert!(wait_shown(&lab, LT, &narrow)?.to_string().contains("mole"));
+    wait_relayed(&lab)?;
+    let dropped = lab.client(PL).alert(&wide)?;
+    assert!(
+        dropped["status"] == "superseded"
+            && !dropped.to_string().contains("mole")
+            && !lab.client(PL).has_alert(&narrow)?
+    );
+
+    assert!(readdress(&narrow, "--to @federation")?.code != Some(0), "it is AMBER");
+    let public = text(&readdress(&narrow, "--to @federation --tlp green")?.json()?, "id");
+    assert!(!wait_shown(&lab, PL, &public)?.to_string().contains("mole"));
+    wait_relayed(&lab)?;
+    assert_eq!(
+        lab.client(PL).get(&format!("/api/v1/alerts/{public}/indicators?limit=1000"))?.json()["items"]
+            .as_array()
+            .map(Vec::len),
+        Some(700)
+    );
+    let digests = |node| Ok::<_, anyhow::Error>(lab.cli(node).run(["digest"])?.out);
+    lab.wait_until(SECONDS_MAX, "equal digests", || Ok(digests(UA)? == digests(LT)?))?;
+    assert_eq!((digests(UA)?.lines().count(), digests(PL)?.lines().count()), (3, 2));
+    Ok(())
+}
+
+#[test]
+fn what_would_reach_the_wrong_readers_is_refused() -> anyhow::Result<()> {
+    let lab = line()?;
+    let token = |words: &str| -> anyhow::Result<_> {
+        let added =
+            lab.cli(UA).run("token add --json --role contributor".split(' ').chain(words.split(' ')))?.json()?;
+        Ok(lab.client(UA).with_token(&text(&added, "token")))
+    };
+    let (admin, green, bound) =
+        (lab.client(UA), token("--name green")?, token("--name bound --tlp red --may-address LT")?);
+    let with = |field: &str, value: Value, audience: Value| {
+        let mut draft = amber(audience);
+        draft[field] = value;
+        draft
+    };
+    let open = with("tlp", json!("green"), Value::Null);
+    for (client, draft, status, field) in [
+        (admin, amber(Value::Null), 422, "audience"),
+        (admin, with("tlp", json!("clear"), json!([])), 422, "audience"),
+        (admin, amber(json!(["@federation"])), 422, "audience"),
+        (admin, amber(json!(["LT", "XX"])), 422, "audience"),
+        (admin, amber(json!(["@nobody"])), 422, "audience"),
+        (admin, with("writers", json!(["UA", "PL"]), json!(["LT"])), 422, "writers"),
+        (&green, amber(json!(["LT"])), 403, "tlp"),
+        (&bound, amber(json!(["@all"])), 403, "audience"),
+        (&bound, open.clone(), 403, "audience"),
+    ] {
+        for path in ["/api/v1/alerts", "/api/v1/alerts?preview=true"] {
+            assert_eq!(client.post(path, &draft)?.expect_status(status)?["field"], field, "{draft}");
+        }
+    }
+    assert_eq!(admin.alert_count()?, 0);
+    let (sealed, open) = (bound.publish(&amber(json!(["LT"])))?.id, admin.publish(&open)?.id);
+    for (id, patch) in [(&sealed, json!({"audience": ["PL"]})), (&open, json!({"tlp": "amber"}))] {
+        let problem = admin.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &patch)?.expect_status(409)?;
+        assert!(text(&problem, "remedy").contains("readdress"), "{problem}");
+    }
+    assert_eq!((green.has_alert(&sealed)?, green.alert_count()?), (false, 1));
+    admin.update(&sealed, &json!({"tlp": "green", "title": "Harmless"}))?;
+    assert!(!green.get(&format!("/api/v1/alerts/{sealed}/history"))?.expect_status(200)?.to_string().contains("Wiper"));
+    Ok(())
+}
+
+#[test]
+fn after_a_node_is_lost_its_key_opens_nothing_new() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&Plan { nodes_per_site: 2, ..Plan::of(&["UA", "LT"]) })?;
+    let (ua, lt, stolen) = (0, 2, 3);
+    let old = lab.client(ua).publish(&amber(json!(["LT"])))?.id;
+    wait_shown(&lab, stolen, &old)?;
+
+    let config = lab.node(ua).dir().join("node.toml");
+    let before = fs::read_to_string(&config)?;
+    fs::write(&config, format!("{before}\n[sealing]\nhold = [\"LT\"]\n"))?;
+    lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
+    lab.client(ua).post("/api/v1/alerts", &amber(json!(["LT"])))?.expect_status(422)?;
+    assert_eq!(lab.client(ua).update(&old, &json!({"title": "Held back"}))?["without_key"], json!(["LT"]));
+    wait_relayed(&lab)?;
+    assert_eq!(lab.client(stolen).alert(&old)?["title"], "Wiper");
+    assert_eq!(lab.client(ua).get("/api/v1/duty")?.json()["not_reached"][0]["missing"], json!(["LT"]));
+
+    let rekeyed =
+        lab.cli(lt).run(["member", "rekey", "--json", "--member", &keys_of(&lab, "lt")])?.expect_code(0)?.json()?;
+    lab.wait_until(SECONDS_MAX, "new key at UA", || {
+        Ok(lab.client(ua).get("/api/v1/charter")?.text.contains(&text(&rekeyed, "sealing")))
+    })?;
+    fs::write(&config, before)?;
+    lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
+    let new = text(&lab.cli(ua).run(["alert", "readdress", "--json", &old, "--to", "LT"])?.json()?, "id");
+    assert_eq!(wait_shown(&lab, lt, &new)?["title"], "Held back");
+    wait_relayed(&lab)?;
+    assert!(!lab.client(stolen).has_alert(&new)?);
+    assert_eq!(lab.client(stolen).post("/api/v1/alerts", &amber(json!(["UA"])))?.status, 503);
+    assert!(lab.client(stolen).status()?["troubles"].to_string().contains("sealing-key"));
+
+    // Had it been an honest node that only lacked the new key:
+    lab.cli(stolen).run(["node", "key", "add", &text(&rekeyed, "file")])?.expect_code(0)?;
+    wait_shown(&lab, stolen, &new)?;
+
+    // Its keys move to the service manager, and its store is made anew without them.
+    lab.node_mut(stolen).stop()?;
+    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
+    let credentials = lab.dir().join("credentials");
+    fs::rename(lab.node(stolen).dir().join("sealing"), &credentials)?;
+    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
+    lab.start(stolen)?;
+    assert!(!lab.client(stolen).has_alert(&old)?);
+    lab.node_mut(stolen).stop()?;
+    lab.cli(stolen).run(["fsck", "--repair"])?.expect_code(0)?;
+    lab.node_mut(stolen).set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
+    lab.start(stolen)?;
+    wait_shown(&lab, stolen, &new).map(drop)
+}
+
+#[test]
+fn amber_material_is_imported_for_an_audience_and_carried_in_a_sealed_bundle() -> anyhow::Result<()> {
+    let lab = line()?;
+    lab.client(UA).cut(json!("all"), 600, "by hand")?;
+    let [event, bundle] = ["event.json", "ua.bundle"].map(|name| lab.dir().join(name).display().to_string());
+    let attribute = |value, tlp| json!({"type": "domain", "category": "Network activity", "to_ids": true, "value": value, "Tag": [{"name": tlp}]});
+    let misp = json!({"Event": {
+        "uuid": "5f0c2a3e-1111-4222-8333-444455556666", "info": "Wiper", "threat_level_id": "1", "Tag": [{"name": "tlp:amber"}],
+        "Attribute": [attribute("amber.example", "tlp:amber"), attribute("red.example", "tlp:red")],
+    }});
+    fs::write(&event, misp.to_string())?;
+    assert!(lab.cli(UA).run(["alert", "import", &event])?.err.contains("--to"));
+    lab.cli(UA).run(["alert", "import", &event, "--to", "LT", "--sector", "energy"])?.expect_code(0)?;
+    lab.cli(UA).run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?.expect_code(0)?;
+    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.err.contains("does not open"));
+    lab.cli(LT).run(["bundle", "import", &bundle])?.expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "alert", || Ok(lab.client(LT).alert_count()? == 1))?;
+    let listed = lab.client(LT).get("/api/v1/alerts?tlp=amber")?.text;
+    assert!(listed.contains("amber.example") && !listed.contains("red.example"), "{listed}");
+    Ok(())
+}
+
+#[test]
+fn a_root_key_under_a_passphrase_signs_only_with_it() -> anyhow::Result<()> {
+    let lab = Lab::new(&Plan::of(&["UA"]))?;
+    let (keys, file) = (keys_of(&lab, "ua"), lab.dir().join("passphrase"));
+    let run = |command: &str, variable: &str, passphrase: &str| -> anyhow::Result<bool> {
+        fs::write(&file, passphrase)?;
+        let mut vatra = Command::new(lab.binary());
+        Ok(vatra
+            .args(["member", command, "--member", &keys, "--dir"])
+            .arg(lab.node(UA).dir())
+            .env(variable, &file)
+            .output()?
+            .status
+            .success())
+    };
+    assert!(run("passphrase", "VATRA_NEW_PASSPHRASE_FILE", "a fire on every hill\n")?);
+    assert!(!run("rekey", "NOTHING", "")?);
+    assert!(!run("rekey", "VATRA_PASSPHRASE_FILE", "a fire on no hill")?);
+    assert!(run("rekey", "VATRA_PASSPHRASE_FILE", "a fire on every hill")?);
+    Ok(())
+}

@@ -1,0 +1,300 @@
+//! Sealed records under faults, in every order of arrival, and beside a member that cheats.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chaos_tests::sim::chance::Chance;
+use chaos_tests::sim::checks::s9_sealed;
+use chaos_tests::sim::disk::Keep;
+use chaos_tests::sim::world::{Setup, Topology, World, seeds};
+use vatra_model::change::{LogOpen, LogSealing};
+use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
+use vatra_model::pack::Packer;
+use vatra_model::schema::words::{AlertKind, Sector, Severity, Tlp};
+use vatra_model::view::View;
+use vatra_model::wire::LogDescriptor;
+use vatra_model::{
+    Audience, Change, CheckedEntry, Class, Create, Edit, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm,
+    RecordId, Secret, SectionId, Seq, Value, record_id,
+};
+use vatra_node::core::local::LocalOp;
+use vatra_node::core::{NodeCore, Readdress};
+use vatra_replica::Input;
+use vatra_seal::{LogKey, Readers, SealedLog};
+
+fn line(seed: u64, nodes: usize) -> World {
+    let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, nodes) });
+    world.run_for(2_000);
+    world
+}
+
+fn core(world: &World, node: usize) -> &NodeCore {
+    world.nodes[node].core.as_ref().expect("it runs")
+}
+
+fn audience(world: &World, nodes: &[usize]) -> Audience {
+    Vec::from_iter(nodes.iter().map(|node| world.nodes[*node].site.member)).try_into().expect("some members")
+}
+
+/// An alert of the first of these nodes for all of them.
+fn create(world: &World, nodes: &[usize], number: u64) -> Create {
+    let draft = AlertDraft::new(
+        AlertKind::Threat,
+        format!("secret {number}"),
+        Severity::Severe,
+        vec![Sector::Energy],
+        Tlp::Amber,
+    );
+    let draft = AlertDraft { audience: Some(audience(world, nodes).codes()), ..draft };
+    draft.into_create(world.nodes[nodes[0]].site.member, u128::from(number).to_le_bytes()).expect("a good draft")
+}
+
+fn publish(world: &mut World, nodes: &[usize], number: u64) -> RecordId {
+    let create = Box::new(create(world, nodes, number));
+    let record = record_id(world.nodes[nodes[0]].site.member, &create);
+    world.publish_op(nodes[0], LocalOp::Create { create, parts: Vec::new(), class: Class::ALL[number as usize % 4] });
+    record
+}
+
+fn answer(record: RecordId, note: u64) -> LocalOp {
+    let draft = ResponseDraft::from_json(format!(r#"{{"note":"secret {note}"}}"#).as_bytes()).expect("a good answer");
+    LocalOp::Respond { record, draft: Box::new(draft) }
+}
+
+fn retitle(record: RecordId, title: u64) -> LocalOp {
+    let patch = AlertPatch::from_json(format!(r#"{{"title":"secret {title}"}}"#).as_bytes()).expect("a good patch");
+    LocalOp::PatchAlert { record, patch: Box::new(patch) }
+}
+
+fn shown(world: &World, node: usize) -> BTreeMap<RecordId, View> {
+    s9_sealed::shown(core(world, node).views()).expect("a store in memory")
+}
+
+fn settle(world: &mut World) {
+    world.converge(120_000);
+    world.run_for(1_000);
+    world.expect_clean();
+}
+
+fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
+    world.crash(node, Keep::Unsynced);
+    world.nodes[node].site.sealing = keys;
+    world.start(node);
+}
+
+/// Gives a node an entry as a file would.
+fn hand_over(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<CheckedEntry>) {
+    let logs = vec![core(world, node).replica().trust().check_log(log).expect("a member's log")];
+    world.ledger.entry((entry.header().log, entry.header().seq.0)).or_default().insert(entry.hash());
+    world.feed(node, Input::Entries { peer: None, request: None, logs, entries: vec![entry] });
+    world.run_for(20);
+}
+
+#[test]
+fn readers_agree_and_others_see_nothing_whatever_fails() {
+    for seed in seeds(1, 12) {
+        let (mut world, mut chance) = (line(seed, 4), Chance::new(seed, "sealed work"));
+        let mut records = vec![(publish(&mut world, &[0, 3], 0), [0, 3])];
+        settle(&mut world);
+        for step in 1..120 {
+            let pair = [0; 2].map(|_| chance.below(4) as usize);
+            let (record, [owner, reader]) = *chance.pick(&records).expect("there is one");
+            let order = Readdress { audience: Some(audience(&world, &[owner, pair[0]])), tlp: None, reason: None };
+            match chance.below(10) {
+                0..3 => records.push((publish(&mut world, &pair, step), pair)),
+                3..5 => world.publish_op(reader, answer(record, step)),
+                5 => world.publish_op(owner, retitle(record, step)),
+                6 => world.publish_op(owner, LocalOp::Readdress { record, order }),
+                7 => world.work_anywhere(),
+                _ => world.fault_by_chance(),
+            }
+            world.run_for(chance.below(300));
+        }
+        world.end_all_faults();
+        settle(&mut world);
+        let all: BTreeMap<RecordId, View> = (0..4).flat_map(|node| shown(&world, node)).collect();
+        assert!(all.len() > 5, "seed {seed}");
+        for node in 0..4 {
+            let mut wanted = all.clone();
+            wanted.retain(|_, view| {
+                view.audience().is_some_and(|audience| audience.contains(world.nodes[node].site.member))
+            });
+            assert_eq!(shown(&world, node), wanted, "seed {seed}, node {node}");
+        }
+    }
+}
+
+#[test]
+fn entries_charter_and_key_may_come_in_any_order() {
+    let mut source = line(1, 3);
+    let new_key = source.federation.rekey(2);
+    source.install_charter(0);
+    let record = publish(&mut source, &[0, 1, 2], 0);
+    settle(&mut source);
+    source.publish_op(0, retitle(record, 1));
+    source.publish_op(1, answer(record, 2));
+    settle(&mut source);
+    let disk = source.nodes[0].disk.durable();
+    let (own, answered): (Vec<_>, Vec<_>) = disk
+        .all()
+        .into_iter()
+        .partition(|entry| disk.origin(&entry.header().log).is_some_and(|(_, key)| key == source.nodes[0].key()));
+    assert_eq!((own.len(), answered.len()), (3, 2));
+    let wanted = shown(&source, 0);
+    for number in 0..720 {
+        let mut world = World::with_sites(
+            Setup::new(1, 1),
+            chaos_tests::sim::federation::Federation::new("simulated", 1, 1),
+            vec![source.nodes[2].site.clone()],
+        );
+        let (mut steps, mut digits) = (Vec::from_iter(0..6), number);
+        while let count @ 1.. = steps.len() {
+            let entries = match steps.remove(digits % count) {
+                step @ 0..3 => &own[step..=step],
+                3 => &answered[..],
+                4 => {
+                    world.feed(0, Input::Charter { bytes: source.federation.charter().encode() });
+                    &[]
+                }
+                _ => {
+                    restart_with(&mut world, 0, vec![new_key]);
+                    &[]
+                }
+            };
+            for entry in entries {
+                hand_over(&mut world, 0, disk.logs[&entry.header().log].descriptor.clone(), entry.clone());
+            }
+            digits /= count;
+        }
+        world.run_for(100);
+        assert_eq!(shown(&world, 0), wanted, "order {number}");
+    }
+}
+
+#[test]
+fn a_writer_that_was_cut_off_seals_to_the_new_key_once_it_has_heard() {
+    let mut world = line(2, 3);
+    world.isolate(&[0]);
+    let (old_key, new_key) = (world.nodes[2].site.sealing[0], world.federation.rekey(2));
+    world.install_charter(2);
+    let before = publish(&mut world, &[0, 2], 0);
+    world.run_for(5_000);
+    world.heal_all();
+    settle(&mut world);
+    let after = publish(&mut world, &[0, 2], 1);
+    settle(&mut world);
+    assert!(shown(&world, 2).keys().eq([&before]), "that is all that a thief of the old key gets");
+    restart_with(&mut world, 2, vec![old_key, new_key]);
+    settle(&mut world);
+    assert!(shown(&world, 2).contains_key(&after) && shown(&world, 2) == shown(&world, 0));
+}
+
+#[test]
+fn both_branches_of_a_sealed_log_that_a_rolled_back_machine_forked_are_read() {
+    let mut world = line(3, 2);
+    let (log, descriptor) = forged_log(&world, &[0, 1], 1);
+    let seal = |number| log.seal(&mut Packer::new(), &Change::Create(create(&world, &[0, 1], number)).encode());
+    let branches =
+        [seal(1), seal(2)].map(|change| signed(&world, 0, &log, [opening(&descriptor, log.sealing()), change]));
+    world.nodes[0].may_fork = true;
+    for entry in branches.concat() {
+        hand_over(&mut world, 1, descriptor.clone(), entry);
+    }
+    settle(&mut world);
+    let keys = world.nodes[1].site.sealing.clone();
+    restart_with(&mut world, 1, keys);
+    settle(&mut world);
+    assert_eq!((shown(&world, 1).len(), shown(&world, 1)), (2, shown(&world, 0)));
+}
+
+/// A log that the first of these nodes writes by hand.
+fn forged_log(world: &World, nodes: &[usize], number: u64) -> (SealedLog, LogDescriptor) {
+    let certificate = &world.nodes[nodes[0]].site.certificate;
+    let (key, incarnation) = (LogKey::draw(&[9; 32], number), Incarnation(number));
+    let readers = Readers::of(&audience(world, nodes), world.federation.charter(), &[]);
+    let audience = key.audience_id(&readers);
+    let log = SealedLog::new(key, Realm::OPS, certificate.certificate().log(incarnation, &audience), readers);
+    (log, LogDescriptor { certificate: certificate.encode().into(), incarnation, audience, realm: Realm::OPS })
+}
+
+fn opening(log: &LogDescriptor, sealing: LogSealing) -> Vec<u8> {
+    let (certificate, incarnation, audience) = (log.certificate.to_vec(), log.incarnation, log.audience);
+    Change::Open(LogOpen { certificate, incarnation, audience, previous: None, sealing: Some(sealing) }).encode()
+}
+
+fn signed(
+    world: &World,
+    node: usize,
+    log: &SealedLog,
+    changes: impl IntoIterator<Item = Vec<u8>>,
+) -> Vec<Arc<CheckedEntry>> {
+    let secret = Secret::from_seed(&world.nodes[node].site.secret).with_scheme(world.setup.fidelity.scheme());
+    let mut prev = EntryHash::ZERO;
+    let sign = |(seq, change)| {
+        let draft = EntryDraft {
+            realm: Realm::OPS,
+            log: log.id(),
+            seq: Seq(seq),
+            prev,
+            hlc: Hlc(1 + seq),
+            class: Class::Routine,
+            expires_hours: 0,
+        };
+        let entry = Entry::sign(&draft, vec![change], &secret).expect("it is small");
+        prev = entry.hash();
+        Arc::new(entry)
+    };
+    (0..).zip(changes).map(sign).collect()
+}
+
+#[test]
+fn what_a_cheating_member_seals_is_set_aside_by_all_readers_alike() {
+    let mut world = line(4, 3);
+    let record = publish(&mut world, &[0, 2], 0);
+    settle(&mut world);
+    let before = shown(&world, 0)[&record].clone();
+    let entries = world.nodes[1].disk.durable().all();
+    let foreign: Vec<Vec<u8>> =
+        entries.iter().flat_map(|entry| entry.changes()).filter_map(|(.., bytes)| bytes.map(<[u8]>::to_vec)).collect();
+    let [(good, good_name), (odd, odd_name), (copied, copied_name)] =
+        [1, 2, 3].map(|number| forged_log(&world, &[1, 0, 2], number));
+    let seal = |log: &SealedLog, change: Change| log.seal(&mut Packer::new(), &change.encode());
+    let alert = |number| Change::Create(create(&world, &[1, 0, 2], number));
+    let ops = vec![Op::Set { field: "note".into(), value: Value::Text("from outside".into()) }];
+    let section = SectionId::Response(world.nodes[1].site.member);
+    let intrusion = Change::Edit(Edit { record, section, deps: Vec::new(), ops, audience: None });
+    let mut one_wrap_more = odd.sealing();
+    one_wrap_more.wraps.extend([7; 80]);
+    let acts = [
+        (
+            &good,
+            &good_name,
+            vec![
+                opening(&good_name, good.sealing()),
+                vec![1; 256],
+                foreign[1].clone(),
+                seal(&good, intrusion),
+                seal(&good, alert(1)),
+            ],
+        ),
+        (&odd, &odd_name, vec![opening(&odd_name, one_wrap_more), seal(&odd, alert(2))]),
+        (&copied, &copied_name, foreign),
+    ];
+    for (log, descriptor, changes) in acts {
+        for entry in signed(&world, 1, log, changes) {
+            hand_over(&mut world, 0, descriptor.clone(), entry);
+        }
+    }
+    settle(&mut world);
+    for reader in [0, 2] {
+        let mut reasons =
+            Vec::from_iter(core(&world, reader).quarantine().newest().iter().map(|change| change.reason.name()));
+        reasons.sort_unstable();
+        assert_eq!(reasons, ["other_audience", "sealed_otherwise", "unreadable", "unreadable"]);
+        assert_eq!(
+            (shown(&world, reader).len(), &shown(&world, reader)[&record]),
+            (2, &before),
+            "its one good alert counts"
+        );
+    }
+}

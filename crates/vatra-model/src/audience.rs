@@ -1,0 +1,135 @@
+//! Audiences: the members that may read a sealed record.
+
+use std::fmt;
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::charter::CharterEpoch;
+use crate::draft::DraftError;
+use crate::ids::{MemberCode, digest16};
+use crate::limits::MEMBERS_MAX;
+use crate::schema::check::{self, Checked};
+use crate::schema::words::Tlp;
+
+/// Names every member and observer of today; the record is sealed for them.
+pub const ALL: &str = "@all";
+/// Names the federation, with whoever joins it later; the record is not sealed.
+pub const FEDERATION: &str = "@federation";
+
+const FIELD: &str = "audience";
+const NAME_READERS: &str = "name members, a group of the charter, or @all";
+
+/// The members that may read a sealed record: 1 to 64 codes, sorted, each once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(try_from = "Vec<MemberCode>", into = "Vec<MemberCode>")]
+pub struct Audience(Arc<[MemberCode]>);
+
+/// A list of codes is no audience.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("an audience has 1 to {MEMBERS_MAX} members")]
+pub struct AudienceError;
+
+impl Audience {
+    /// The audience that a writer of `owner` means by codes and `@groups`, the owner included; `None` for [`FEDERATION`].
+    ///
+    /// # Errors
+    /// The list is empty, or the epoch does not know a name.
+    pub fn resolve(names: &[String], owner: MemberCode, epoch: &CharterEpoch) -> Result<Option<Audience>, DraftError> {
+        check_names(Some(names), Tlp::Clear)?;
+        if names == [FEDERATION] {
+            return Ok(None);
+        }
+        let everybody = || epoch.members.iter().map(|member| member.code);
+        let mut members = vec![owner];
+        for name in names {
+            let group = name.strip_prefix('@').and_then(|group| epoch.groups.get(group));
+            match (group, everybody().find(|code| code.as_str() == name)) {
+                _ if name == ALL => members.extend(everybody()),
+                (Some(group), _) => members.extend(group.members()),
+                (None, Some(code)) => members.push(code),
+                (None, None) => {
+                    let groups = epoch.groups.keys().map(|group| format!("@{group}"));
+                    let known: Vec<String> = everybody().map(|code| code.to_string()).chain(groups).collect();
+                    let problem = format!("names {name:?}, which is no member or group of the charter");
+                    return Err(DraftError::new(FIELD, problem, format!("choose from {}, {ALL}", known.join(", "))));
+                }
+            }
+        }
+        Audience::try_from(members).map(Some).map_err(|error| DraftError::new(FIELD, error.to_string(), NAME_READERS))
+    }
+
+    /// The audience of a draft whose groups are resolved; all writers must be in it.
+    pub(crate) fn of_draft(codes: Option<Vec<String>>, writers: &[MemberCode]) -> Result<Option<Audience>, DraftError> {
+        let Some(codes) = codes else { return Ok(None) };
+        let members: Option<Vec<MemberCode>> = codes.iter().map(|code| code.parse().ok()).collect();
+        let audience = members.and_then(|members| Audience::try_from(members).ok());
+        let audience = audience.ok_or_else(|| DraftError::new(FIELD, "is no list of members", NAME_READERS))?;
+        match writers.iter().find(|writer| !audience.contains(**writer)) {
+            Some(writer) => {
+                let problem = format!("names {writer}, which is not in the audience");
+                Err(DraftError::new("writers", problem, format!("add {writer} to the audience, or leave it out")))
+            }
+            None => Ok(Some(audience)),
+        }
+    }
+
+    /// Its members, sorted.
+    #[must_use]
+    pub fn members(&self) -> &[MemberCode] {
+        &self.0
+    }
+
+    /// Its members as a draft names them.
+    #[must_use]
+    pub fn codes(&self) -> Vec<String> {
+        self.0.iter().map(ToString::to_string).collect()
+    }
+
+    /// Whether a member is in it.
+    #[must_use]
+    pub fn contains(&self, member: MemberCode) -> bool {
+        self.0.contains(&member)
+    }
+
+    /// What record ids are derived from. The members can be guessed from it, so it never travels in clear.
+    #[must_use]
+    pub fn name(&self) -> [u8; 16] {
+        let codes: Vec<u8> = self.0.iter().flat_map(MemberCode::padded).collect();
+        digest16("vatra audience v1", &[&codes])
+    }
+}
+
+/// Checks what can be told of a draft's audience without a charter.
+pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> Checked {
+    match names.filter(|names| *names != [FEDERATION]) {
+        None if tlp <= Tlp::Green => Ok(()),
+        None => Err(DraftError::new(FIELD, format!("needs readers, because tlp is {tlp}"), NAME_READERS)),
+        Some([]) => Err(DraftError::new(FIELD, "needs readers: an empty one is nobody", NAME_READERS)),
+        Some(names) => check::each_up_to(FIELD, names, MEMBERS_MAX, |name| check::token("", name, 64)),
+    }
+}
+
+impl TryFrom<Vec<MemberCode>> for Audience {
+    type Error = AudienceError;
+
+    fn try_from(mut members: Vec<MemberCode>) -> Result<Audience, AudienceError> {
+        members.sort_unstable();
+        members.dedup();
+        if (1..=MEMBERS_MAX).contains(&members.len()) { Ok(Audience(members.into())) } else { Err(AudienceError) }
+    }
+}
+
+impl From<Audience> for Vec<MemberCode> {
+    fn from(audience: Audience) -> Vec<MemberCode> {
+        audience.0.to_vec()
+    }
+}
+
+impl fmt::Display for Audience {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.codes().join(", "))
+    }
+}

@@ -1,0 +1,139 @@
+//! Audiences as callers name them: who that is, who may address them, and what this node reads of each.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use vatra_api::{
+    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, ReaddressOrder, Readdressed, Refusal, RefusalKind,
+    Standing,
+};
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::alert_parts::TimelineEntry;
+use vatra_model::schema::words::Tlp;
+use vatra_model::view::Digest;
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
+use vatra_seal::Readers;
+
+use super::{Inner, NodeService, refusal, stopping, terms};
+use crate::core::Readdress;
+use crate::core::local::LocalOp;
+use crate::threads::clock::wall;
+
+impl NodeService {
+    /// Puts members in place of the groups that a draft names, if the caller may address them all.
+    pub(super) fn resolve(
+        &self,
+        caller: &Caller,
+        names: &mut Option<Vec<String>>,
+    ) -> Result<Option<Audience>, Refusal> {
+        let own = self.inner.member;
+        let resolved = names.as_ref().map(|names| Audience::resolve(names, own, self.trust().charter().current()));
+        let audience = resolved.transpose()?.flatten();
+        if let Some(allowed) = caller.may_address() {
+            let is_beyond = |member: &&MemberCode| **member != own && !allowed.contains(member);
+            let beyond = audience.as_ref().map_or("the whole federation".to_owned(), |audience| {
+                listed(audience.members().iter().filter(is_beyond))
+            });
+            if !beyond.is_empty() {
+                return Err(Refusal::new(
+                    RefusalKind::NotCleared,
+                    format!("the token {:?} may not address {beyond}", caller.name()),
+                )
+                .with_field("audience")
+                .with_remedy(format!("name an audience within {}", listed(allowed.iter().chain([&own])))));
+            }
+        }
+        *names = audience.as_ref().map(Audience::codes);
+        Ok(audience)
+    }
+
+    /// Who would be able to read an alert; it is refused as its publication would be.
+    pub(super) async fn preview_of(&self, caller: &Caller, mut draft: AlertDraft) -> Result<Preview, Refusal> {
+        check_clearance(caller, Some(&draft.tlp))?;
+        let audience = self.resolve(caller, &mut draft.audience)?;
+        draft.into_creates(self.inner.member, [0; 16])?;
+        let (trust, mut without_key) = (self.trust(), Vec::new());
+        if let Some(audience) = &audience {
+            let readers = Readers::of(audience, trust.charter(), &self.inner.config.borrow().sealing.hold);
+            without_key = readers.without_key(trust.charter());
+            let checked =
+                self.inner.shared.ask(move |core, _| core.check_readers(&readers, true)).ok_or_else(stopping)?;
+            checked.await.map_err(|_| stopping())?.map_err(refusal)?;
+        }
+        let standings = self.members(&self.replica_status().await?.0);
+        let members = &trust.charter().current().members;
+        let reads =
+            |code| audience.as_ref().is_none_or(|audience| audience.contains(code)) && !without_key.contains(&code);
+        let readers = members.iter().filter(|member| reads(member.code)).map(|member| PreviewReader {
+            code: member.code,
+            name: member.name.clone(),
+            role: member.role.as_str(),
+            reachable: standings
+                .iter()
+                .any(|known| known.member == member.code && known.standing != Standing::Unreachable),
+        });
+        let readers: Vec<PreviewReader> = readers.collect();
+        let closed = without_key
+            .iter()
+            .map(|code| format!("{code} cannot open it: it is held back, or its sealing key cannot be used"));
+        let away = readers.iter().filter(|reader| !reader.reachable);
+        let away = away.map(|reader| format!("{} is out of reach: it gets the alert when it is back", reader.code));
+        let warnings = closed.chain(away).collect();
+        Ok(Preview { audience, readers, members: members.len(), without_key, warnings })
+    }
+
+    pub(super) async fn readdress(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        order: ReaddressOrder,
+        if_match: IfMatch,
+    ) -> Result<Readdressed, Refusal> {
+        check_clearance(caller, order.tlp.as_ref())?;
+        let audience = self.resolve(caller, &mut Some(order.audience))?;
+        let before = self.read(move |inner| {
+            let view = inner.shared.views.view(&inner.shared.views.reader.snapshot()?, record)?;
+            Ok(view.and_then(|view| view.audience().cloned()))
+        });
+        let everybody = || self.trust().charter().current().members.iter().map(|member| member.code).collect();
+        let mut dropped: Vec<MemberCode> = before.await?.map_or_else(everybody, Vec::from);
+        dropped.retain(|member| audience.as_ref().is_some_and(|audience| !audience.contains(*member)));
+        let reason =
+            order.reason.map(|text| TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text });
+        let op = LocalOp::Readdress { record, order: Readdress { audience, tlp: order.tlp, reason } };
+        Ok(Readdressed { receipt: self.call_one(op, terms(caller, if_match)).await?, already_delivered_to: dropped })
+    }
+}
+
+/// Nobody writes what it could not read back.
+pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), Refusal> {
+    let Some(tlp) = tlp.filter(|tlp| **tlp > caller.clearance()) else { return Ok(()) };
+    let detail = format!("tlp is {tlp}, and the token {:?} is cleared for {}", caller.name(), caller.clearance());
+    Err(Refusal::new(RefusalKind::NotCleared, detail)
+        .with_field("tlp")
+        .with_remedy(format!("use a token made with --tlp {tlp}")))
+}
+
+/// Adds up the sealed records that a caller may read. The sums are not stored: the disk would tell who the audiences are.
+pub(super) fn sums(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
+    let records: Vec<RecordId> = {
+        let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        listing.oldest_first(None).filter(|row| row.summary.is_sealed).map(|row| row.record).collect()
+    };
+    let snapshot = inner.shared.views.reader.snapshot()?;
+    let mut sums = BTreeMap::new();
+    for record in records {
+        let Some(view) = inner.shared.views.view(&snapshot, record)? else { continue };
+        let Some(audience) = view.audience().filter(|_| view.summary().tlp <= clearance) else { continue };
+        let empty = || AudienceStatus { audience: audience.clone(), alerts: 0, contacts: 0, digest: Digest::ZERO };
+        let sum = sums.entry(audience.clone()).or_insert_with(empty);
+        sum.digest.add(&Digest::item(record, &view.canonical_bytes()));
+        sum.alerts += u64::from(view.kind() == RecordKind::Alert);
+        sum.contacts += u64::from(view.kind() == RecordKind::Contact);
+    }
+    Ok(sums.into_values().collect())
+}
+
+fn listed<'m>(members: impl Iterator<Item = &'m MemberCode>) -> String {
+    members.map(MemberCode::as_str).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,56 @@
+//! The keys of the sealed logs that this node writes in its present incarnation.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_model::pack::Packer;
+use vatra_model::{Audience, AudienceId, LogId, Realm};
+use vatra_seal::{LogKey, Readers, SealedLog};
+
+/// One log for each audience and set of keys.
+pub(crate) struct Sealer {
+    seed: [u8; 32],
+    drawn: u64,
+    logs: BTreeMap<Readers, (AudienceId, Arc<SealedLog>)>,
+    /// Made for the first sealed change: it is large.
+    packer: Option<Packer>,
+}
+
+impl Sealer {
+    pub(crate) fn new(seed: [u8; 32]) -> Sealer {
+        Sealer { seed, drawn: 0, logs: BTreeMap::new(), packer: None }
+    }
+
+    /// Seals changes in the log of their readers, which gets a key if it is new; `id_of` names this node's logs.
+    pub(crate) fn seal(
+        &mut self,
+        readers: &Readers,
+        changes: &mut [Vec<u8>],
+        id_of: impl FnOnce(&AudienceId) -> LogId,
+    ) -> (AudienceId, Arc<SealedLog>) {
+        if !self.logs.contains_key(readers) {
+            self.drawn += 1;
+            let key = LogKey::draw(&self.seed, self.drawn);
+            let id = id_of(&key.audience_id(readers));
+            self.resume(Arc::new(SealedLog::new(key, Realm::OPS, id, readers.clone())));
+        }
+        let (audience, log) = self.logs[readers].clone();
+        for change in changes {
+            *change = log.seal(self.packer.get_or_insert_default(), change);
+        }
+        (audience, log)
+    }
+
+    pub(crate) fn resume(&mut self, log: Arc<SealedLog>) {
+        self.logs.insert(log.readers().clone(), (log.audience_id(), log));
+    }
+
+    pub(crate) fn audiences(&self) -> impl Iterator<Item = &Audience> {
+        self.logs.keys().map(Readers::audience)
+    }
+
+    /// A new incarnation has new logs with new keys.
+    pub(crate) fn forget(&mut self) {
+        self.logs.clear();
+    }
+}

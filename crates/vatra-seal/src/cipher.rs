@@ -1,0 +1,92 @@
+//! ChaCha20-Poly1305 (RFC 8439) with a nonce that follows from the text. A store that was put back, or a cloned machine,
+//! would use a counted nonce twice; this way two texts under one key only betray whether they are equal.
+
+use chacha20poly1305::aead::{Aead, Payload};
+use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
+use hkdf::Hkdf;
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use thiserror::Error;
+use vatra_model::limits::CHANGE_BYTES_MAX;
+use zeroize::Zeroizing;
+
+const FORM: u8 = 1;
+const NONCE_BYTES: usize = 12;
+/// Form, nonce and tag.
+const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + 16;
+/// The least that a padded text takes when sealed.
+const PADDED_BYTES_MIN: usize = 256;
+/// Longest change that can be sealed, however badly it packs: its length and the tag of its packing come on top.
+pub const PLAIN_BYTES_MAX: usize = CHANGE_BYTES_MAX - OVERHEAD_BYTES - 3;
+
+/// Sealed bytes do not open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum OpenError {
+    /// A later version sealed them.
+    #[error("it is sealed in a form of a later version")]
+    Newer,
+    /// They are junk, changed, or sealed under another key.
+    #[error("it does not open under its log's key")]
+    Unreadable,
+}
+
+/// A nonce key and a cipher key.
+pub(crate) struct Cipher {
+    nonces: Hmac<Sha256>,
+    aead: ChaCha20Poly1305,
+}
+
+impl Cipher {
+    /// Both keys by HKDF-SHA-256 (RFC 5869).
+    pub(crate) fn derive(salt: &[u8], secret: &[u8; 32], info: &str) -> Cipher {
+        let mut keys = Zeroizing::new([0; 64]);
+        Hkdf::<Sha256>::new(Some(salt), secret).expand(info.as_bytes(), &mut *keys).expect("64 bytes are few");
+        Cipher { nonces: keyed(&keys[..32]), aead: ChaCha20Poly1305::new_from_slice(&keys[32..]).expect("32 bytes") }
+    }
+
+    pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
+        let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("a hash is longer");
+        let sealed = self.aead.encrypt(&nonce.into(), Payload { msg: plain, aad: &[FORM] }).expect("far below 256 GiB");
+        [&[FORM][..], &nonce, &sealed].concat()
+    }
+
+    pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
+        let ([form, nonce @ ..], msg) =
+            sealed.split_first_chunk::<{ 1 + NONCE_BYTES }>().ok_or(OpenError::Unreadable)?;
+        if *form != FORM {
+            return Err(OpenError::Newer);
+        }
+        let plain =
+            self.aead.decrypt(&(*nonce).into(), Payload { msg, aad: &[FORM] }).map_err(|_| OpenError::Unreadable)?;
+        self.nonces.clone().chain_update(&plain).verify_truncated_left(nonce).map_err(|_| OpenError::Unreadable)?;
+        Ok(plain)
+    }
+
+    /// Seals a text of less than 64 KiB so that the whole takes a power of two, as if the text had at least `room` bytes.
+    pub(crate) fn seal_padded(&self, text: &[u8], room: usize) -> Vec<u8> {
+        let length = u16::try_from(text.len()).expect("callers keep to the limit");
+        let whole = (OVERHEAD_BYTES + 2 + text.len().max(room)).next_power_of_two().max(PADDED_BYTES_MIN);
+        let mut plain = [&length.to_le_bytes(), text].concat();
+        plain.resize(whole - OVERHEAD_BYTES, 0);
+        self.seal(&plain)
+    }
+
+    pub(crate) fn open_padded(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
+        let plain = self.open(sealed)?;
+        let (length, rest) = plain.split_first_chunk().ok_or(OpenError::Unreadable)?;
+        rest.get(..usize::from(u16::from_le_bytes(*length))).map(<[u8]>::to_vec).ok_or(OpenError::Unreadable)
+    }
+
+    pub(crate) fn mac(&self, bytes: &[u8]) -> [u8; 32] {
+        self.nonces.clone().chain_update(bytes).finalize().into_bytes().into()
+    }
+}
+
+/// HMAC-SHA-256 of a label and what follows it.
+pub(crate) fn mac(key: &[u8; 32], label: &str, parts: &[&[u8]]) -> [u8; 32] {
+    parts.iter().fold(keyed(key).chain_update(label), Mac::chain_update).finalize().into_bytes().into()
+}
+
+fn keyed(key: &[u8]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+}

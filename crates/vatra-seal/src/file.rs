@@ -1,0 +1,135 @@
+//! A whole file sealed to one member: pieces of one size in the order of one HPKE context, the last one marked.
+
+use std::io::{self, Read, Write};
+
+use crate::keys::{self, Receiver, SealingKeys, Sender};
+
+/// What a sealed file begins with.
+pub const SEALED_MAGIC: [u8; 8] = *b"\x89VTS\r\n\x1a\n";
+const VERSION: u8 = 1;
+/// Bytes of the file in one piece; their number stands before them.
+const DATA_BYTES: usize = 65_536 - 4;
+const PIECE_BYTES: usize = 65_536 + 16;
+
+/// Seals what is written to it. The file is whole only after [`SealedWriter::finish`].
+pub struct SealedWriter<W> {
+    sink: W,
+    context: Sender,
+    waiting: Vec<u8>,
+}
+
+impl<W: Write> SealedWriter<W> {
+    /// Begins a file for the holder of a sealing key in the federation with this founding hash; `random` must be secret.
+    ///
+    /// # Errors
+    /// The key is unusable, or the sink fails.
+    pub fn new(
+        mut sink: W,
+        recipient: &[u8; 32],
+        founding: &[u8; 32],
+        random: &[u8; 32],
+    ) -> io::Result<SealedWriter<W>> {
+        let sender = keys::sender(recipient, &info(founding), random);
+        let (enc, context) = sender.ok_or_else(|| invalid("the receiver's sealing key cannot be used"))?;
+        sink.write_all(&[&SEALED_MAGIC[..], &[VERSION], &enc].concat())?;
+        Ok(SealedWriter { sink, context, waiting: Vec::new() })
+    }
+
+    /// Writes the last piece.
+    ///
+    /// # Errors
+    /// The sink fails.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.write_piece(true)?;
+        Ok(self.sink)
+    }
+
+    fn write_piece(&mut self, is_last: bool) -> io::Result<()> {
+        let length = u32::try_from(self.waiting.len()).expect("a piece is short");
+        let mut plain = [&length.to_le_bytes()[..], &std::mem::take(&mut self.waiting)].concat();
+        plain.resize(4 + DATA_BYTES, 0);
+        self.sink
+            .write_all(&self.context.seal(&plain, &[u8::from(is_last)]).map_err(|_| invalid("the file is too long"))?)
+    }
+}
+
+impl<W: Write> Write for SealedWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.waiting.len() == DATA_BYTES {
+            self.write_piece(false)?;
+        }
+        let taken = bytes.len().min(DATA_BYTES - self.waiting.len());
+        self.waiting.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.sink.flush()
+    }
+}
+
+/// Opens a sealed file. One that is changed, cut short or made longer ends in [`io::ErrorKind::InvalidData`].
+pub struct SealedReader<R> {
+    source: R,
+    /// One for each key until a piece has opened, then the right one.
+    contexts: Vec<Receiver>,
+    /// The piece after the opened one; empty at the end.
+    ahead: Vec<u8>,
+    opened: io::Cursor<Vec<u8>>,
+}
+
+impl<R: Read> SealedReader<R> {
+    /// Opens the first piece.
+    ///
+    /// # Errors
+    /// It is no sealed file, not for these keys, or damaged.
+    pub fn new(mut source: R, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<SealedReader<R>> {
+        let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + 32)?;
+        let enc = head.strip_prefix(&SEALED_MAGIC).and_then(|rest| rest.strip_prefix(&[VERSION]));
+        let enc = enc.ok_or_else(|| invalid("it is no sealed file of this version"))?;
+        let contexts = keys.receivers(enc, &info(founding)).collect();
+        let ahead = read_up_to(&mut source, PIECE_BYTES)?;
+        let mut reader = SealedReader { source, contexts, ahead, opened: io::Cursor::default() };
+        reader.open_piece()?;
+        Ok(reader)
+    }
+
+    fn open_piece(&mut self) -> io::Result<()> {
+        let next = read_up_to(&mut self.source, PIECE_BYTES)?;
+        let open = |mut context: Receiver| {
+            let plain = context.open(&self.ahead, &[u8::from(next.is_empty())]).ok()?;
+            let (length, rest) = plain.split_first_chunk()?;
+            Some((rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?.to_vec(), context))
+        };
+        let opened = self.contexts.drain(..).find_map(open);
+        let (data, context) = opened.ok_or_else(|| invalid("it is sealed to another key, damaged or cut short"))?;
+        (self.contexts, self.ahead, self.opened) = (vec![context], next, io::Cursor::new(data));
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for SealedReader<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.opened.read(bytes)?;
+            if count > 0 || bytes.is_empty() || self.ahead.is_empty() {
+                return Ok(count);
+            }
+            self.open_piece()?;
+        }
+    }
+}
+
+fn read_up_to(source: &mut impl Read, count: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(count);
+    source.take(count as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn info(founding: &[u8; 32]) -> Vec<u8> {
+    [&b"vatra sealed bundle v1"[..], founding].concat()
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}

@@ -1,0 +1,111 @@
+//! Sealing keys of members, and the HPKE suite: X25519, HKDF-SHA-256, ChaCha20-Poly1305 in base mode (RFC 9180).
+
+use std::convert::Infallible;
+use std::fmt;
+
+use hpke::aead::{AeadCtxR, AeadCtxS, ChaCha20Poly1305};
+use hpke::kdf::HkdfSha256;
+use hpke::kem::X25519HkdfSha256 as X25519;
+use hpke::rand_core::{TryCryptoRng, TryRng};
+use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
+
+/// Sealing keys that a node holds, old ones included: each is tried on every wrap of a new log.
+pub const SEALING_KEYS_MAX: usize = 16;
+
+pub(crate) type Sender = AeadCtxS<ChaCha20Poly1305, HkdfSha256, X25519>;
+pub(crate) type Receiver = AeadCtxR<ChaCha20Poly1305, HkdfSha256, X25519>;
+type PrivateKey = <X25519 as Kem>::PrivateKey;
+
+/// The secret sealing keys that a node holds; a relay has none.
+#[derive(Clone, Default)]
+pub struct SealingKeys(Vec<([u8; 32], PrivateKey)>);
+
+impl SealingKeys {
+    /// The keys with these X25519 secrets, each once.
+    pub fn new<'s>(secrets: impl IntoIterator<Item = &'s [u8; 32]>) -> SealingKeys {
+        let mut keys: Vec<_> = secrets.into_iter().map(|secret| (public_key(secret), private_key(secret))).collect();
+        keys.sort_by_key(|(public, _)| *public);
+        keys.dedup_by_key(|(public, _)| *public);
+        SealingKeys(keys)
+    }
+
+    /// Their public halves, sorted.
+    pub fn public(&self) -> impl Iterator<Item = &[u8; 32]> {
+        self.0.iter().map(|(public, _)| public)
+    }
+
+    /// Whether the secret of a public key is among them.
+    #[must_use]
+    pub fn holds(&self, key: &[u8; 32]) -> bool {
+        self.public().any(|public| public == key)
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// A context for each key; only opening something tells which is the right one.
+    pub(crate) fn receivers(&self, enc: &[u8], info: &[u8]) -> impl Iterator<Item = Receiver> {
+        let enc = <X25519 as Kem>::EncappedKey::from_bytes(enc).ok();
+        self.0.iter().filter_map(move |(_, key)| hpke::setup_receiver(&OpModeR::Base, key, enc.as_ref()?, info).ok())
+    }
+}
+
+impl PartialEq for SealingKeys {
+    fn eq(&self, other: &SealingKeys) -> bool {
+        self.public().eq(other.public())
+    }
+}
+
+impl fmt::Debug for SealingKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SealingKeys({})", self.0.len())
+    }
+}
+
+/// The public half of a sealing key.
+#[must_use]
+pub fn public_key(secret: &[u8; 32]) -> [u8; 32] {
+    X25519::sk_to_pk(&private_key(secret)).to_bytes().into()
+}
+
+fn private_key(secret: &[u8; 32]) -> PrivateKey {
+    PrivateKey::from_bytes(secret).expect("any 32 bytes are an X25519 secret")
+}
+
+/// The public half of `DeriveKeyPair(ikm)`.
+pub(crate) fn derived_key(ikm: &[u8; 32]) -> [u8; 32] {
+    X25519::derive_keypair(ikm).1.to_bytes().into()
+}
+
+/// `enc` and the context for a recipient, with `DeriveKeyPair(ikm)` as the ephemeral key. `None` for a key of small order.
+pub(crate) fn sender(recipient: &[u8; 32], info: &[u8], ikm: &[u8; 32]) -> Option<([u8; 32], Sender)> {
+    let recipient = <X25519 as Kem>::PublicKey::from_bytes(recipient).ok()?;
+    let (enc, context): (_, Sender) =
+        hpke::setup_sender_with_rng(&OpModeS::Base, &recipient, info, &mut Ikm(ikm)).ok()?;
+    Some((enc.to_bytes().into(), context))
+}
+
+/// Gives `hpke` the 32 bytes from which it derives its ephemeral key. The RFC's vector in the tests pins that it does so.
+struct Ikm<'a>(&'a [u8]);
+
+impl TryRng for Ikm<'_> {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        unreachable!("hpke asks for bytes")
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        unreachable!("hpke asks for bytes")
+    }
+
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        bytes.copy_from_slice(std::mem::take(&mut self.0));
+        Ok(())
+    }
+}
+
+impl TryCryptoRng for Ikm<'_> {}

@@ -1,0 +1,25 @@
+//! A key under a passphrase: scrypt (RFC 7914) with N = 2^17, r = 8, p = 1, which takes 128 MiB for each guess.
+
+use zeroize::Zeroizing;
+
+use crate::cipher::Cipher;
+
+/// The salt, which must be random, and the secret sealed under the passphrase.
+#[must_use]
+pub fn encrypt(secret: &[u8; 32], passphrase: &str, salt: &[u8; 16]) -> Vec<u8> {
+    [&salt[..], &cipher(passphrase, salt).seal(secret)].concat()
+}
+
+/// The secret; `None` if the passphrase is wrong or the bytes are damaged.
+#[must_use]
+pub fn decrypt(encrypted: &[u8], passphrase: &str) -> Option<[u8; 32]> {
+    let (salt, sealed) = encrypted.split_first_chunk()?;
+    Zeroizing::new(cipher(passphrase, salt).open(sealed).ok()?)[..].try_into().ok()
+}
+
+fn cipher(passphrase: &str, salt: &[u8; 16]) -> Cipher {
+    let mut key = Zeroizing::new([0; 32]);
+    let cost = scrypt::Params::new(17, 8, 1).expect("these are valid");
+    scrypt::scrypt(passphrase.as_bytes(), salt, &cost, &mut *key).expect("32 bytes are a valid length");
+    Cipher::derive(salt, &key, "vatra passphrase v1")
+}

@@ -1,0 +1,68 @@
+//! `vatra audience`, and the option `--to` of the commands that write.
+
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value, json};
+
+use super::api::Api;
+use super::exit::Exit;
+use super::print::{self, Printer};
+use super::status::{flat, list, text};
+use super::target::Target;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AudienceCommand {
+    /// List the audiences that a node reads, with their alerts and digests.
+    List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct To {
+    /// Seal it for these members alone: codes, @GROUP of the charter, or @all. AMBER and RED need it.
+    #[arg(long = "to", value_name = "MEMBER", value_delimiter = ',')]
+    pub(crate) audience: Option<Vec<String>>,
+}
+
+impl To {
+    pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
+        fields.extend(self.audience.as_ref().map(|names| ("audience".to_owned(), json!(names))));
+    }
+}
+
+pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let audiences = read(&target.connect()?)?;
+    if out.is_json() {
+        out.json(&audiences)?;
+    } else if audiences.is_empty() {
+        out.line("this token reads no sealed record here")?;
+    } else {
+        let columns = ["audience", "alerts", "contacts", "digest"];
+        out.table(&columns, audiences.iter().map(|item| columns.map(|field| text(item, field)).to_vec()).collect())?;
+    }
+    Ok(Exit::Done)
+}
+
+/// The audiences that a node reads.
+pub(super) fn read(api: &Api) -> anyhow::Result<Vec<Value>> {
+    Ok(list(&api.get("/api/v1/audiences")?, "items").to_vec())
+}
+
+/// Says who would be able to read an alert.
+pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Result<()> {
+    if out.is_json() {
+        return Ok(out.json(preview)?);
+    }
+    let readers: Vec<String> = list(preview, "readers").iter().map(|reader| text(reader, "code")).collect();
+    let (count, members) = (readers.len(), &preview["members"]);
+    let others = if *members == count { "" } else { "; the others relay it unread" };
+    out.line(&print::clean(&format!("readable by {count} of {members} members: {}{others}", readers.join(", "))))?;
+    list(preview, "warnings").iter().for_each(|warning| print::warning(&flat(warning)));
+    Ok(())
+}
+
+/// A record's title for a line of a list, behind its label if that is restricted.
+pub(super) fn labelled(record: &Value, title: &str) -> String {
+    match record.get("audience") {
+        Some(_) => format!("[{}] {title}", text(record, "tlp").to_uppercase()),
+        None => title.to_owned(),
+    }
+}

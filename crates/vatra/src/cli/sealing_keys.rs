@@ -1,0 +1,104 @@
+//! `vatra member rekey` and `vatra node key`: a member's sealing keys, and which nodes hold them.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use vatra_node::config::keys::{Key, KeyKind};
+use vatra_node::config::{NodeConfig, sealing};
+
+use super::exit::Exit;
+use super::print::{self, Printer};
+use super::status::text;
+use super::target::Target;
+use super::{input, node_keys, reload};
+use crate::founding::install_charter;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+--dir names a node of the member, from which the new public key spreads like an alert. Others seal to it as soon as they have \
+heard. What was sealed before stays readable with the old key, also for a thief.")]
+pub(crate) struct RekeyArgs {
+    /// Directory of the member's keys; the new one is put there.
+    #[arg(long, value_name = "DIR")]
+    member: PathBuf,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand {
+    /// Give a node sealing keys of its member: it shows what was sealed to them, also what it has only relayed so far.
+    Add {
+        /// The keys, as ua-keys/sealing*.key.
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// List the sealing keys in a node's directory.
+    List,
+}
+
+pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let dir = target.directory()?;
+    let NodeConfig { member, mut charter, .. } = NodeConfig::load(dir)?;
+    let root = node_keys::keys_of(&args.member, member)?.root;
+    let key = Key::random(KeyKind::Sealing, root.purpose())?;
+    charter.rekey(member, key.public(), &root.secret(), input::now())?;
+    // The secret is durable before anybody can seal to it.
+    let file = args.member.join(sealing::file_name(&key));
+    key.write(&file, KeyKind::Sealing)?;
+    // A relay stays one, and a key of the service manager's is not put on the disk.
+    let is_installed = !sealing::of_node(dir)?.is_empty();
+    if is_installed {
+        sealing::add(dir, std::slice::from_ref(&key))?;
+    }
+    install_charter(dir, &charter)?;
+    let public = hex::encode(key.public());
+    if out.is_json() {
+        out.json(&json!({"member": member, "sealing": public, "file": file, "installed": is_installed}))?;
+    } else {
+        out.line(&format!("{member} has the new sealing key {public}"))?;
+        let which = if is_installed { "other node" } else { "node" };
+        print::hint(&format!("give it to each {which} that shows alerts: `vatra node key add {}`", file.display()));
+    }
+    reload::apply(target)
+}
+
+pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let dir = target.directory()?;
+    let NodeConfig { member, charter, .. } = NodeConfig::load(dir)?;
+    let mut exit = Exit::Done;
+    if let KeyCommand::Add { files } = command {
+        let keys: Vec<Key> = files.iter().map(|file| Key::load(file, KeyKind::Sealing)).collect::<Result<_, _>>()?;
+        for (file, key) in files.iter().zip(&keys) {
+            let mut others = charter
+                .current()
+                .members
+                .iter()
+                .map(|other| other.code)
+                .filter(|_| !charter.knows_sealing_key(member, &key.public()));
+            if let Some(other) = others.find(|other| charter.knows_sealing_key(*other, &key.public())) {
+                anyhow::bail!(
+                    "{} is a key of {other}, and this node is of {member}; nothing was added",
+                    file.display()
+                );
+            }
+        }
+        sealing::add(dir, &keys)?;
+        exit = reload::apply(target)?;
+    }
+    let state = |key: [u8; 32]| match charter.knows_sealing_key(member, &key) {
+        true if charter.sealing_key(member) == Some(key) => "present",
+        true => "replaced",
+        false => "not in the charter here",
+    };
+    let row = |key: &Key| json!({"key": hex::encode(key.public()), "state": state(key.public())});
+    let keys: Vec<Value> = sealing::of_node(dir)?.iter().map(row).collect();
+    if out.is_json() {
+        out.json(&keys)?;
+    } else {
+        out.table(
+            &["sealing key", "state"],
+            keys.iter().map(|key| vec![text(key, "key"), text(key, "state")]).collect(),
+        )?;
+    }
+    Ok(exit)
+}
