@@ -95,6 +95,35 @@ def update_that_another_crossed(ua, lt, shared):
     ua.find(".acts", "It holds no more")
 
 
+def a_restricted_alert_names_its_readers(ua, lt):
+    def choose(*choices):
+        for choice in choices:
+            ua.run("document.querySelector(arguments[0]).click()", choice)
+
+    ua.go("#/publish")
+    ua.find("[name=title]").send_keys("Insider at the dispatch centre")
+    choose("[name=severity][value=minor]", "[name=tlp][value=red]", "[name=sectors][value=energy]")
+    ua.find(".publish", "Choose for whom it is sealed")
+    choose("[name=audience][value=LT]")
+    ua.find(".publish .sealed", "LT UA")
+    ua.find("[name=title]").send_keys(Keys.CONTROL, Keys.ENTER)
+    ua.find("dialog[open]", "cannot be recalled")
+    ua.find("dialog button", "Send it to them").click()
+    ua.find("h1", "Insider at the dispatch centre")
+    lt.go(ua.run("return location.hash"))
+    lt.find(".sealed", "LT UA")
+    lt.check_access("a sealed alert")
+
+    ua.find(".acts button", "Other readers").click()
+    ua.find("dialog[open]")
+    ua.check_access("the choice of other readers")
+    choose("dialog [name=tlp][value=amber]")
+    ua.find("dialog button", "Replace the alert").click()
+    ua.gone("dialog[open]")
+    lt.find("a.button", "To the newer version").click()
+    lt.find("main", "TLP:AMBER")
+
+
 def quiet_hours_spare_all_but_flash_alerts(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
@@ -217,6 +246,7 @@ try:
     update_that_another_crossed(ua, lt, shared)
     quiet_hours_spare_all_but_flash_alerts(ua, lt)
     more_tabs_than_connections_leave_room_for_alerts(ua, lt)
+    a_restricted_alert_names_its_readers(ua, lt)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
         # Answers of 4xx are logged by the browser itself; the page's own faults and breaches of its policy are not wanted.

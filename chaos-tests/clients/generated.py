@@ -24,7 +24,7 @@ from vatra_client.models import (
     AlertPatch,
     Closing,
     ContactDraft,
-    OpenTlp,
+    Tlp,
     ResponseDraft,
     Sector,
     SectorChangesType1,
@@ -41,7 +41,7 @@ def draft(title, severity):
         title=title,
         severity=severity,
         sectors=[Sector.ENERGY],
-        tlp=OpenTlp.GREEN,
+        tlp=Tlp.GREEN,
         expires=datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=6),
     )
 
@@ -74,7 +74,7 @@ cancel_alert.sync(own.id, client=node, body=Closing(reason="They run again"))
 assert [item.id for item in list_alerts.sync(client=node, status="cancelled").items] == [own.id]
 
 # Whom to call.
-create_contact.sync(client=node, body=ContactDraft(name="Night desk", tlp=OpenTlp.GREEN))
+create_contact.sync(client=node, body=ContactDraft(name="Night desk", tlp=Tlp.GREEN))
 assert "Night desk" in [contact.name for contact in list_contacts.sync(client=node).items]
 
 refused = create_alert.sync_detailed(client=node, body=draft("", Severity.MINOR))

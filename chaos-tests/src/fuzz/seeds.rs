@@ -5,6 +5,7 @@ use vatra_bundle::{BundleId, BundleWriter, Intake, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{Change, Create, Edit, LogOpen, Naming, Op, RecordKind, Value, record_id};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::pack::Packer;
 use vatra_model::wire::{
     Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run, SignedBeacon, Want,
     WantClasses,

@@ -65,6 +65,8 @@ fn what_a_token_may_not_read_is_not_there_for_it() -> anyhow::Result<()> {
         let same = answer.text.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
         ensure!(never.text == same, "{method} {path}: {same} is not {}", never.text);
     }
+    assert_eq!(cleared.post("/api/v1/alerts", &hidden)?.status, 403, "nobody writes above its clearance");
+    hidden["tlp"] = "clear".into();
     // The id that it has elsewhere does not give it away, nor can the alert be changed by it.
     let taken = cleared.post("/api/v1/alerts", &hidden)?;
     ensure!(taken.status == 409 && !taken.text.contains(&id), "{} {}", taken.status, taken.text);

@@ -190,6 +190,21 @@ fn a_writer_that_was_cut_off_seals_to_the_new_key_once_it_has_heard() {
 }
 
 #[test]
+fn what_came_while_an_old_key_was_away_counts_once_it_is_back() {
+    let mut world = line(5, 2);
+    let record = publish(&mut world, &[0, 1], 0);
+    let (old_key, new_key) = (world.nodes[1].site.sealing[0], world.federation.rekey(1));
+    world.install_charter(1);
+    settle(&mut world);
+    restart_with(&mut world, 1, vec![new_key]);
+    world.publish_op(0, retitle(record, 1));
+    world.run_for(20_000);
+    restart_with(&mut world, 1, vec![old_key, new_key]);
+    settle(&mut world);
+    assert_eq!(shown(&world, 1), shown(&world, 0));
+}
+
+#[test]
 fn both_branches_of_a_sealed_log_that_a_rolled_back_machine_forked_are_read() {
     let mut world = line(3, 2);
     let (log, descriptor) = forged_log(&world, &[0, 1], 1);

@@ -61,6 +61,11 @@ pub struct Charter {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "fields without a comment are what their names say")]
 pub enum CharterError {
+    /// An epoch replaces only one of the two keys of a member.
+    #[error(
+        "{member} must get a new root key and a new sealing key together; `vatra member rekey` replaces the sealing key alone"
+    )]
+    OneKeyReplaced { member: MemberCode },
     /// Malformed bytes.
     #[error("malformed charter: {what}")]
     Malformed { what: &'static str },
@@ -142,6 +147,14 @@ impl Charter {
             return Err(chain);
         }
         check_votes(&next, &last.epoch)?;
+        // A member's own new sealing keys count as long as its root does. A new root alone would bring back a key that was
+        // replaced, and a new sealing key alone might not count.
+        let is_half_new = |new: &&CharterMember| {
+            last.epoch.member(new.code).is_some_and(|old| (old.root == new.root) != (old.sealing == new.sealing))
+        };
+        if let Some(member) = next.epoch.members.iter().find(is_half_new) {
+            return Err(CharterError::OneKeyReplaced { member: member.code });
+        }
         self.ended.add(&next.epoch);
         self.epochs.push(next);
         self.keep_valid_rekeys(self.rekeys.clone());

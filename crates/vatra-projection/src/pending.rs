@@ -137,10 +137,19 @@ pub fn backlog_key(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
 
 /// Backlogs that an earlier process left, as many as one page holds; each that is worked off makes room for others.
 pub fn load_backlog(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
-    let page = snapshot.index_with_prefix(BACKLOG_PREFIX, None, PENDING_READ_MAX)?;
+    dependencies(snapshot, BACKLOG_PREFIX)
+}
+
+/// What pending changes wait for, as many as one page holds. It may have come while a sealing key was away.
+pub fn awaited(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+    dependencies(snapshot, PREFIX)
+}
+
+fn dependencies(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+    let page = snapshot.index_with_prefix(prefix, None, PENDING_READ_MAX)?;
     let parse = |key: &[u8]| {
-        let (record, dep) = key.strip_prefix(BACKLOG_PREFIX)?.split_first_chunk()?;
-        let dep = ChangeId::from_slice(dep)?;
+        let (record, dep) = key.strip_prefix(prefix)?.split_first_chunk()?;
+        let dep = ChangeId(*dep.first_chunk()?);
         Some((
             RecordId(*record),
             if dep == FOR_RECORD { MissingDependency::Create } else { MissingDependency::Change(dep) },

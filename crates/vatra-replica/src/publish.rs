@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vatra_model::change::{LogOpen, PreviousLog};
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{Audience, AudienceId, Change, Class, LogId, MonoMs, Seq};
+use vatra_model::{Audience, AudienceId, Change, Class, LogId, MemberCode, MonoMs, NodeKey, Seq};
 use vatra_seal::{PLAIN_BYTES_MAX, Readers, SealedLog};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
@@ -95,6 +95,12 @@ impl Replica {
         if self.is_own(&log.id()) {
             self.identity.sealer.resume(log);
         }
+    }
+
+    /// Whether these readers have a log of this node, `me`, or there is room for one. Each new key of a reader takes another.
+    #[must_use]
+    pub fn has_room_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
+        self.identity.sealer.has_log(readers) || self.logs.room().has_reserve(me)
     }
 
     /// The audiences that this node has written to in its present incarnation, or is about to.
@@ -240,7 +246,7 @@ impl Replica {
     }
 
     /// Whether this node writes a log in its present incarnation, for whichever audience.
-    pub(crate) fn is_own(&self, log: &LogId) -> bool {
+    pub fn is_own(&self, log: &LogId) -> bool {
         let is_written_here = |state: &LogState| {
             state.origin() == self.identity.key() && state.checked.descriptor.incarnation == self.identity.incarnation()
         };

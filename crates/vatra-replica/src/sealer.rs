@@ -45,6 +45,10 @@ impl Sealer {
         self.logs.insert(log.readers().clone(), (log.audience_id(), log));
     }
 
+    pub(crate) fn has_log(&self, readers: &Readers) -> bool {
+        self.logs.contains_key(readers)
+    }
+
     pub(crate) fn audiences(&self) -> impl Iterator<Item = &Audience> {
         self.logs.keys().map(Readers::audience)
     }

@@ -108,11 +108,10 @@ impl World {
         self.tally.bite_times("slow_syncs", u64::from(self.nodes[index].slow_sync_us.is_some()));
         let wait = self.fault_chance.between(low, high);
         let own = self.nodes[index].key();
-        let own_log = self.nodes[index].replica().map(vatra_replica::Replica::own_log);
         for entry in &batch.entries {
             let place = (entry.header().log, entry.header().seq.0);
             let known = self.ledger.get(&place).is_some_and(|hashes| hashes.contains(&entry.hash()));
-            if own_log == Some(place.0) && !known {
+            if !known && self.nodes[index].replica().is_some_and(|replica| replica.is_own(&place.0)) {
                 self.ledger.entry(place).or_default().insert(entry.hash());
             } else if !known {
                 let (log, seq) = place;

@@ -11,7 +11,8 @@ export function controls(values, write) {
   const radio = (field, value, disabled) => h('input', {
     type: 'radio', name: field, value, checked: values[field] === value, disabled, onchange: () => write(field, value),
   });
-  const box = (field, value) => h('input', { type: 'checkbox', checked: values[field].includes(value), onchange: event => {
+  const box = (field, value) => h('input', { type: 'checkbox', name: field, value,
+    checked: values[field].includes(value), onchange: event => {
     const others = values[field].filter(item => item !== value);
     write(field, event.target.checked ? [...others, value] : others);
   } });

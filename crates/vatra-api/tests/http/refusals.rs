@@ -28,7 +28,7 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
         ("POST", "/api/v1/alerts".into(), with("title", "x".repeat(257).into()), 422, Some("title")),
         ("POST", "/api/v1/alerts".into(), with("severity", "loud".into()), 422, Some("severity")),
         ("POST", "/api/v1/alerts".into(), with("sectors", json!(["energy", "x"])), 422, Some("sectors[1]")),
-        ("POST", "/api/v1/alerts".into(), with("tlp", "red".into()), 422, Some("tlp")),
+        ("POST", "/api/v1/alerts".into(), with("tlp", "red".into()), 422, Some("audience")),
         ("POST", "/api/v1/alerts".into(), "{".into(), 400, None),
         ("POST", "/api/v1/alerts".into(), "{\"title\":\"\u{1}\"}".into(), 400, None),
         ("POST", "/api/v1/alerts".into(), deep, 400, None),

@@ -42,8 +42,8 @@ fn every_route_lets_in_its_role_and_above_and_nobody_else() {
                     assert_eq!(status, expected, "{what}");
                     assert_eq!(header("www-authenticate"), status == 401, "{what}");
                 }
-                // Without a body some are refused for that, which is past the gate.
-                None => assert!(matches!(status, 200 | 415 | 422 | 400), "{what}"),
+                // Some are refused for lack of a body or for what the last caller did, which is past the gate.
+                None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{what}"),
             }
         }
     }

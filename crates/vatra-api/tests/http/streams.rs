@@ -76,7 +76,7 @@ fn a_browser_that_comes_back_with_a_useless_cursor_goes_on() {
     let foreign = format!("{}.1", "8".repeat(32));
     let beyond = format!("{STORE}.999");
     let long = "7".repeat(5_000);
-    for cursor in ["nonsense", "p1.", &foreign, &beyond, &long] {
+    for cursor in ["nonsense", "p1.x", &foreign, &beyond, &long] {
         let mut events = client.follow("/api/v1/stream?from=now", &[("Last-Event-ID", cursor)]);
         let reset = events.next().unwrap();
         assert_eq!((&reset["type"], &reset["cursor"]), (&json!("vatra.reset"), &json!(format!("{STORE}.0"))));

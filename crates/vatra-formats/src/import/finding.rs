@@ -343,7 +343,8 @@ impl Finding {
         let mut draft = self.without_body(defaults);
         loop {
             draft.body = self.body_with_notes(body_bytes_max);
-            let trial = AlertDraft { writers: Vec::new(), ..draft.clone() };
+            let audience = draft.audience.as_ref().map(|_| vec![any_member().to_string()]);
+            let trial = AlertDraft { writers: Vec::new(), audience, ..draft.clone() };
             match trial.into_create(any_member(), [0; 16]) {
                 Ok(_) => return Ok(draft),
                 Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,

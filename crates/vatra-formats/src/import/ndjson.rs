@@ -1,7 +1,7 @@
 //! Our own alerts, one JSON object per line.
 
 use sha2::{Digest as _, Sha256};
-use vatra_model::draft::AlertDraft;
+use vatra_model::draft::{AlertDraft, DraftError};
 
 use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
 use crate::import::text::shown;
@@ -48,6 +48,14 @@ fn draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportPro
         return Err(ImportProblem::new("", format!("nests deeper than {NESTING_MAX} levels")));
     }
     let read = vatra_model::draft::json::read(line, &[]).and_then(|mut draft: AlertDraft| {
+        // A file must not reach further than whoever imports it has said.
+        if draft.audience.as_ref().zip(defaults.audience.as_ref()).is_some_and(|(own, given)| own != given) {
+            return Err(DraftError::new(
+                "audience",
+                "differs from the one given for the whole file",
+                "leave out one of the two",
+            ));
+        }
         draft.audience = draft.audience.or_else(|| defaults.audience.clone());
         draft.check().map(|()| draft)
     });

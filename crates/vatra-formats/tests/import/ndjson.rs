@@ -34,7 +34,7 @@ fn half_broken_files_give_their_good_lines_and_the_numbers_of_the_bad() {
     assert_eq!(lines, [3, 4, 5, 6, 7, 9]);
     for ((_, problem), part) in found.iter().zip([
         "is not JSON",
-        "tlp: needs an explicit audience, which this version cannot seal yet",
+        "audience: needs readers",
         "titel: is not a known field",
         "exercise: names an exercise",
         "stands at line 1 already",

@@ -46,7 +46,7 @@ fn errors_name_the_field_the_limit_and_what_was_found() {
         (SMALLEST.replace("\"energy\"", ""), "sectors", "is empty"),
         (SMALLEST.replace("\"T\"", "5"), "title", "must be a text, not 5"),
         (SMALLEST.replace('T', &long), "title", "has 257 characters, the limit is 256"),
-        (SMALLEST.replace("green", "amber"), "tlp", "needs an explicit audience, which this version cannot seal yet"),
+        (SMALLEST.replace("green", "amber"), "audience", "needs readers"),
         (with(r#""confidence":101"#), "confidence", "is 101, allowed are 0 to 100"),
         (with(r#""expires":"tomorrow""#), "expires", "is not acceptable: a time is RFC 3339"),
         (with(r#""countries":["Ukraine"]"#), "countries[0]", "not a country code"),
@@ -171,7 +171,7 @@ fn a_contact_needs_a_name_only() {
         (r#"{"name":"a","emails":[{"address":"nobody"}]}"#, "emails[0].address"),
         (r#"{"name":"a","hours":[{"days":["mon"],"from":"9","to":"17:00"}]}"#, "hours[0].from"),
         (r#"{"name":"a","phone":"1"}"#, "phone"),
-        (r#"{"name":"a","tlp":"red"}"#, "tlp"),
+        (r#"{"name":"a","tlp":"red"}"#, "audience"),
     ] {
         assert_eq!(ContactDraft::from_json(json.as_bytes()).expect_err(json).field, field);
     }

@@ -31,7 +31,7 @@ fn a_lab_node_loads_with_its_defaults() {
     assert_eq!(config.mesh, MeshConfig { listen: "127.0.0.1:4100".parse().unwrap(), peers: PeerSource::Listed });
     assert_eq!(config.api.listen.to_string(), "127.0.0.1:4101");
     assert_eq!(config.api.tokens.len(), 1);
-    assert_eq!((config.api.tokens[0].role, config.api.tokens[0].tlp), (TokenRole::Admin, Tlp::Green));
+    assert_eq!((config.api.tokens[0].role, config.api.tokens[0].tlp), (TokenRole::Admin, Tlp::Red));
     let store = StoreConfig { path: dir.join("store"), engine: EngineKind::Redb, cache_mib: 32 };
     assert_eq!(config.store, store);
     assert_eq!(
@@ -77,7 +77,7 @@ fn every_error_names_file_line_key_value_and_what_is_allowed() {
             "api.token.role = \"root\": allowed are subscriber, contributor, operator, admin",
         ),
         (
-            "tlp = \"green\"",
+            "tlp = \"red\"",
             "tlp = \"white\"",
             "api.token.tlp = \"white\": allowed are clear, green, amber, amber+strict, red",
         ),

@@ -85,6 +85,16 @@ pub(super) enum Outcome {
     Nothing(Receipt),
 }
 
+impl Outcome {
+    /// Of a call that was made before, and whose parts may not have been stored then.
+    pub(super) fn repeated(receipt: Receipt, class: Class, lost: Vec<Change>) -> Outcome {
+        if lost.is_empty() {
+            return Outcome::Nothing(receipt);
+        }
+        Outcome::Parts(receipt, Writes { class, own: Vec::new(), parts: lost, kept: Vec::new(), superseded: None })
+    }
+}
+
 /// How far a stamp may be ahead of the clock before a change says its own time.
 const STAMP_AHEAD_MS_MAX: u64 = 1_000;
 
@@ -146,7 +156,7 @@ impl NodeCore {
                 changed: true,
                 created: stored.is_new,
                 kept: publication.kept,
-                without_key: self.without_key(&log),
+                without_key: self.without_key(&log, (!stored.is_new).then_some(stored.record)),
             })),
             None => Some(Err(LocalError::NoEffect)),
         };
@@ -345,11 +355,18 @@ impl NodeCore {
             changed: false,
             created: false,
             kept: Vec::new(),
-            without_key: self.without_key(&row.log),
+            without_key: self.without_key(&row.log, Some(record)),
         })
     }
 
-    fn without_key(&self, log: &LogId) -> Vec<MemberCode> {
-        self.views().origins.without_key([log], self.replica.trust().charter())
+    /// Who cannot follow a change of this log: also who could not open an earlier change of the record that it edits.
+    fn without_key(&self, log: &LogId, edited: Option<RecordId>) -> Vec<MemberCode> {
+        let views = self.views();
+        if views.origins.key_of(log).is_none() {
+            return Vec::new();
+        }
+        let earlier = edited.and_then(|record| views.source_entries(&views.reader.snapshot().ok()?, record).ok());
+        let logs = earlier.iter().flatten().map(|entry| &entry.log).chain([log]);
+        views.origins.without_key(logs, self.replica.trust().charter())
     }
 }

@@ -91,13 +91,7 @@ impl NodeCore {
                     }
                 }
                 let receipt = self.existing_receipt(snapshot, record, id.created)?;
-                if lost.is_empty() {
-                    return Ok(Outcome::Nothing(receipt));
-                }
-                Ok(Outcome::Parts(
-                    receipt,
-                    Writes { class, own: Vec::new(), parts: lost, kept: Vec::new(), superseded: None },
-                ))
+                Ok(Outcome::repeated(receipt, class, lost))
             }
             _ => Err(LocalError::Unknown(record)),
         }

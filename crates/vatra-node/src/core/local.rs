@@ -158,7 +158,9 @@ pub enum LocalError {
     #[error("this node lacks its member's present sealing key, so it cannot write for an audience")]
     NoSealingKey,
     /// Each audience takes a log.
-    #[error("this node has written to {AUDIENCES_MAX} audiences, the most for one node key")]
+    #[error(
+        "this node's key has no room for another sealed log: it has {AUDIENCES_MAX} audiences, or their keys changed too often"
+    )]
     TooManyAudiences,
     /// The label of a record that everybody can read was to be raised.
     #[error("the whole federation can read this record, so its tlp cannot be stricter than green")]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use vatra_model::change::Create;
 use vatra_model::charter::Charter;
 use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
 use vatra_model::limits::AUDIENCES_MAX;
@@ -79,6 +80,10 @@ impl NodeCore {
     pub fn use_sealing(&mut self, sealing: Sealing) -> Result<bool, ProjectionError> {
         self.calls.readers = KnownReaders { hold: sealing.hold, known: BTreeMap::new() };
         let has_reopened = self.projector.use_keys(sealing.keys)?;
+        if has_reopened {
+            // What was revoked while the key was away is taken back now.
+            self.projector.apply_charter(self.replica.trust().charter(), &self.projector.views.reader.snapshot()?)?;
+        }
         for (_, origin) in self.projector.views.origins.sealed() {
             origin.key().into_iter().for_each(|log| self.replica.resume_sealed(log.clone()));
         }
@@ -107,7 +112,9 @@ impl NodeCore {
                 "tell them by telephone, or name others",
             )));
         }
-        if !self.replica.writes_to(readers.audience()) && self.replica.own_audiences().len() >= AUDIENCES_MAX {
+        let is_one_too_many =
+            !self.replica.writes_to(readers.audience()) && self.replica.own_audiences().len() >= AUDIENCES_MAX;
+        if is_one_too_many || !self.replica.has_room_for(readers, (self.me.member, self.me.key)) {
             return Err(LocalError::TooManyAudiences);
         }
         Ok(())
@@ -155,7 +162,13 @@ impl NodeCore {
         if alert.status == AlertStatus::Superseded
             && let Some(id) = snapshot.id(new)?.filter(|id| id.created > Position(0))
         {
-            return self.existing_receipt(snapshot, new, id.created).map(Outcome::Nothing);
+            let receipt = self.existing_receipt(snapshot, new, id.created)?;
+            let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
+            return Ok(Outcome::repeated(
+                receipt,
+                class,
+                parts.into_iter().filter(is_lost).map(Change::Create).collect(),
+            ));
         }
         check_open(alert)?;
         let add = vec![TimelineEntry { at: now.wall, author: None, text: REPLACED.to_owned() }];

@@ -9,8 +9,8 @@ use anyhow::Context;
 use vatra_api::limits::PAGE_ITEMS_MAX;
 use vatra_api::{ConflictWriters, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson, WrittenValue};
 use vatra_model::schema::words::Tlp;
-use vatra_model::view::{Scalar, Summary, View};
-use vatra_model::{Change, Position, RecordId, RecordKind, SectionId};
+use vatra_model::view::{Scalar, View};
+use vatra_model::{Change, ChangeId, Op, Position, RecordId, RecordKind, SectionId, Value};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::pending::ChangeLocation;
 use vatra_projection::views::{ListItem, Views, WithParts, all_positions, event_type};
@@ -256,7 +256,7 @@ pub(crate) fn history_page(
     }
     positions.sort_unstable();
     positions.truncate(query.limit + 1);
-    let closed_to = closed_to(views, &snapshot, record, query.clearance)?;
+    let open = open_changes(views, &snapshot, record, query.clearance)?;
     let mut items = Vec::with_capacity(positions.len());
     // One that readers went past, because it could not be read, stands there again where it was told again.
     let mut seen = BTreeSet::new();
@@ -299,28 +299,55 @@ pub(crate) fn history_page(
                 None => HistoryItem::section_name(section),
             },
             action,
-            ops: ops.iter().filter(|_| *position > closed_to).map(HistoryOp::from).collect(),
+            ops: ops
+                .iter()
+                .filter(|_| open.as_ref().is_none_or(|open| open.contains(&id)))
+                .map(HistoryOp::from)
+                .collect(),
         });
     }
     Ok(Some(Page { items, next, total }))
 }
 
-/// The last position at which a record's label was stricter than a reader's clearance. A label is often lowered together with
-/// the texts that must not be read by more people, so what was written until then stays closed to it.
-fn closed_to(views: &Views, snapshot: &Snapshot, record: RecordId, clearance: Tlp) -> anyhow::Result<Position> {
+/// The changes that a reader may see of a record whose label was once above its clearance: the edit that lowered it, and those
+/// that rest on that. `None` for all. A label is often lowered together with the texts that more people must not read.
+fn open_changes(
+    views: &Views,
+    snapshot: &Snapshot,
+    record: RecordId,
+    clearance: Tlp,
+) -> anyhow::Result<Option<BTreeSet<ChangeId>>> {
     if clearance == Tlp::Red {
-        return Ok(Position(0));
+        return Ok(None);
     }
-    let mut closed_to = Position(0);
+    let mut open: Option<BTreeSet<ChangeId>> = None;
     for position in all_positions(snapshot, record)? {
         let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-        let summary =
-            Summary::from_bytes(&views.origins.unmasked(row).summary).context("a stream row's summary is damaged")?;
-        if summary.tlp > clearance {
-            closed_to = closed_to.max(position);
+        if views.is_without_effect(snapshot, &row)? {
+            continue;
+        }
+        let entry = views.entry(snapshot, row.log, row.seq)?;
+        let (ops, deps) = match entry.change(row.change_index)? {
+            Change::Create(create) => (create.ops, Vec::new()),
+            Change::Edit(edit) if edit.section == SectionId::Core => (edit.ops, edit.deps),
+            _ => continue,
+        };
+        let labels = ops.iter().filter_map(|op| match op {
+            Op::Set { field, value: Value::Text(label) } if field == "tlp" => {
+                Some(Tlp::find(label).unwrap_or(Tlp::Red))
+            }
+            _ => None,
+        });
+        let label = labels.max();
+        if label > Some(clearance) {
+            open = Some(BTreeSet::new());
+        } else if let Some(open) =
+            open.as_mut().filter(|open| label.is_some() || deps.iter().any(|dep| open.contains(dep)))
+        {
+            open.insert(entry.change_id(row.change_index));
         }
     }
-    Ok(closed_to)
+    Ok(open)
 }
 
 /// The changes of a record and its parts that were told and not taken back, each with where it was first told since, and how many

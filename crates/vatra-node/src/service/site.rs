@@ -65,9 +65,13 @@ impl NodeService {
         let from = if start == Start::Now { &now } else { &nothing };
         let cursor = self.cursor_at(from.position).to_string();
         let begin = Place { owner: caller.name().to_owned(), cursor, portable: from.portable(), at: wall() };
-        let place = match self.agree(Command::OpenReader { name, begin }).await? {
-            Outcome::Place(place) => place,
-            other => return Err(refused(&other, "readers")),
+        // A known reader needs no quorum: a place that is out of date only repeats events.
+        let place = match self.inner.shared.site.read(|state| state.readers.get(&name).cloned()) {
+            Some(known) => known,
+            None => match self.agree(Command::OpenReader { name, begin }).await? {
+                Outcome::Place(place) => place,
+                other => return Err(refused(&other, "readers")),
+            },
         };
         check_owner(caller, &place)?;
         let here = place.cursor.parse::<Cursor>().ok();

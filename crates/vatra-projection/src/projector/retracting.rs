@@ -102,6 +102,8 @@ impl Projector {
     /// A charter is in force: logs that it ends otherwise than was known are to be looked through.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
+        self.unsealing.in_force =
+            charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
         for (log, end) in self.views.origins.ended() {
             // One that is damaged says nothing: the log is looked through anew.
             let known = match snapshot.index(&[ENDED_PREFIX, &log.0].concat()) {
@@ -152,7 +154,9 @@ impl Projector {
             }
         }
         if let Some((log, scan)) = left.scans.pop_first() {
-            let (scan, found) = self.scan_log(round, log, scan)?;
+            // The scan of a sealed log stays unfinished in the store until its key is here.
+            let is_closed = self.views.origins.get(&log).is_some_and(|origin| origin.is_closed());
+            let (scan, found) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
             if !found.is_empty() {
                 left.try_again();
             }
@@ -170,7 +174,7 @@ impl Projector {
                 }
             }
             round.out.commit.index.push(([ENDED_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
-            if scan.is_open() {
+            if scan.is_open() && !is_closed {
                 left.scans.insert(log, scan);
             }
         }

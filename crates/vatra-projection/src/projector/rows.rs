@@ -104,14 +104,17 @@ impl Projector {
         Ok(round.out)
     }
 
-    /// The key of the sealed change at a position. A record's latest has the newest key, which a replaced one does not open.
+    /// The key of the sealed change at a position, unless a replaced key opens it: the record may hold newer changes.
     fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<SealedLog>> {
         let fresh = &round.out.commit.stream;
         let stored = match fresh.binary_search_by_key(&position, |row| row.position) {
             Ok(place) => fresh[place].log,
             Err(_) => round.snapshot.stream_row(position).ok()??.log,
         };
-        self.views.origins.key_of(&stored)
+        self.views.origins.key_of(&stored).filter(|log| {
+            let mut keys = log.readers().audience().members().iter().filter_map(|member| log.readers().key_of(*member));
+            keys.all(|key| self.unsealing.in_force.contains(key))
+        })
     }
 }
 

@@ -27,6 +27,8 @@ type After = Option<Vec<u8>>;
 #[derive(Default)]
 pub(super) struct Unsealing {
     keys: SealingKeys,
+    /// The public keys that members have not replaced.
+    pub(super) in_force: BTreeSet<[u8; 32]>,
     /// Logs to look at.
     due: BTreeMap<LogId, After>,
     /// The log that had the last turn; the next one has the next, so that a long one holds up no other.
@@ -73,6 +75,9 @@ impl Projector {
             if snapshot.index_with_prefix(&prefix(log), None, 1)?.last.is_some() {
                 self.unsealing.due.insert(log, None);
             }
+        }
+        if !reopened.is_empty() {
+            self.backlog.extend(crate::pending::awaited(&snapshot)?);
         }
         self.unsealing.keys = keys;
         self.unsealing.saved.extend(&reopened);

@@ -66,6 +66,12 @@ pub(crate) struct Room {
 }
 
 impl Room {
+    /// Whether others would take a new sealed log of a node, and those of its next incarnations after that.
+    pub(crate) fn has_reserve(&self, owner: (MemberCode, NodeKey)) -> bool {
+        let fits = |count: Option<&usize>, limit| count.unwrap_or(&0) + OWN_LOGS_RESERVED < limit;
+        fits(self.of_nodes.get(&owner), NODE_LOGS_MAX) && fits(self.of_members.get(&owner.0), MEMBER_LOGS_MAX)
+    }
+
     /// Whether another log of a node of a member leaves others their room, however many of them are at odds with us.
     pub(crate) fn check(&self, owner: (MemberCode, NodeKey), me: (MemberCode, NodeKey)) -> Result<(), Reject> {
         let limit = if owner == me { LOGS_MAX } else { LOGS_MAX - OWN_LOGS_RESERVED };

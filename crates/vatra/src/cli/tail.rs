@@ -113,7 +113,8 @@ impl Tail<'_> {
     fn path(&self) -> String {
         // Of a named reader the site knows the place, whichever node answers.
         let cursor = self.cursor.clone().filter(|_| self.args.name.is_none());
-        let from = match (&cursor, self.args.from_start) {
+        // Should the site have lost the name meanwhile, hearing all again is better than missing some.
+        let from = match (&cursor, self.args.from_start || self.cursor.is_some()) {
             (Some(_), _) => None,
             (None, true) => Some("start".to_owned()),
             (None, false) => Some("now".to_owned()),

@@ -274,7 +274,7 @@ fn fill(
     Ok(())
 }
 
-/// What does not follow from entries: the incarnations that there were, and where others are.
+/// What does not follow from entries: the incarnations that there were, where others are, and what the site agreed on.
 fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     let mut commit = Commit::default();
     if let Ok(mut noted) = incarnations::read(old)
@@ -284,6 +284,11 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     }
     if let Ok(Some(addresses)) = snapshot.meta(WHEREABOUTS) {
         commit.meta.push((WHEREABOUTS, addresses));
+    }
+    if let Ok(site) = snapshot.site_rows()
+        && site.damaged.is_empty()
+    {
+        commit.site.extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
     }
     // What this node wrote last may be among what was lost: it never numbers an entry again.
     Order::Repaired.give(&mut commit);
