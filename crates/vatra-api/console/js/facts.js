@@ -74,6 +74,7 @@ export function factsOf(alert, indicators, showAll) {
   if (more > 0) found.push(h('button', { onclick: showAll }, `Show ${more.toLocaleString('en')} more`));
   return h('section', h('h2', 'Facts'), h('dl',
     fact('From', fullNameOf(alert.owner)),
+    alert.serial && fact('Serial', alert.serial),
     fact('Sectors', words(alert.sectors)),
     fact('Countries', words(alert.countries)),
     fact('Asked for', words(alert.actions)),

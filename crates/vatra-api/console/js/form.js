@@ -163,7 +163,12 @@ function drawForm(main, draft, startOver, takeOver) {
   }
 
   const tell = (...children) => put(notice, children);
-  form.addEventListener('keydown', event => { if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) send(); });
+  form.addEventListener('keydown', event => {
+    if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
+    // The same stroke would press a button of the dialog that asks about RED.
+    event.preventDefault();
+    send();
+  });
   preview();
   return {
     tell,
