@@ -59,8 +59,6 @@ const PART_DOCUMENT_BYTES_MAX: usize = 40 << 20;
 const PANICS_MAX: usize = 16;
 /// Time that one entry may take; what takes longer is counted, and is no reason to judge it otherwise.
 const ENTRY_TIME_MAX: Duration = Duration::from_millis(50);
-/// Time between two log lines about changes without effect.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(1);
 
 // With one more entry, each change of which may be a part's whose alert is told of too, all still fits a commit.
 const _: () = assert!(
@@ -156,7 +154,6 @@ pub struct Projector {
     /// How far the rows of logs tell that they go.
     heights: BTreeMap<LogId, u64>,
     unsealing: Unsealing,
-    complained: Option<Instant>,
 }
 
 impl Projector {
@@ -204,7 +201,6 @@ impl Projector {
             retracting: Retracting::default(),
             heights: BTreeMap::new(),
             unsealing: Unsealing::default(),
-            complained: None,
         }
     }
 
@@ -314,7 +310,6 @@ impl Projector {
         if !projected.quarantined.is_empty() {
             self.metrics.show_quarantine(self.quarantine.by_member());
         }
-        self.complain(&projected.quarantined);
     }
 
     /// Whether something is left to be done beside what comes in.
@@ -322,18 +317,6 @@ impl Projector {
         !self.backlog.is_empty()
             || self.unsealing.has_work()
             || (self.retracting.is_open() && !self.retracting.awaits_charter)
-    }
-
-    /// Says now and then that there are changes without effect; all of them stand in the quarantine.
-    fn complain(&mut self, changes: &[QuarantinedChange]) {
-        let Some(first) = changes.first() else { return };
-        if self.complained.is_some_and(|last| last.elapsed() < COMPLAIN_EVERY) {
-            return;
-        }
-        self.complained = Some(Instant::now());
-        let (log, seq, index, reason) = (first.log, first.seq.0, first.index, first.reason.name());
-        tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
-            "changes have no effect");
     }
 
     fn project_entry(&mut self, round: &mut Round<'_>, checked: &Arc<CheckedEntry>) -> Result<()> {

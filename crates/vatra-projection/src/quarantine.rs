@@ -134,6 +134,8 @@ struct Known {
     by_member: BTreeMap<MemberCode, u64>,
     newest: VecDeque<QuarantinedChange>,
     rows: usize,
+    /// The second in which the log was told last.
+    logged_in: Option<u64>,
     crashes: BTreeMap<NodeKey, u32>,
     /// What another version held back.
     to_try: Vec<ChangeLocation>,
@@ -169,11 +171,18 @@ impl Quarantine {
         Some((key(change.log, change.seq, change.index), codec::encode(&row)))
     }
 
-    /// These changes have no effect, durably.
+    /// These changes have no effect, durably. The log says so once a second at most.
     pub fn add(&self, changes: &[QuarantinedChange]) {
         let mut known = self.lock();
         for change in changes {
             known.note(change.clone());
+        }
+        if let Some(first) = changes.first()
+            && known.logged_in.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
+        {
+            let (log, seq, index, reason) = (first.log, first.seq.0, first.index, first.reason.name());
+            tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
+                "changes have no effect");
         }
     }
 
