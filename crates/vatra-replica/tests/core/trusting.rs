@@ -125,7 +125,9 @@ fn entries_of_a_newcomer_are_left_out_until_its_charter_comes() {
 /// The same of a node whose certificate the member's next root has signed.
 #[test]
 fn entries_under_a_new_root_are_left_out_until_its_charter_comes() {
-    let new = next_epoch(&charter(3), 3, |epoch| epoch.members[2].root = root(50).root_key());
+    let new = next_epoch(&charter(3), 3, |epoch| {
+        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), [50; 32])
+    });
     let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("good names");
     let config = vatra_replica::ReplicaConfig { certificate: renewed, ..bare(2, new.clone()) };
     waits_for_its_charter(Node::with_config(2, config), new);
@@ -161,7 +163,9 @@ fn waits_for_its_charter(mut newcomer: Node, new: Charter) {
 /// that charter.
 #[test]
 fn a_peer_whose_charter_is_newer_is_asked_for_it_before_it_is_judged() {
-    let renewed_root = next_epoch(&charter(3), 3, |epoch| epoch.members[2].root = root(50).root_key());
+    let renewed_root = next_epoch(&charter(3), 3, |epoch| {
+        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), [50; 32])
+    });
     let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("good names");
     let hello = |of: &Charter, certificate: &SignedCertificate| hello(of, certificate, &Frontier::default());
     let asks = |effects: &[Effect]| {
