@@ -26,7 +26,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("vatra-mesh", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
-    ("vatra-api", &["vatra-model", "vatra-formats", "vatra-stream", "vatra-store"]),
+    ("vatra-sinks", &["vatra-model", "vatra-stream"]),
+    ("vatra-client", &[]),
+    ("vatra-api", &["vatra-model", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
     (
         "vatra-node",
         &[
@@ -38,6 +40,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "vatra-store",
             "vatra-stream",
             "vatra-projection",
+            "vatra-formats",
+            "vatra-sinks",
             "vatra-site",
             "vatra-mesh",
             "vatra-api",
@@ -69,6 +73,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "vatra-store",
             "vatra-stream",
             "vatra-node",
+            "vatra-client",
         ],
     ),
 ];
@@ -83,6 +88,8 @@ const HEAVY: &[(&str, &str)] = &[
     ("hpke", "vatra-seal"),
     ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
+    ("async-nats", "vatra-sinks"),
+    ("lettre", "vatra-sinks"),
 ];
 
 /// The crates that do no IO.

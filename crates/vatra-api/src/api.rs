@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, MethodRouter, on};
+use axum::routing::{MethodFilter, MethodRouter, any, on};
 use bytes::Bytes;
 use futures::FutureExt;
 use http_body_util::BodyExt as _;
@@ -28,13 +29,13 @@ use crate::login::Logins;
 use crate::metrics::ApiMetrics;
 use crate::origins::Origins;
 use crate::problem::Problem;
-use crate::routes::{Access, Operation, Pace, ROUTES, Route};
+use crate::routes::{Access, Operation, Pace, ROUTES, Route, TREES};
 use crate::server::Connection;
 use crate::service::Service;
 use crate::shares::{Pool, Share};
 use crate::{
-    alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, health, indicators, links, login, logs,
-    openapi, readers, reload, streams,
+    Steering, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, feeds, health, inbox,
+    indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
 };
 
 /// What may be set about the API.
@@ -45,6 +46,8 @@ pub struct ApiConfig {
     /// Origins of web pages that may call, such as `https://console.example`. Requests without `Origin` are not
     /// from web pages; those with another one are refused.
     pub origins: Vec<String>,
+    /// The folder for submissions over TAXII; it is made when the first one comes.
+    pub inbox: PathBuf,
     /// Longest time for a request that is no stream. Too low refuses writes while the disk is busy.
     pub request_timeout: Duration,
     /// Longest silence of a caller in the middle of a body.
@@ -75,6 +78,7 @@ impl Default for ApiConfig {
         ApiConfig {
             tokens: Vec::new(),
             origins: Vec::new(),
+            inbox: "inbox".into(),
             request_timeout: Duration::from_secs(30),
             body_timeout: Duration::from_secs(30),
             connections_max: 4096 + 1024,
@@ -116,6 +120,9 @@ pub(crate) struct ApiState<S> {
     pub(crate) large_groups: Semaphore,
     pub(crate) authenticator: Authenticator,
     pub(crate) logins: Logins,
+    pub(crate) inbox: Arc<inbox::Folder>,
+    /// Turns of those who release or reject a submission.
+    pub(crate) decisions: Arc<Semaphore>,
     origins: Origins,
 }
 
@@ -163,6 +170,8 @@ impl<S: Service> Api<S> {
                 authenticator: Authenticator::new(&tokens, rate),
                 origins: Origins::new(origins),
                 logins: Logins::default(),
+                inbox: Arc::new(inbox::Folder::new(config.inbox.clone())),
+                decisions: Arc::new(Semaphore::new(1)),
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
@@ -188,14 +197,15 @@ impl<S: Service> Api<S> {
     /// The router: every route of the table, and problems for all else.
     pub(crate) fn router(&self) -> Router {
         let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
+        let handler = |index| {
+            move |State(api): State<Api<S>>, params: Result<RawPathParams, RawPathParamsRejection>, request: Request| {
+                api.answer(index, params, request)
+            }
+        };
         for (index, route) in ROUTES.iter().enumerate() {
             let filter = MethodFilter::try_from(route.method.clone()).expect("the table has ordinary methods");
-            let handler =
-                move |State(api): State<Api<S>>,
-                      params: Result<RawPathParams, RawPathParamsRejection>,
-                      request: Request| async move { api.answer(index, params, request).await };
             let methods = paths.remove(route.path).unwrap_or_default();
-            paths.insert(route.path, methods.merge(on(filter, handler)));
+            paths.insert(route.path, methods.merge(on(filter, handler(index))));
         }
         let mut router = Router::new();
         for (path, methods) in paths {
@@ -206,6 +216,11 @@ impl<S: Service> Api<S> {
             };
             router = router.route(path, methods.fallback(other_method));
         }
+        for (index, tree) in (ROUTES.len()..).zip(TREES) {
+            for end in ["", "/", "/{*rest}"] {
+                router = router.route(&format!("{}{end}", tree.path), any(handler(index)));
+            }
+        }
         router.merge(console::router()).fallback(no_such_route).with_state(self.clone())
     }
 
@@ -214,9 +229,12 @@ impl<S: Service> Api<S> {
         self,
         index: usize,
         params: Result<RawPathParams, RawPathParamsRejection>,
-        request: Request,
+        mut request: Request,
     ) -> Response {
-        let route = &ROUTES[index];
+        let (route, takes_basic) = (crate::routes::route(index), index >= ROUTES.len());
+        if takes_basic {
+            crate::auth::basic_as_bearer(request.headers_mut());
+        }
         let started = Instant::now();
         let shared = Arc::clone(&self.shared);
         let for_page = shared.origins.answer_headers(request.headers());
@@ -227,7 +245,7 @@ impl<S: Service> Api<S> {
                 if problem.status().is_server_error() {
                     tracing::warn!(route = route.path, method = %route.method, %problem, "request failed");
                 }
-                problem.into_response()
+                if route.operation == Operation::Taxii { taxii::error(problem) } else { problem.into_response() }
             }
             Err(_panic) => {
                 // The panic hook has logged what and where.
@@ -235,6 +253,11 @@ impl<S: Service> Api<S> {
                 Problem::fault("the request met a fault of this program").into_response()
             }
         };
+        if takes_basic && response.status() == StatusCode::UNAUTHORIZED {
+            response
+                .headers_mut()
+                .append("www-authenticate", axum::http::HeaderValue::from_static("Basic realm=\"vatra\""));
+        }
         response.headers_mut().extend(for_page);
         shared.metrics.observe(index, response.status(), started.elapsed());
         response
@@ -356,9 +379,20 @@ impl<S: Service> Call<S> {
             Operation::Login => login::answer(self).await,
             Operation::FollowStream => streams::follow(self, streams::Framing::Sse).await,
             Operation::FollowStreamLines => streams::follow(self, streams::Framing::Lines).await,
-            Operation::ListReaders => readers::list(self).await,
-            Operation::AcknowledgeStream => readers::acknowledge(self).await,
-            Operation::RemoveReader => readers::remove(self).await,
+            Operation::ListSubscriptions => subscriptions::list(&self),
+            Operation::PutSubscription => subscriptions::put(self).await,
+            Operation::AcknowledgeStream => subscriptions::acknowledge(self).await,
+            Operation::ReplaySubscription => subscriptions::replay(self).await,
+            Operation::PauseSubscription => subscriptions::steer(self, Steering::Pause).await,
+            Operation::ResumeSubscription => subscriptions::steer(self, Steering::Resume).await,
+            Operation::DiscardDeadLetters => subscriptions::steer(self, Steering::Discard).await,
+            Operation::RemoveSubscription => subscriptions::steer(self, Steering::Remove).await,
+            Operation::ListSubmissions => inbox::list(self).await,
+            Operation::ReadSubmission => inbox::read(self).await,
+            Operation::ReleaseSubmission => inbox::release(self).await,
+            Operation::RejectSubmission => inbox::reject(self).await,
+            Operation::Taxii => taxii::serve(self).await,
+            Operation::Feed => feeds::serve(self).await,
             Operation::ReadStatus => health::status(self).await,
             Operation::Diagnose => doctor::diagnose(self).await,
             Operation::Reload => reload::reload(self).await,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConditionallySelectable, ConstantTimeEq};
 use tokio::sync::watch;
@@ -296,6 +297,16 @@ impl TokenEntry {
                 .with_retry_after(wait.as_secs() + 1)
         })
     }
+}
+
+/// Takes the password of Basic authentication (RFC 7617) for a token: many clients of TAXII and of feeds know nothing else.
+pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
+    let value = headers.get_mut(AUTHORIZATION)?;
+    let (_, encoded) =
+        value.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    *value = format!("Bearer {}", pair.split_once(':')?.1).parse().ok()?;
+    Some(())
 }
 
 pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {

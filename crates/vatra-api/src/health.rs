@@ -41,7 +41,7 @@ pub(crate) async fn metrics<S: Service>(call: Call<S>) -> Result<Response, Probl
     // A node that cannot tell how it is has its counters still.
     let status = call.service().status(&call.caller).await.map(|status| text::of_status(&status)).unwrap_or_default();
     let format = Format::of(call.request.headers());
-    let text = format.write(&[&shared.registry, &status]);
+    let text = format.write(&[&shared.registry, &status, &text::of_sinks(call.service().subscriptions())]);
     Ok(plain(format.media_type(), text.map_err(|_| Problem::fault("the metrics cannot be written"))?))
 }
 

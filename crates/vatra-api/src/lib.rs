@@ -12,6 +12,7 @@ mod server;
 
 mod alerts;
 mod answers;
+mod archive;
 mod audiences;
 mod bulk;
 mod bundles;
@@ -20,14 +21,17 @@ mod console;
 mod contacts;
 mod desk;
 mod doctor;
+mod feeds;
 mod health;
+mod inbox;
 mod indicators;
 mod links;
 mod login;
 mod logs;
-mod readers;
 mod reload;
 mod streams;
+mod subscriptions;
+mod taxii;
 
 mod openapi;
 mod origins;
@@ -46,6 +50,7 @@ mod problem;
 mod shares;
 
 pub use api::{Api, ApiConfig};
+pub use archive::{Archive, Listed, Published, Selection};
 pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressOrder, Readdressed};
 pub use auth::{Caller, Role, Token};
 pub use bundles::{
@@ -67,7 +72,6 @@ pub use members::{
 pub use metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
 pub use problem::Problem;
-pub use readers::{READER_NAME_BYTES_MAX, Reader};
 pub use refusal::{Refusal, RefusalKind};
 pub use reload::Reloaded;
 pub use routes::{Access, Operation, ROUTES, Route};
@@ -80,3 +84,4 @@ pub use status::{
     Behind, CutStatus, FrontierStatus, LinkState, LinkStatus, SiteGroup, SiteMember, Status, StoreState, StoreStatus,
     Trouble,
 };
+pub use subscriptions::{NamedSubscription, Opened, SinkStatus, Steering, SubscriptionOrder, Subscriptions};

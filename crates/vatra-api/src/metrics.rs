@@ -15,8 +15,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use vatra_stream::HubStats;
 
-use crate::routes::ROUTES;
-
 /// Upper bounds of the buckets of request times, in seconds.
 const SECONDS: [f64; 12] = [0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
 
@@ -30,7 +28,7 @@ struct RouteLabels {
 
 impl EncodeLabelSet for RouteLabels {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let route = &ROUTES[self.route];
+        let route = crate::routes::route(self.route);
         let class = format!("{}xx", self.status_class);
         let all = [("method", route.method.as_str()), ("route", route.path), ("status", class.as_str())];
         let count = if self.status_class == 0 { 2 } else { 3 };

@@ -83,9 +83,9 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
 
 fn tag(path: &str) -> &str {
     match path.strip_prefix("/api/v1/").unwrap_or(path).trim_start_matches('/').split(['/', '.']).next() {
-        Some("alerts") => "alerts",
+        Some("alerts" | "inbox") => "alerts",
         Some("contacts" | "roster") => "contacts",
-        Some("stream" | "readers") => "stream",
+        Some("stream" | "subscriptions") => "stream",
         Some("links") => "drills",
         Some("bundle") => "bundles",
         _ => "node",

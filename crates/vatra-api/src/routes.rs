@@ -63,7 +63,11 @@ macro_rules! routes {
         /// What a route does.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Operation {
-            $(#[doc = $summary] $operation),+
+            $(#[doc = $summary] $operation,)+
+            /// Anything of TAXII
+            Taxii,
+            /// A file of a feed
+            Feed,
         }
     };
 }
@@ -104,9 +108,19 @@ routes! {
     POST "/login" OPEN Login "Change such a code for the token"
     GET "/api/v1/stream" READ FollowStream "Follow the stream as server-sent events"
     GET "/api/v1/stream.ndjson" READ FollowStreamLines "Follow the stream as NDJSON"
-    GET "/api/v1/readers" READ ListReaders "See the named readers of the stream and how far they have come"
-    PUT "/api/v1/readers/{name}" READ AcknowledgeStream "Say how far a named reader has come"
-    DELETE "/api/v1/readers/{name}" OPERATE RemoveReader "Forget a named reader"
+    GET "/api/v1/subscriptions" READ ListSubscriptions
+        "See the named subscriptions and sinks, and how far they have come"
+    PUT "/api/v1/subscriptions/{name}" ADMINISTER PutSubscription "Add a subscription or a sink"
+    DELETE "/api/v1/subscriptions/{name}" OPERATE RemoveSubscription "Remove a subscription"
+    POST "/api/v1/subscriptions/{name}/acknowledge" READ AcknowledgeStream "Say how far you have come"
+    POST "/api/v1/subscriptions/{name}/pause" OPERATE PauseSubscription "Deliver nothing, and keep the place"
+    POST "/api/v1/subscriptions/{name}/resume" OPERATE ResumeSubscription "Go on at once, with dead letters first"
+    POST "/api/v1/subscriptions/{name}/replay" OPERATE ReplaySubscription "Deliver again from a time on"
+    POST "/api/v1/subscriptions/{name}/discard" OPERATE DiscardDeadLetters "Give up a sink's dead letters"
+    GET "/api/v1/inbox" WRITE ListSubmissions "See what tools have submitted over TAXII"
+    GET "/api/v1/inbox/{submission}" WRITE ReadSubmission "Read the drafts of a submission"
+    POST "/api/v1/inbox/{submission}/release" WRITE ReleaseSubmission "Publish them"
+    POST "/api/v1/inbox/{submission}/reject" WRITE RejectSubmission "Drop them, and tell the tool why"
     GET "/api/v1/status" READ ReadStatus "See how the node is"
     GET "/api/v1/doctor" OPERATE Diagnose "See what is wrong with the node and what to do"
     POST "/api/v1/reload" ADMINISTER Reload "Take over what was changed in the node's configuration, without a restart"
@@ -121,6 +135,22 @@ routes! {
     GET "/metrics" READ ReadMetrics "Read the metrics for Prometheus"
     GET "/livez" OPEN Live "See that the process runs"
     GET "/readyz" OPEN Ready "See whether the node serves and how far behind it is"
+}
+
+/// Trees of paths that other specifications describe, with whatever method. They count on from the end of [`ROUTES`].
+pub(crate) const TREES: &[Route] = &[
+    tree("/taxii2", Operation::Taxii),
+    tree("/api/ops", Operation::Taxii),
+    tree("/api/exercise", Operation::Taxii),
+    tree("/feeds", Operation::Feed),
+];
+
+const fn tree(path: &'static str, operation: Operation) -> Route {
+    Route { method: Method::GET, path, access: READ, operation, summary: "" }
+}
+
+pub(crate) fn route(index: usize) -> &'static Route {
+    ROUTES.get(index).unwrap_or_else(|| &TREES[index - ROUTES.len()])
 }
 
 impl Operation {

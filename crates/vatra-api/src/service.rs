@@ -12,7 +12,7 @@ use vatra_model::view::Summary;
 use vatra_model::{
     ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, RecordPrefix, SectionId, Seq, Value, WallMs,
 };
-use vatra_stream::{Cursor, Filter, Start};
+use vatra_stream::Filter;
 
 use crate::audiences::{AudienceStatus, Preview, ReaddressOrder, Readdressed};
 use crate::auth::Caller;
@@ -23,16 +23,16 @@ use crate::doctor::Diagnosis;
 use crate::indicators::{Indicators, IndicatorsQuery};
 use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
-use crate::readers::Reader;
 use crate::refusal::Refusal;
 use crate::reload::Reloaded;
 use crate::status::Status;
+use crate::{Archive, Subscriptions};
 
 /// Longest idempotency key.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// A node as its callers see it. Writes return when they are on the disk.
-pub trait Service: Send + Sync + 'static {
+pub trait Service: Subscriptions + Send + Sync + 'static {
     /// Takes new alerts, committed together where possible; one answer for each, in order. [`NewAlert::known`] says
     /// what becomes of one whose external id or nonce is known already.
     fn create_alerts(
@@ -155,27 +155,8 @@ pub trait Service: Send + Sync + 'static {
     /// Who has which alert, of those that a reader may know of.
     fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert>;
 
-    /// Named readers of the stream, by name, as far as this node has heard.
-    fn readers(&self) -> Vec<Reader>;
-
-    /// Where a named reader goes on; a new one begins at `start`.
-    fn open_reader(
-        &self,
-        caller: &Caller,
-        name: String,
-        start: Start,
-    ) -> impl Future<Output = Result<Start, Refusal>> + Send;
-
-    /// A named reader is done with everything up to a place of this store.
-    fn acknowledge(
-        &self,
-        caller: &Caller,
-        name: String,
-        cursor: Cursor,
-    ) -> impl Future<Output = Result<Reader, Refusal>> + Send;
-
-    /// Forgets a named reader; gives it as it was.
-    fn remove_reader(&self, name: String) -> impl Future<Output = Result<Reader, Refusal>> + Send;
+    /// What feeds are made of.
+    fn archive(&self) -> Arc<dyn Archive>;
 
     /// Which members hold all of a record that this node holds, as far as this node knows.
     fn reach(&self, id: RecordId) -> impl Future<Output = Result<Reach, Refusal>> + Send;

@@ -5,15 +5,15 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, stream};
-use vatra_stream::{EncodedEvent, FILTER_KEYS, ResumePoint, Start, StoreId, StreamError, Subscription};
+use futures::{FutureExt, StreamExt, stream};
+use vatra_stream::{EncodedEvent, FILTER_KEYS, ResumePoint, Start, StreamError, Subscription};
 
 use crate::api::Call;
 use crate::limits::STREAM_PIECE_BYTES;
 use crate::parameters::Parameters;
 use crate::problem::Problem;
-use crate::readers::check_name;
 use crate::service::Service;
+use crate::subscriptions::checked_name;
 
 /// How events are set apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,22 +31,23 @@ const SSE_RETRY: &[u8] = b"retry: 1000\n";
 pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Result<Response, Problem> {
     let mut parameters = call.parameters()?;
     let name = parameters.take("name")?;
-    let start = read_start(call.request.headers(), &mut parameters, name.is_some())?;
+    let start = read_start(call.request.headers(), &mut parameters)?;
     let filter = parameters.take_filter()?;
     let is_grouped = parameters.take_flag("grouped")?;
     let wants_status = parameters.take_flag("status_changes")?;
     let known: Vec<&str> =
         ["cursor", "from", "grouped", "name", "status_changes"].into_iter().chain(FILTER_KEYS).collect();
     parameters.finish(&known)?;
-    let start = match name {
-        // A reader that comes back to the same node says itself what it heard last.
-        Some(name) if !is_of(&start, call.api.shared.hub.store_id()) => {
-            check_name(&name)?;
-            call.service().open_reader(&call.caller, name, start).await?
+    let (hub, clearance) = (&call.api.shared.hub, call.caller.clearance());
+    let (subscription, changed) = match name {
+        Some(name) => {
+            let opened = call.service().open_subscription(&call.caller, checked_name(&name)?, start).await?;
+            let subscription = hub.subscribe(&opened.start, filter.with(&opened.filter)?, clearance)?;
+            // Which alert stands for an item follows from the order of the stream.
+            (if is_grouped { subscription } else { subscription.flash_first() }, opened.changed)
         }
-        _ => start,
+        None => (hub.subscribe(&start, filter, clearance)?, std::future::pending().boxed()),
     };
-    let subscription = call.api.shared.hub.subscribe(&start, filter, call.caller.clearance())?;
     let subscription = if is_grouped { subscription.once_per_item() } else { subscription };
     let subscription = if wants_status { subscription.with_node_changes() } else { subscription };
     let follower = Follower { subscription, framing, is_new: framing == Framing::Sse };
@@ -54,7 +55,8 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
         let piece = follower.next_piece().await?;
         Some((Ok::<_, std::convert::Infallible>(piece), follower))
     });
-    let mut response = Response::new(Body::from_stream(pieces.take_until(call.caller.clone().dismissed())));
+    let mut response =
+        Response::new(Body::from_stream(pieces.take_until(changed).take_until(call.caller.clone().dismissed())));
     let content_type = match framing {
         Framing::Sse => "text/event-stream",
         Framing::Lines => "application/x-ndjson",
@@ -67,21 +69,13 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
     Ok(response)
 }
 
-/// Whether a start is a place in this store.
-fn is_of(start: &Start, ours: StoreId) -> bool {
-    matches!(start, Start::After(ResumePoint::Cursor(cursor)) if cursor.store == ours)
-}
-
 /// Where to begin: the header wins, because a browser that reconnects repeats the address it began with. What it sends
 /// there is never refused, because it would not come again after that.
-fn read_start(headers: &HeaderMap, parameters: &mut Parameters, is_named: bool) -> Result<Start, Problem> {
+fn read_start(headers: &HeaderMap, parameters: &mut Parameters) -> Result<Start, Problem> {
     let from = parameters.take("from")?;
     let cursor = parameters.take("cursor")?;
     if from.is_some() && cursor.is_some() {
         return Err(Problem::parameter("from", "from and cursor cannot be given together"));
-    }
-    if is_named && cursor.is_some() {
-        return Err(Problem::parameter("name", "name and cursor cannot be given together: the name has a cursor"));
     }
     if let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) {
         let last = String::from_utf8_lossy(last.as_bytes());

@@ -32,7 +32,7 @@ mod kev;
 mod label;
 mod misp;
 mod ndjson;
-mod patterns;
+pub(crate) mod patterns;
 mod sectors;
 mod stix;
 mod text;

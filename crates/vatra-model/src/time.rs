@@ -38,6 +38,12 @@ pub const WALL_MS_MAX: u64 = 253_402_300_799_999;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 impl WallMs {
+    /// So many milliseconds later.
+    #[must_use]
+    pub fn plus(self, ms: u64) -> WallMs {
+        WallMs(self.0.saturating_add(ms))
+    }
+
     /// Parses RFC 3339; times before 1970 and after 9999 are refused.
     #[must_use]
     pub fn parse(text: &str) -> Option<WallMs> {

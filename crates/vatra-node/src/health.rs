@@ -12,6 +12,7 @@ pub mod metrics;
 mod others;
 mod roster;
 mod sealing;
+mod sinks;
 mod stopped;
 
 pub(crate) use self::facts::{
@@ -40,6 +41,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     others::judge(facts, &mut found);
     roster::judge(facts, &mut found);
     sealing::judge(&facts.sealing, &mut found);
+    sinks::judge(&facts.subscriptions, &mut found);
     if facts.lacks_site_quorum && !facts.is_settling() {
         let what = "this node reaches no majority of its site: alerts go on, but claims and named readers are refused";
         let remedy = "start the site's other nodes; revoke one that is gone for good with `vatra node revoke`";

@@ -1,5 +1,6 @@
 //! The node as the API sees it: writes go to the driver, reads to snapshots of the store.
 
+mod archive;
 mod audiences;
 mod bundles;
 mod desk;
@@ -12,19 +13,22 @@ mod reach;
 pub(crate) mod recent;
 mod reports;
 mod roster;
+mod sinks;
 mod site;
 pub(crate) mod source;
+mod subscriptions;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::PoisonError;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    AudienceStatus, BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller, CharterStatus,
-    Claim, ClaimOrder, ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty, HistoryItem,
-    HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery, MeshStatus,
-    NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Reader, Readiness, Receipt,
-    Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
+    Archive, AudienceStatus, BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller,
+    CharterStatus, Claim, ClaimOrder, ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty,
+    HistoryItem, HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery,
+    MeshStatus, NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Readiness,
+    Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
 };
 use vatra_mesh::Mesh;
 use vatra_model::charter::CharterMember;
@@ -32,10 +36,10 @@ use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, ContactPatch, Pat
 use vatra_model::schema::alert_parts::TimelineEntry;
 use vatra_model::schema::words::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
-use vatra_site::{Command, Outcome, Place};
+use vatra_site::{Command, Outcome};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
-use vatra_stream::{Cursor, Start, StoreId};
+use vatra_stream::StoreId;
 
 use self::audiences::check_clearance;
 use crate::bundles::Bundles;
@@ -72,8 +76,10 @@ struct Inner {
     config: watch::Receiver<Arc<NodeConfig>>,
     reloads: mpsc::Sender<ReloadReply>,
     room: Semaphore,
-    /// How far named readers have come.
+    /// How far named subscriptions have come.
     places: Places,
+    /// The generation in which each was last opened here.
+    opened: Mutex<BTreeMap<String, u64>>,
     store_id: StoreId,
     bundles: Arc<Bundles>,
 }
@@ -114,6 +120,7 @@ impl NodeService {
             member: config.member,
             room: Semaphore::new(OPS_WAITING_MAX),
             places: Places::default(),
+            opened: Mutex::default(),
             store_id: node.store_id,
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
             config: running,
@@ -350,25 +357,8 @@ impl Service for NodeService {
         self.inner.claims(clearance)
     }
 
-    fn readers(&self) -> Vec<Reader> {
-        let reader = |(name, place): (&String, &Place)| Reader {
-            name: name.clone(),
-            cursor: place.cursor.clone(),
-            at: place.at,
-        };
-        self.inner.shared.site.read(|state| state.readers.iter().map(reader).collect())
-    }
-
-    async fn open_reader(&self, caller: &Caller, name: String, start: Start) -> Result<Start, Refusal> {
-        self.open(caller, name, start).await
-    }
-
-    async fn acknowledge(&self, caller: &Caller, name: String, cursor: Cursor) -> Result<Reader, Refusal> {
-        self.note_place(caller, name, cursor).await
-    }
-
-    async fn remove_reader(&self, name: String) -> Result<Reader, Refusal> {
-        self.forget_reader(name).await
+    fn archive(&self) -> Arc<dyn Archive> {
+        self.inner.clone()
     }
 
     async fn reach(&self, id: RecordId) -> Result<Reach, Refusal> {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use vatra_model::schema::words::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, WallMs};
 use vatra_store::PAGE_ROWS_MAX;
@@ -29,8 +30,13 @@ pub struct ListRow {
     pub record: RecordId,
     /// What filters see of it.
     pub summary: Summary,
+    /// The time of its last change on a scale on which every position has a millisecond of its own: never behind the clock,
+    /// ahead of it after a burst. Clients of TAXII page by it.
+    pub added: WallMs,
+    /// The most open label that it ever had.
+    pub lowest_tlp: Tlp,
     /// It is shown no longer.
-    is_hidden: bool,
+    pub is_hidden: bool,
 }
 
 /// All records that have a view.
@@ -38,6 +44,8 @@ pub struct ListRow {
 pub struct Listing {
     rows: Vec<ListRow>,
     places: HashMap<RecordId, usize>,
+    /// What is added to a position for [`ListRow::added`]; it only grows.
+    offset_ms: u64,
 }
 
 impl Listing {
@@ -55,7 +63,11 @@ impl Listing {
             for damage in &page.damaged {
                 tracing::error!(%damage, "a stream row is damaged; run `vatra fsck`");
             }
-            for row in page.rows.iter().map(|row| views.origins.unmasked(*row)).filter(|row| !is_masked(row)) {
+            for row in page.rows.iter().map(|row| views.origins.unmasked(*row)) {
+                listing.added(row.position, row.received);
+                if is_masked(&row) {
+                    continue;
+                }
                 let summary = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
                 listing.note(row.record, row.position, row.received, summary);
                 // What is past the end of its log, or beside a log, and cannot be read was taken back without a word.
@@ -88,17 +100,38 @@ impl Listing {
         Ok(listing)
     }
 
-    /// A record was created or changed at a position.
+    fn added(&mut self, position: Position, at: WallMs) -> WallMs {
+        self.offset_ms = self.offset_ms.max(at.0.saturating_sub(position.0));
+        WallMs(self.offset_ms.saturating_add(position.0))
+    }
+
+    /// All rows, hidden ones too.
+    pub fn all(&self) -> &[ListRow] {
+        &self.rows
+    }
+
+    /// A record was created or changed at a position. Positions come in order.
     pub fn note(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
+        let added = self.added(position, at);
         match self.places.get(&record) {
             Some(&place) => {
                 let row = &mut self.rows[place];
+                (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
                 (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
             }
             None => {
                 self.places.insert(record, self.rows.len());
                 let (created, latest, latest_at, is_hidden) = (position, position, at, false);
-                self.rows.push(ListRow { created, latest, latest_at, record, summary, is_hidden });
+                self.rows.push(ListRow {
+                    created,
+                    latest,
+                    latest_at,
+                    record,
+                    summary,
+                    added,
+                    lowest_tlp: summary.tlp,
+                    is_hidden,
+                });
             }
         }
     }

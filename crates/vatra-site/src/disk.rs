@@ -52,6 +52,11 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
+    /// The last entry of the log.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id)
+    }
+
     pub(crate) fn read(rows: Vec<Row>) -> Result<Stored, DecodeError> {
         let mut stored = Stored::default();
         for (key, value) in rows {

@@ -4,7 +4,7 @@
 //! the smallest key does. So a node whose siblings are away waits for them: two groups could give one alert to two people.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
@@ -132,6 +132,8 @@ impl Keeper {
             }
         };
         let agreed = self.shared.agreed.clone();
+        *agreed.recovered.write().unwrap_or_else(PoisonError::into_inner) =
+            stored.last().zip(stored.state().ok().map(|state| state.subscriptions));
         let machine = Machine::new(host.clone(), agreed, stored.snapshot.clone()).map_err(|error| error.to_string())?;
         let log = LogStore::new(host.clone(), stored);
         let network = Network(self.shared.questions.clone());

@@ -20,5 +20,6 @@ mod tests;
 pub use self::disk::{Row, RowChange};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{
-    CLAIM_MS, CLAIMS_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, PLACE_BYTES_MAX, Place, READERS_MAX, SiteState,
+    CLAIM_MS, CLAIMS_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, PLACE_BYTES_MAX, Place, REPORT_BYTES_MAX,
+    SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SiteState, Subscription, SubscriptionChange,
 };

@@ -1,5 +1,6 @@
 //! The group's state as openraft applies it, and as it is saved.
 
+use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use vatra_model::codec;
 
+use crate::Subscription;
 use crate::disk::{SNAPSHOT, write};
 use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
 use crate::site::Host;
@@ -35,6 +37,10 @@ pub(crate) struct Agreed {
     pub(crate) state: RwLock<SiteState>,
     /// Counts up when somebody else has an alert than before.
     pub(crate) claims: watch::Sender<u64>,
+    /// Tells when a subscription comes, goes or gets a new generation.
+    pub(crate) subscriptions: watch::Sender<()>,
+    /// The subscriptions as of the log's last entry at the start, until that is applied again, which takes a quorum.
+    pub(crate) recovered: RwLock<Option<(LogId, BTreeMap<String, Subscription>)>>,
 }
 
 impl Agreed {
@@ -42,14 +48,31 @@ impl Agreed {
         read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn applied(&self, to: Option<LogId>) {
+        if self
+            .recovered
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take_if(|(last, _)| Some(*last) <= to)
+            .is_some()
+        {
+            self.subscriptions.send_replace(());
+        }
+    }
+
     pub(crate) fn replace(&self, state: SiteState) {
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        self.subscriptions.send_replace(());
         self.claims.send_modify(|count| *count += 1);
     }
 
     fn apply(&self, command: Command) -> Outcome {
+        let is_of_subscriptions = matches!(command, Command::Subscribe { .. } | Command::Change { .. });
         let is_of_claims = matches!(command, Command::Claim { .. } | Command::Release { .. });
         let outcome = self.state.write().unwrap_or_else(PoisonError::into_inner).apply(command);
+        if is_of_subscriptions {
+            self.subscriptions.send_replace(());
+        }
         if is_of_claims {
             self.claims.send_modify(|count| *count += 1);
         }
@@ -132,6 +155,7 @@ impl RaftStateMachine<Types> for Machine {
                 }
             });
         }
+        self.agreed.applied(self.applied);
         Ok(outcomes)
     }
 
@@ -163,6 +187,7 @@ impl RaftStateMachine<Types> for Machine {
         save(&*self.host, &self.saved, saved).await?;
         (self.applied, self.members) = (meta.last_log_id, meta.last_membership.clone());
         self.agreed.replace(state);
+        self.agreed.applied(self.applied);
         Ok(())
     }
 

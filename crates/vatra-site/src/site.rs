@@ -1,5 +1,6 @@
 //! A node's part in its site, as the rest of the node uses it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use vatra_model::{Incarnation, NodeKey, WallMs, codec};
 
+use crate::Subscription;
 use crate::disk::{Row, RowChange};
 use crate::keeper::Keeper;
 use crate::machine::Agreed;
@@ -273,6 +275,24 @@ impl Site {
         let voters = members.iter().filter(|(_, votes)| *votes);
         let has_quorum = voters.clone().filter(|(key, _)| is_linked(*key)).count() * 2 > voters.count();
         GroupStatus { members, leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum), has_quorum }
+    }
+
+    /// Reads the subscriptions. A node that has started without a quorum knows them from its own log.
+    pub fn subscriptions<T>(&self, read: impl FnOnce(&BTreeMap<String, Subscription>) -> T) -> T {
+        match &*self.shared.agreed.recovered.read().unwrap_or_else(PoisonError::into_inner) {
+            Some((_, recovered)) => read(recovered),
+            None => self.read(|state| read(&state.subscriptions)),
+        }
+    }
+
+    /// Tells when a subscription comes, goes or gets a new generation.
+    pub fn subscription_changes(&self) -> watch::Receiver<()> {
+        self.shared.agreed.subscriptions.subscribe()
+    }
+
+    /// Whether this node has the smallest key of those that it is linked with: one to act while there is no leader.
+    pub fn is_first_in_reach(&self) -> bool {
+        self.shared.host.siblings().iter().all(|sibling| !sibling.is_linked || self.shared.me < sibling.key)
     }
 
     /// Whether this is the only node of its site.

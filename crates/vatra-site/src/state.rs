@@ -9,8 +9,12 @@ use vatra_model::{RecordId, WallMs};
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
 /// Claims at a time.
 pub const CLAIMS_MAX: usize = 5_000;
-/// Named readers.
-pub const READERS_MAX: usize = 100;
+/// Named subscriptions, sinks among them.
+pub const SUBSCRIPTIONS_MAX: usize = 100;
+/// Bytes of a subscription's settings.
+pub const SETTINGS_BYTES_MAX: usize = 6 * 1024;
+/// Bytes of what a sink reports with its place.
+pub const REPORT_BYTES_MAX: usize = 5 * 1024;
 /// Bytes of a name: of whoever claims, of a node, of a reader.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a place in the stream, in each of its two forms.
@@ -31,11 +35,39 @@ pub struct Claim {
     pub token: u64,
 }
 
-/// How far a named reader has come. Both texts mean nothing here.
+/// A subscription with a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    /// Its filter and who gets the events; the text means nothing here.
+    pub settings: String,
+    /// Why nothing is delivered, if that is so.
+    pub paused: Option<String>,
+    /// Grows with every change. Whoever delivers starts anew then, and what it acknowledges from before does not count.
+    pub generation: u64,
+    /// How far it has come.
+    pub place: Place,
+    /// What a sink said last of its failures; the text means nothing here.
+    pub report: String,
+}
+
+/// What can be done to a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SubscriptionChange {
+    /// It gets other settings and keeps its place.
+    Settings(String),
+    /// It pauses for a reason, or goes on.
+    Paused(Option<String>),
+    /// It goes on at another place.
+    Place(Place),
+    /// It forgets what it has reported.
+    ClearReport,
+    /// It ends.
+    Remove,
+}
+
+/// How far a subscription has come. Both texts mean nothing here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The name of the API token that reads under this name; no other moves the place.
-    pub owner: String,
     /// A cursor of the node at which it read last.
     pub cursor: String,
     /// The same or an earlier place as every node understands it.
@@ -68,12 +100,12 @@ pub enum Command {
     },
     /// Lets go of an alert, if the claim is still that one.
     Release { alert: RecordId, token: u64 },
-    /// Asks where a reader goes on; a new one begins at a place.
-    OpenReader { name: String, begin: Place },
-    /// A reader has everything up to a place.
-    Acknowledge { name: String, place: Place },
-    /// Forgets a reader.
-    RemoveReader { name: String },
+    /// Adds a subscription, unless there is one of this name.
+    Subscribe { name: String, new: Box<Subscription> },
+    /// A subscriber has everything up to a place.
+    Acknowledge { name: String, generation: u64, place: Place, report: String },
+    /// Changes a subscription.
+    Change { name: String, change: SubscriptionChange },
 }
 
 /// What became of a command.
@@ -88,8 +120,8 @@ pub enum Outcome {
     Claimed(Claim),
     /// Somebody else has it.
     Held(Claim),
-    /// The reader goes on here.
-    Place(Place),
+    /// The subscription as it is now, or was before it ended.
+    Subscription(Box<Subscription>),
     /// There is no such claim or reader, or no longer.
     Unknown,
     /// There are as many as there may be.
@@ -105,8 +137,9 @@ pub struct SiteState {
     pub next_serials: BTreeMap<u16, u64>,
     /// Who has what; a claim may have run out.
     pub claims: BTreeMap<RecordId, Claim>,
-    /// How far named readers have come.
-    pub readers: BTreeMap<String, Place>,
+    /// Subscriptions by name.
+    pub subscriptions: BTreeMap<String, Subscription>,
+    last_generation: u64,
     last_token: u64,
 }
 
@@ -135,24 +168,42 @@ impl SiteState {
                 let is_held = self.claims.get(&alert).is_some_and(|claim| claim.token == token);
                 if is_held && self.claims.remove(&alert).is_some() { Outcome::Done } else { Outcome::Unknown }
             }
-            Command::OpenReader { name, begin } => {
-                if !self.readers.contains_key(&name) && self.readers.len() >= READERS_MAX {
-                    return Outcome::Full { limit: READERS_MAX };
+            Command::Subscribe { name, new } => {
+                if !self.subscriptions.contains_key(&name) && self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+                    return Outcome::Full { limit: SUBSCRIPTIONS_MAX };
                 }
-                Outcome::Place(self.readers.entry(name).or_insert(begin).clone())
+                self.last_generation = (self.last_generation + 1).max(new.generation);
+                let new = Subscription { generation: self.last_generation, ..*new };
+                Outcome::Subscription(Box::new(self.subscriptions.entry(name).or_insert(new).clone()))
             }
-            Command::Acknowledge { name, place } => {
-                let Some(reader) = self.readers.get_mut(&name) else { return Outcome::Unknown };
+            Command::Acknowledge { name, generation, place, report } => {
+                let Some(known) = self.subscriptions.get_mut(&name).filter(|known| known.generation == generation)
+                else {
+                    return Outcome::Unknown;
+                };
                 // An earlier place that every node understands is better than none.
-                let portable = place.portable.or_else(|| reader.portable.take());
-                *reader = Place { portable, ..place };
-                Outcome::Done
+                let portable = place.portable.or_else(|| known.place.portable.take());
+                (known.place, known.report) = (Place { portable, ..place }, report);
+                Outcome::Subscription(Box::new(known.clone()))
             }
-            Command::RemoveReader { name } => match self.readers.remove(&name) {
-                Some(_) => Outcome::Done,
-                None => Outcome::Unknown,
-            },
+            Command::Change { name, change } => {
+                self.change(name, change).map_or(Outcome::Unknown, |changed| Outcome::Subscription(Box::new(changed)))
+            }
         }
+    }
+
+    fn change(&mut self, name: String, change: SubscriptionChange) -> Option<Subscription> {
+        let known = self.subscriptions.get_mut(&name)?;
+        match change {
+            SubscriptionChange::Settings(settings) => known.settings = settings,
+            SubscriptionChange::Paused(reason) => known.paused = reason,
+            SubscriptionChange::Place(place) => known.place = place,
+            SubscriptionChange::ClearReport => known.report.clear(),
+            SubscriptionChange::Remove => return self.subscriptions.remove(&name),
+        }
+        self.last_generation += 1;
+        known.generation = self.last_generation;
+        Some(known.clone())
     }
 
     fn take(&mut self, alert: RecordId, by: String, node: String, at: WallMs, takes_over: Option<u64>) -> Outcome {
@@ -187,8 +238,9 @@ impl SiteState {
             // As of its last renewal, so that it ends when it would have.
             Command::Claim { alert, by, node, at: WallMs(until.0.saturating_sub(CLAIM_MS)), takes_over: None }
         });
-        let readers = self.readers.into_iter().map(|(name, begin)| Command::OpenReader { name, begin });
-        serials.chain(claims).chain(readers).collect()
+        let subscriptions =
+            self.subscriptions.into_iter().map(|(name, known)| Command::Subscribe { name, new: Box::new(known) });
+        serials.chain(claims).chain(subscriptions).collect()
     }
 }
 
@@ -243,21 +295,28 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_goes_on_where_it_was() {
+    fn a_subscription_goes_on_where_it_was_and_a_late_acknowledgement_undoes_no_replay() {
         let mut state = SiteState::default();
         let place = |cursor: &str, portable: Option<&str>| Place {
-            owner: "siem".into(),
             cursor: cursor.into(),
             portable: portable.map(str::to_owned),
             at: WallMs(1),
         };
-        let open = |begin| Command::OpenReader { name: "siem".into(), begin };
-        assert_eq!(state.apply(open(place("a.5", Some("p5")))), Outcome::Place(place("a.5", Some("p5"))));
-        let acknowledge = |place| Command::Acknowledge { name: "siem".into(), place };
-        assert_eq!(state.apply(acknowledge(place("a.9", None))), Outcome::Done);
-        assert_eq!(state.apply(open(place("b.1", None))), Outcome::Place(place("a.9", Some("p5"))));
-        assert_eq!(state.apply(Command::RemoveReader { name: "siem".into() }), Outcome::Done);
+        let subscribe = |place| Command::Subscribe {
+            name: "siem".into(),
+            new: Box::new(Subscription { place, ..Subscription::default() }),
+        };
+        let acknowledge =
+            |place| Command::Acknowledge { name: "siem".into(), generation: 1, place, report: String::new() };
+        for command in
+            [subscribe(place("a.5", Some("p5"))), acknowledge(place("a.9", None)), subscribe(place("b.1", None))]
+        {
+            state.apply(command);
+        }
+        assert_eq!(state.subscriptions["siem"].place, place("a.9", Some("p5")));
+        state.apply(Command::Change { name: "siem".into(), change: SubscriptionChange::Place(place("a.0", None)) });
         assert_eq!(state.apply(acknowledge(place("a.10", None))), Outcome::Unknown);
+        assert_eq!(state.subscriptions["siem"].place, place("a.0", None));
     }
 
     #[test]
@@ -265,12 +324,14 @@ mod tests {
         let (mut old, mut new) = (SiteState::default(), SiteState::default());
         old.apply(Command::LeaseSerials { year: 2026, count: 142, from: 0 });
         old.apply(claim("olena", 1_000, None));
-        let begin = Place { owner: "siem".into(), cursor: "a.5".into(), portable: None, at: WallMs(1) };
-        old.apply(Command::OpenReader { name: "siem".into(), begin });
+        old.apply(Command::Subscribe { name: "siem".into(), new: Box::default() });
         for command in old.clone().into_commands() {
             new.apply(command);
         }
-        assert_eq!((new.next_serials, new.claims, new.readers), (old.next_serials, old.claims, old.readers));
+        assert_eq!(
+            (new.next_serials, new.claims, new.subscriptions),
+            (old.next_serials, old.claims, old.subscriptions)
+        );
     }
 
     #[test]
@@ -284,15 +345,12 @@ mod tests {
             assert_eq!(matches!(outcome, Outcome::Claimed(_)), number < CLAIMS_MAX, "{number}: {outcome:?}");
         }
         let text = "x".repeat(PLACE_BYTES_MAX);
-        for number in 0..=READERS_MAX {
-            let begin = Place {
-                owner: "siem".into(),
-                cursor: name(0),
-                portable: Some(text.clone()),
-                at: WallMs(1_800_000_000_000),
-            };
-            let outcome = state.apply(Command::OpenReader { name: name(number), begin });
-            assert_eq!(matches!(outcome, Outcome::Place(_)), number < READERS_MAX, "{number}");
+        for number in 0..=SUBSCRIPTIONS_MAX {
+            let place = Place { cursor: name(0), portable: Some(text.clone()), at: WallMs(1_800_000_000_000) };
+            let (settings, report) = ("x".repeat(SETTINGS_BYTES_MAX), "x".repeat(REPORT_BYTES_MAX));
+            let new = Box::new(Subscription { settings, paused: Some(name(0)), generation: 0, place, report });
+            let outcome = state.apply(Command::Subscribe { name: name(number), new });
+            assert_eq!(matches!(outcome, Outcome::Subscription(_)), number < SUBSCRIPTIONS_MAX, "{number}");
         }
         assert!(codec::encode_serde(&state).len() < FRAME_INFLATED_BYTES_MAX / 8 * 7);
     }

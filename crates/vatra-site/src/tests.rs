@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
 
-use crate::{Command, Host, NoMajority, Outcome, Place, Row, RowChange, Sibling, Site, StoreHistory};
+use crate::{Command, Host, NoMajority, Outcome, Row, RowChange, Sibling, Site, StoreHistory};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -227,10 +227,9 @@ async fn what_two_nodes_agreed_on_survives_the_loss_of_either() {
     until("the second has joined", || two.status().members.len() == 2).await;
     assert_eq!(voters(&one), 1, "a second vote would only add a way to fail");
     agree(&two, &claim(1, "olena")).await;
-    let begin = Place { owner: "siem".into(), cursor: "a.1".into(), portable: None, at: WallMs(1) };
-    agree(&two, &Command::OpenReader { name: "siem".into(), begin }).await;
+    agree(&two, &Command::Subscribe { name: "siem".into(), new: Box::default() }).await;
 
-    until("the second has heard of it", || two.read(|state| state.readers.len() == 1)).await;
+    until("the second has heard of it", || two.read(|state| state.subscriptions.len() == 1)).await;
 
     // The one that votes is gone for good, and its key is revoked.
     one.stop().await;
@@ -238,7 +237,7 @@ async fn what_two_nodes_agreed_on_survives_the_loss_of_either() {
     assert_eq!(two.write(lease(1)).await, Err(NoMajority));
     lock(&world.revoked).insert(key(1));
     assert_eq!(agree(&two, &lease(1)).await.0, Outcome::Serials { first: 143 });
-    assert!(two.read(|state| state.claims.len() == 1 && state.readers.len() == 1));
+    assert!(two.read(|state| state.claims.len() == 1 && state.subscriptions.len() == 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -240,6 +240,14 @@ impl EncodedEvent {
         self.has_left
     }
 
+    /// Whether the change made the alert graver, ended it, or may have brought it to new readers.
+    pub fn is_news(&self) -> bool {
+        let Some(now) = &self.summary else { return true };
+        let is_graver = |then: &Summary| then.severity < now.severity || then.class > now.class;
+        let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
+        self.earlier().any(|then| is_graver(then) || is_wider(then) || then.status != now.status)
+    }
+
     /// Whether the change has lost its effect since.
     pub(crate) fn is_void(&self) -> bool {
         self.is_void

@@ -158,6 +158,18 @@ impl Filter {
         Ok(filter)
     }
 
+    /// Adds conditions that are written `name=value`.
+    ///
+    /// # Errors
+    /// The first that cannot be read.
+    pub fn with(mut self, conditions: &[String]) -> Result<Filter, FilterError> {
+        for condition in conditions {
+            let (name, value) = condition.split_once('=').unwrap_or((condition, ""));
+            self.add(name, value)?;
+        }
+        Ok(self)
+    }
+
     /// Adds one condition.
     ///
     /// # Errors

@@ -36,7 +36,7 @@ impl Interest {
         event.summary().is_some_and(|now| self.fits(now)) || event.earlier().any(|earlier| self.fits(earlier))
     }
 
-    fn fits(&self, summary: &Summary) -> bool {
+    pub(crate) fn fits(&self, summary: &Summary) -> bool {
         self.is_readable(summary) && self.filter.matches_summary(summary)
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
-use vatra_model::view::ItemTag;
-use vatra_model::{LogId, Position};
+use vatra_model::view::{ItemTag, Summary};
+use vatra_model::{LogId, Position, RecordId};
 use vatra_store::ReadError;
 
 use crate::cursor::StoreId;
@@ -58,6 +58,27 @@ pub trait EventSource: Send + Sync + 'static {
     /// The store could not be read.
     fn in_force(&self, _item: ItemTag, _at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         Ok(Vec::new())
+    }
+
+    /// The events with which flash alerts that are in force, and wanted, were created after a position; `limit` at most, in order.
+    ///
+    /// # Errors
+    /// The store could not be read.
+    fn new_flash(
+        &self,
+        _after: Position,
+        _limit: usize,
+        _is_wanted: &dyn Fn(Position, &Summary) -> bool,
+    ) -> Result<Vec<StoredEvent>, ReadError> {
+        Ok(Vec::new())
+    }
+
+    /// The latest event of a record.
+    ///
+    /// # Errors
+    /// The store could not be read.
+    fn latest(&self, _record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
+        Ok(None)
     }
 
     /// Where in the stream up to a position the events are that somebody has not heard who has so many entries of each log:

@@ -1,5 +1,6 @@
 //! One subscriber's way through the stream.
 
+mod out_of_turn;
 mod unheard;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -7,7 +8,7 @@ use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
@@ -146,6 +147,10 @@ pub struct Subscription {
     unheard: Unheard,
     /// What changes about the node, for a reader that wants to know, and what it was told last.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
+    /// Flash alerts that overtake the rest, for a reader that wants that.
+    overtaking: Option<out_of_turn::Overtaking>,
+    /// A reader that stays away for longer is cut off.
+    lag_after: Duration,
     is_over: bool,
 }
 
@@ -158,6 +163,8 @@ impl Subscription {
         interest: Interest,
     ) -> Subscription {
         Subscription {
+            overtaking: None,
+            lag_after: shared.config.lag_after,
             shared,
             number,
             interest: Arc::new(interest),
@@ -202,6 +209,12 @@ impl Subscription {
         self
     }
 
+    /// The reader may take as long as it needs: it holds no connection.
+    pub fn never_cut_off(mut self) -> Subscription {
+        self.lag_after = Duration::MAX;
+        self
+    }
+
     /// The next item; waits for it. `None` after the last one, or when the hub was closed.
     ///
     /// # Errors
@@ -212,6 +225,7 @@ impl Subscription {
         }
         self.find_unheard().await.inspect_err(|_| self.is_over = true)?;
         while !self.is_over {
+            self.overtake().await;
             if self.looks_for_others {
                 self.add_others().await;
             }
@@ -239,7 +253,7 @@ impl Subscription {
 
     /// Whether the reader stayed away too long from something that waits for it.
     fn was_too_slow(&mut self) -> bool {
-        let stayed_away = self.given_at.take().is_some_and(|at| at.elapsed() > self.shared.config.lag_after);
+        let stayed_away = self.given_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
         stayed_away && !self.is_over && self.last() > self.at
     }
 
@@ -368,7 +382,7 @@ impl Subscription {
         self.looks_for_others = self.items.is_some();
         let mut bytes = 0;
         for event in events {
-            if !self.unheard.has(event.position()) {
+            if !self.unheard.has(event.position()) || self.has_overtaken(event.position()) {
                 continue;
             }
             let Some(event) = self.interest.answer(event) else { continue };

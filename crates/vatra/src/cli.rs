@@ -16,6 +16,7 @@ mod doctor;
 mod duty;
 mod fields;
 mod fsck;
+mod inbox;
 mod input;
 mod join;
 mod lab;
@@ -28,7 +29,9 @@ mod print;
 mod reload;
 mod sealing_keys;
 mod shell;
+mod sink;
 mod status;
+mod subscription;
 mod tail;
 mod target;
 mod token;
@@ -71,6 +74,15 @@ enum Command {
     Console(console::ConsoleArgs),
     /// Follow what a node stores, as it stores it.
     Tail(tail::TailArgs),
+    /// Keep the site's named subscriptions: list, pause and replay them.
+    #[command(subcommand)]
+    Subscription(subscription::SubscriptionCommand),
+    /// Have the site deliver events to a webhook, syslog, NATS JetStream or e-mail.
+    #[command(subcommand)]
+    Sink(sink::SinkCommand),
+    /// Release or reject what tools have submitted over TAXII.
+    #[command(subcommand)]
+    Inbox(inbox::InboxCommand),
     /// Show how a node is: members and since when they are linked or not, lag, forks, store, digest.
     Status,
     /// Say what is wrong with a node, running or stopped, and what to do.
@@ -131,6 +143,9 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Duty(args) => duty::run(&args, &target, &mut out)?,
         Command::Console(args) => console::run(&args, &target, &mut out)?,
         Command::Tail(args) => tail::run(&args, &target, &mut out)?,
+        Command::Subscription(command) => subscription::run(command, &target.connect()?, &mut out)?,
+        Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
+        Command::Inbox(command) => inbox::run(command, &target.connect()?, &mut out)?,
         Command::Status => status::status(&target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,
         Command::Digest => status::digest(&target, &mut out)?,

@@ -9,8 +9,36 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use crate::NamedSubscription;
 use crate::members::Standing;
 use crate::status::Status;
+
+/// How the site's sinks are.
+pub(crate) fn of_sinks(subscriptions: Vec<NamedSubscription>) -> Registry {
+    let mut registry = Registry::with_prefix("vatra_sink");
+    let gauges = [
+        ("failing", "Whether a sink's receiver takes nothing"),
+        ("paused", "Whether a sink is paused"),
+        ("dead_letters", "Records that a sink's receiver refused"),
+    ];
+    let families = gauges.map(|(name, help)| {
+        let family = Family::<[(&str, String); 1], Gauge>::default();
+        registry.register(name, help, family.clone());
+        family
+    });
+    for NamedSubscription { name, sink, paused, .. } in subscriptions {
+        let Some(sink) = sink else { continue };
+        let values = [
+            sink.failing.is_some().into(),
+            paused.is_some().into(),
+            i64::try_from(sink.dead_letters.len()).unwrap_or(i64::MAX),
+        ];
+        for (family, value) in families.iter().zip(values) {
+            family.get_or_create(&[("sink", name.clone())]).set(value);
+        }
+    }
+    registry
+}
 
 /// A format of metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

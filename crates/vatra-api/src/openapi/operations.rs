@@ -21,16 +21,19 @@ use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
 use crate::claims::{Claim, ClaimBody, Claims, Released};
 use crate::desk::{CharterStatus, Duty, Me, MeshStatus};
 use crate::doctor::Diagnosis;
+use crate::inbox::{Drafts, RejectBody, ReleaseBody, Submission, Submissions};
 use crate::indicators::{IndicatorCursorText, Indicators};
 use crate::limits::{BODY_BYTES_MAX, BULK_BODY_BYTES_MAX, BULK_LINES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::links::CutBody;
 use crate::login::{LoginBody, LoginCode, LoginToken};
 use crate::logs::Logs;
 use crate::members::Reach;
-use crate::readers::{AcknowledgeBody, READER_NAME_BYTES_MAX, Reader, Readers};
 use crate::reload::Reloaded;
 use crate::routes::{Operation, Route};
 use crate::service::{HistoryItem, Receipt};
+use crate::subscriptions::{
+    AcknowledgeBody, NAME_BYTES_MAX, NamedSubscription, ReplayBody, SubscriptionList, SubscriptionOrder,
+};
 
 const NDJSON: &str = "application/x-ndjson";
 
@@ -55,7 +58,10 @@ impl Described {
             described.parameter("path", "member", "The member's code", schemas.request::<MemberCode>());
         }
         if route.path.contains("{name}") {
-            described.parameter("path", "name", "The reader's name", reader_name());
+            described.parameter("path", "name", "The subscription's name", subscription_name());
+        }
+        if route.path.contains("{submission}") {
+            described.parameter("path", "submission", "Its id", json!({"type": "string", "format": "uuid"}));
         }
         described.describe(route.operation, schemas);
         described
@@ -193,12 +199,18 @@ impl Described {
     fn describe_of_node(&mut self, operation: Operation, schemas: &mut Schemas) {
         let text = json!({"type": "string"});
         match operation {
-            Operation::ListReaders => self.ok_json::<Readers>(schemas),
-            Operation::AcknowledgeStream => {
-                self.json_body::<AcknowledgeBody>(schemas, None);
-                self.ok_json::<Reader>(schemas);
-            }
-            Operation::RemoveReader => self.ok_json::<Reader>(schemas),
+            Operation::ListSubscriptions => self.ok_json::<SubscriptionList>(schemas),
+            Operation::PutSubscription => self.exchange::<SubscriptionOrder, NamedSubscription>(schemas),
+            Operation::AcknowledgeStream => self.exchange::<AcknowledgeBody, NamedSubscription>(schemas),
+            Operation::ReplaySubscription => self.exchange::<ReplayBody, NamedSubscription>(schemas),
+            Operation::PauseSubscription
+            | Operation::ResumeSubscription
+            | Operation::DiscardDeadLetters
+            | Operation::RemoveSubscription => self.ok_json::<NamedSubscription>(schemas),
+            Operation::ListSubmissions => self.ok_json::<Submissions>(schemas),
+            Operation::ReadSubmission => self.ok_json::<Drafts>(schemas),
+            Operation::ReleaseSubmission => self.exchange::<ReleaseBody, Submission>(schemas),
+            Operation::RejectSubmission => self.exchange::<RejectBody, Submission>(schemas),
             Operation::ReadStatus => self.ok_json::<StatusAnswer<'_>>(schemas),
             Operation::Diagnose => self.ok_json::<Diagnosis>(schemas),
             Operation::Reload => self.ok_json::<Reloaded>(schemas),
@@ -302,8 +314,9 @@ impl Described {
         self.parameter("query", "cursor", "Begin after this cursor", schemas.request::<CursorText>());
         let from = "Begin with the oldest event or with what comes from now on";
         self.parameter("query", "from", from, json!({"type": "string", "enum": ["start", "now"], "default": "now"}));
-        let name = "Go on where the reader of this name was, at whichever node of the site; a new one begins at `from`";
-        self.parameter("query", "name", name, reader_name());
+        let name =
+            "Go on where the subscription of this name was, at whichever node of the site; a new one begins at `from`";
+        self.parameter("query", "name", name, subscription_name());
         let last = "The last cursor that was seen; it wins over the parameters.";
         self.parameter("header", "Last-Event-ID", last, schemas.request::<CursorText>());
         let grouped = "Alerts of several owners about the same item are told once";
@@ -343,6 +356,11 @@ impl Described {
         }
     }
 
+    fn exchange<Body: JsonSchema, Answer: JsonSchema>(&mut self, schemas: &mut Schemas) {
+        self.json_body::<Body>(schemas, None);
+        self.ok_json::<Answer>(schemas);
+    }
+
     fn body_is_optional(&mut self) {
         if let Some(body) = &mut self.body {
             body["required"] = json!(false);
@@ -372,8 +390,8 @@ impl Described {
     }
 }
 
-fn reader_name() -> Value {
-    json!({"type": "string", "minLength": 1, "maxLength": READER_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"})
+fn subscription_name() -> Value {
+    json!({"type": "string", "minLength": 1, "maxLength": NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"})
 }
 
 fn page_limit() -> Value {

@@ -1,8 +1,9 @@
 //! A node in memory.
 
 mod desk;
+mod outputs;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use vatra_model::schema::words::Tlp;
 use vatra_model::view::{Summary, View, with_field};
 use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_store::ReadError;
-use vatra_stream::{Cursor, EventBatch, EventSource, EventType, Origin, Start, StoreId, StoredEvent};
+use vatra_stream::{EventBatch, EventSource, EventType, Origin, StoreId, StoredEvent};
 
 /// When it stored everything.
 const RECEIVED_AT: WallMs = WallMs(2);
@@ -55,7 +56,6 @@ pub(crate) struct Memory {
     /// Bytes that every view is made longer by.
     pub(crate) padding: AtomicUsize,
     claim: Mutex<Option<Claim>>,
-    readers: Mutex<BTreeMap<String, Reader>>,
 }
 
 impl Memory {
@@ -66,7 +66,6 @@ impl Memory {
             next_id: AtomicUsize::new(1),
             padding: AtomicUsize::new(0),
             claim: Mutex::default(),
-            readers: Mutex::default(),
         })
     }
 
@@ -456,28 +455,8 @@ impl Service for Node {
         claim.into_iter().map(|claim| ClaimedAlert { alert: RecordId([0; 16]), claim }).collect()
     }
 
-    fn readers(&self) -> Vec<Reader> {
-        self.0.readers.lock().unwrap().values().cloned().collect()
-    }
-
-    async fn open_reader(&self, _: &Caller, name: String, start: Start) -> Result<Start, Refusal> {
-        let mut readers = self.0.readers.lock().unwrap();
-        let begin =
-            Cursor { store: STORE, position: if start == Start::Now { *self.0.durable.borrow() } else { Position(0) } };
-        let reader = readers.entry(name.clone()).or_insert(Reader { name, cursor: begin.to_string(), at: WallMs(1) });
-        Ok(Start::After(reader.cursor.parse().unwrap()))
-    }
-
-    async fn acknowledge(&self, _: &Caller, name: String, cursor: Cursor) -> Result<Reader, Refusal> {
-        let mut readers = self.0.readers.lock().unwrap();
-        let reader = readers.get_mut(&name).ok_or_else(|| Refusal::new(RefusalKind::NotFound, "no such reader"))?;
-        reader.cursor = cursor.to_string();
-        Ok(reader.clone())
-    }
-
-    async fn remove_reader(&self, name: String) -> Result<Reader, Refusal> {
-        let reader = self.0.readers.lock().unwrap().remove(&name);
-        reader.ok_or_else(|| Refusal::new(RefusalKind::NotFound, "no such reader"))
+    fn archive(&self) -> Arc<dyn Archive> {
+        unreachable!("feeds are tried at real nodes")
     }
 
     async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, Refusal> {

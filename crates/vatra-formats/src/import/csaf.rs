@@ -181,7 +181,7 @@ impl<'a> Advisory<'a> {
             "critical" | "important" | "high" => Severity::Severe,
             "moderate" | "medium" => Severity::Moderate,
             "low" => Severity::Minor,
-            _ => Severity::Unknown,
+            ours => Severity::find(ours).unwrap_or(Severity::Unknown),
         }
     }
 

@@ -22,6 +22,7 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_parts::Reference;
 use vatra_model::schema::words::{AlertKind, Severity};
 
+use crate::ImportedItem;
 use crate::import::finding::Finding;
 use crate::import::json::{Fields, Items, elements, inner, scalar};
 use crate::import::label::Label;
@@ -51,6 +52,12 @@ impl Source for Reader<'_> {
     fn next_item(&mut self, left_out: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let Some((place, entry)) = self.entries.next() else { return self.end.take() };
         Some(match entry.event().and_then(|event| Ok((event_id(&event)?, event))) {
+            Ok((external_id, event)) if event.tags().ours("status") == Some("cancelled") => Imported {
+                place,
+                external_id,
+                source_modified: event.modified(),
+                result: Ok(ImportedItem::Withdrawn { reason: None }),
+            },
             Ok((external_id, event)) => {
                 let result = finding(&event, &external_id, self.defaults, left_out);
                 let result = result.and_then(|found| found.finish(self.defaults));
@@ -101,7 +108,8 @@ fn finding(
         }
         _ => problem,
     })?;
-    let mut found = Finding::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity(event), decision.tlp);
+    let severity = tags.ours("severity").and_then(Severity::find).unwrap_or_else(|| severity(event));
+    let mut found = Finding::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity, decision.tlp);
     let uuid = event.fields.text("uuid").unwrap_or_default().to_ascii_lowercase();
     found.title(&event.fields.text("info").map_or_else(|| format!("MISP event {uuid}"), |info| info.into_owned()));
     if let Some(note) = &decision.note {

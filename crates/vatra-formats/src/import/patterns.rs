@@ -218,7 +218,7 @@ fn address_type(value: &str) -> Option<&'static str> {
 }
 
 /// A STIX string literal (patterning section 9.3).
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 

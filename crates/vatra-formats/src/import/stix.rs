@@ -178,6 +178,11 @@ fn is_exercise(label: &str) -> bool {
 }
 
 fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
+    if let Some(named) =
+        object.texts("labels").iter().find_map(|label| AlertKind::find(label.strip_prefix("vatra:kind=")?))
+    {
+        return named;
+    }
     let types = object.texts("report_types");
     let says = |word: &str| kind == word || types.iter().any(|known| known == word);
     match kind {

@@ -65,6 +65,8 @@ pub(crate) struct Facts {
     pub lacks_site_quorum: bool,
     /// Its sealing keys, if it runs: those of a stopped node may be with its service manager.
     pub sealing: SealingFacts,
+    /// The site's named subscriptions, if it runs.
+    pub subscriptions: Vec<vatra_api::NamedSubscription>,
     /// Drills under way.
     pub cuts: Vec<CutStatus>,
     /// What is odd in the configuration.

@@ -133,6 +133,7 @@ fn facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Fact
             dir: config.dir,
         },
         sealing: SealingFacts::default(),
+        subscriptions: Vec::new(),
     }
 }
 

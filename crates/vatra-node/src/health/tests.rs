@@ -97,6 +97,7 @@ fn well() -> Facts {
         stamp: ago(5),
         contacts: Vec::new(),
         sealing: SealingFacts::default(),
+        subscriptions: Vec::new(),
     }
 }
 

@@ -54,6 +54,7 @@ pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
     ApiConfig {
         tokens: tokens.collect(),
         origins: config.api.origins.clone(),
+        inbox: config.store.path.with_extension("inbox"),
         bundle_bytes_max: config.limits.bundle_bytes(),
         ..ApiConfig::default()
     }
@@ -65,6 +66,7 @@ pub(super) struct ApiTask {
     pub(super) hub: Hub,
     stop: watch::Sender<bool>,
     servers: JoinSet<Result<(), ServeError>>,
+    sinks: tokio::task::JoinHandle<()>,
 }
 
 impl ApiTask {
@@ -91,6 +93,7 @@ impl ApiTask {
         let node = Origin { member: config.member, node: config.certificate.certificate().key };
         let limits = HubConfig { subscribers_max: config.limits.subscribers, ..HubConfig::default() };
         let hub = Hub::start(Arc::new(source), node, limits);
+        let sinks = tokio::spawn(service.clone().run_sinks(hub.clone()));
         let api = Api::new(service, hub.clone(), api_config(&config), metrics, Arc::new(registry));
         let stop = watch::Sender::new(false);
         let server = ServerConfig { drain_timeout: DRAIN_MAX, ..ServerConfig::default() };
@@ -102,11 +105,12 @@ impl ApiTask {
                 let _ = stopped.wait_for(|stopped| *stopped).await;
             }));
         }
-        ApiTask { api, hub, stop, servers }
+        ApiTask { api, hub, stop, servers, sinks }
     }
 
     /// Ends streams at once and lets open requests finish.
     pub(super) async fn stop(mut self) {
+        self.sinks.abort();
         self.hub.close();
         self.stop.send_replace(true);
         while let Some(ended) = self.servers.join_next().await {

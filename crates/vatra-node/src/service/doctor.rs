@@ -1,7 +1,7 @@
 //! The facts of a running node, for the doctor's rules.
 
 use prometheus_client::metrics::counter::Counter;
-use vatra_api::{Diagnosis, Refusal};
+use vatra_api::{Diagnosis, Refusal, Subscriptions};
 use vatra_model::schema::words::Tlp;
 use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_projection::incarnations;
@@ -127,6 +127,7 @@ impl NodeService {
             unapplied: Ok(Vec::new()),
             stamp: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
+            subscriptions: self.subscriptions(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter(), own_logs(replica).len()),
         }
     }

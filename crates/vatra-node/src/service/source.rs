@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use vatra_model::schema::words::AlertStatus;
-use vatra_model::view::ItemTag;
-use vatra_model::{LogId, Position};
+use vatra_model::view::{ItemTag, Summary};
+use vatra_model::{Class, LogId, Position, RecordId};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_store::ReadError;
@@ -73,6 +73,13 @@ pub(crate) struct NodeEvents {
     pub(crate) node_changes: watch::Receiver<NodeChangeCounts>,
 }
 
+impl NodeEvents {
+    fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
+        let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
+        Ok(batch.events.into_iter().find(|event| event.position == position))
+    }
+}
+
 impl EventSource for NodeEvents {
     fn store_id(&self) -> StoreId {
         self.store_id
@@ -124,6 +131,29 @@ impl EventSource for NodeEvents {
             }));
         }
         Ok(events)
+    }
+
+    fn new_flash(
+        &self,
+        after: Position,
+        limit: usize,
+        is_wanted: &dyn Fn(Position, &Summary) -> bool,
+    ) -> Result<Vec<StoredEvent>, ReadError> {
+        let fits = |ListRow { created, summary, .. }: &&ListRow| {
+            summary.class == Some(Class::Flash)
+                && summary.status == AlertStatus::Active
+                && !summary.is_expired
+                && is_wanted(*created, summary)
+        };
+        let positions: Vec<Position> = {
+            let listing = self.listing.read().unwrap_or_else(PoisonError::into_inner);
+            listing.oldest_first(Some(after)).filter(fits).take(limit).map(|row| row.created).collect()
+        };
+        positions.into_iter().filter_map(|position| self.event_at(position).transpose()).collect()
+    }
+
+    fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
+        self.views.reader.snapshot()?.id(record)?.map_or(Ok(None), |id| self.event_at(id.latest))
     }
 
     fn unheard(&self, heights: &BTreeMap<LogId, u64>, to: Position) -> Result<Vec<(Position, Position)>, ReadError> {

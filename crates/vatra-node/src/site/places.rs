@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use vatra_model::{LogId, Position};
-use vatra_site::{PLACE_BYTES_MAX, READERS_MAX};
+use vatra_site::{PLACE_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use vatra_stream::ResumePoint;
 
 /// Entries of each log that this node held when its stream ended at a position.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) position: Position,
     pub(crate) heights: BTreeMap<LogId, u64>,
@@ -42,7 +42,7 @@ impl Places {
         if known.is_some() {
             return None;
         }
-        if moments.len() >= READERS_MAX && !moments.contains_key(reader) {
+        if moments.len() >= SUBSCRIPTIONS_MAX && !moments.contains_key(reader) {
             moments.pop_first();
         }
         moments.insert(reader.to_owned(), now)?.portable()

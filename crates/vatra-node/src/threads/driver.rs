@@ -120,7 +120,15 @@ impl DriverHandle {
             self.recent.forget_to(Position(first.position.0 - 1));
         }
         let mut listing = self.listing.write().unwrap_or_else(PoisonError::into_inner);
-        for (record, position, summary) in news.noted {
+        // As a start would note them from the stream's rows.
+        let at = news.events.first().map_or(at, |event| event.received_at);
+        let mut noted = news.noted;
+        let hiding = news.events.iter().filter(|event| event.summary.is_none());
+        noted.extend(
+            hiding.filter_map(|event| Some((event.record, event.position, listing.get(event.record)?.summary))),
+        );
+        noted.sort_by_key(|(_, position, _)| *position);
+        for (record, position, summary) in noted {
             listing.note(record, position, at, summary);
         }
         news.hidden.iter().for_each(|record| listing.hide(record));

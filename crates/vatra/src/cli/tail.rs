@@ -38,7 +38,7 @@ pub(crate) struct TailArgs {
     /// Go on after this cursor, of this node or portable.
     #[arg(long, value_name = "CURSOR")]
     cursor: Option<String>,
-    /// Go on where the reader of this name was, at any node of the site; a new name begins now, or with --from-start.
+    /// Go on where the subscription of this name was, at any node of the site; a new name begins now, or with --from-start.
     #[arg(long, value_name = "NAME", conflicts_with = "cursor")]
     name: Option<String>,
     /// Only what matches, as severity=severe or owner=LT; repeated filters must all match.
@@ -111,10 +111,8 @@ struct Tail<'a> {
 
 impl Tail<'_> {
     fn path(&self) -> String {
-        // Of a named reader the site knows the place, whichever node answers.
-        let cursor = self.cursor.clone().filter(|_| self.args.name.is_none());
-        // Should the site have lost the name meanwhile, hearing all again is better than missing some.
-        let from = match (&cursor, self.args.from_start || self.cursor.is_some()) {
+        let cursor = self.cursor.clone();
+        let from = match (&cursor, self.args.from_start) {
             (Some(_), _) => None,
             (None, true) => Some("start".to_owned()),
             (None, false) => Some("now".to_owned()),
@@ -131,7 +129,12 @@ impl Tail<'_> {
             return;
         }
         let body = json!({"cursor": cursor});
-        match api.send(Method::PUT, &format!("/api/v1/readers/{}", percent_encode(name)), Some(&body), &[]) {
+        match api.send(
+            Method::POST,
+            &format!("/api/v1/subscriptions/{}/acknowledge", percent_encode(name)),
+            Some(&body),
+            &[],
+        ) {
             Ok(_) => {}
             // What is not acknowledged comes again; the next acknowledgement covers it.
             Err(error) => print::note(&format!("the site could not note how far {name} has come: {error}")),

@@ -37,6 +37,13 @@ pub(super) struct Tags {
 }
 
 impl Tags {
+    /// The value of a tag that our own feed writes, such as `vatra:severity="extreme"`.
+    pub(super) fn ours(&self, name: &str) -> Option<&str> {
+        self.classification
+            .iter()
+            .find_map(|tag| tag.strip_prefix("vatra:")?.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
+    }
+
     /// Reads the tags of an event or a part of it, and those of its galaxy clusters, which usually stand among
     /// the tags as well.
     pub(super) fn of(part: &Fields<'_>) -> Tags {

@@ -325,7 +325,7 @@ pub(super) fn indicator(found: &mut Finding, object: &Fields<'_>, id: &str) {
         pattern,
         valid_from: from,
         valid_until: until.filter(|until| from.is_none_or(|from| from <= *until)),
-        to_ids: object.text("x_opencti_detection").map(|_| object.is_true("x_opencti_detection")),
+        to_ids: super::property(object, &["x_opencti_detection", "to_ids"]).map(|word| matches!(&*word, "true" | "1")),
     });
 }
 

@@ -1,0 +1,106 @@
+//! Submissions on the disk: a small file that says how each stands, and its envelope until it is decided.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+use super::{Submission, SubmissionState, now};
+use crate::{Problem, Refusal, RefusalKind};
+
+/// Submissions of one token that may wait.
+const PENDING_MAX: usize = 200;
+/// Bytes of them.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+/// How long a decision can be looked up; TAXII asks for a day.
+const DECIDED_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+
+pub(crate) struct Folder {
+    path: PathBuf,
+    writing: Mutex<()>,
+}
+
+fn unavailable(error: io::Error) -> Problem {
+    Refusal::new(RefusalKind::Unavailable, format!("the inbox cannot be used: {error}"))
+        .with_remedy("look at the node's disk")
+        .into()
+}
+
+impl Folder {
+    pub(crate) fn new(path: PathBuf) -> Folder {
+        Folder { path, writing: Mutex::default() }
+    }
+
+    fn file(&self, id: &str, ending: &str) -> PathBuf {
+        self.path.join(format!("{id}.{ending}"))
+    }
+
+    /// All submissions, the oldest first.
+    pub(super) fn list(&self) -> Result<Vec<Submission>, Problem> {
+        let read = || -> io::Result<Vec<Submission>> {
+            let mut all: Vec<Submission> = Vec::new();
+            for entry in fs::read_dir(&self.path)? {
+                let path = entry?.path();
+                if path.extension().is_some_and(|ending| ending == "state") {
+                    all.extend(fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()));
+                }
+            }
+            all.sort_by_key(|submission| submission.at);
+            Ok(all)
+        };
+        if self.path.exists() { read().map_err(unavailable) } else { Ok(Vec::new()) }
+    }
+
+    /// The file of a submission with this ending.
+    pub(super) fn read(&self, submission: &Submission, ending: &str) -> Result<Vec<u8>, Problem> {
+        fs::read(self.file(&submission.id, ending)).map_err(unavailable)
+    }
+
+    /// Keeps a submission unless it is known; gives it as it stands.
+    pub(super) fn add(&self, new: Submission, envelope: &[u8], versions: &[u8]) -> Result<Submission, Problem> {
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.list()?;
+        if let Some(known) = all.iter().find(|known| known.id == new.id) {
+            return Ok(known.clone());
+        }
+        let pending = all.iter().filter(|known| known.by == new.by && known.state == SubmissionState::Pending);
+        if pending.clone().count() >= PENDING_MAX
+            || pending.map(|known| known.bytes).sum::<usize>() + new.bytes > PENDING_BYTES_MAX
+        {
+            return Err(Problem::busy("this token's share of the inbox is full")
+                .with_remedy("have a person release or reject what waits"));
+        }
+        for old in all.iter().filter(|known| known.decided_at.is_some_and(|at| at.plus(DECIDED_KEPT_MS) < now())) {
+            // What stays is tried again with the next submission.
+            ["envelope", "versions", "state"]
+                .iter()
+                .for_each(|ending| drop(fs::remove_file(self.file(&old.id, ending))));
+        }
+        self.write(&new, "envelope", envelope)?;
+        self.write(&new, "versions", versions)?;
+        self.write(&new, "state", serde_json::json!(new).to_string().as_bytes())?;
+        Ok(new)
+    }
+
+    pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write(decided, "state", serde_json::json!(decided).to_string().as_bytes())?;
+        fs::remove_file(self.file(&decided.id, "envelope")).map_err(unavailable)
+    }
+
+    /// Returns when the whole file is on the disk.
+    fn write(&self, submission: &Submission, ending: &str, bytes: &[u8]) -> Result<(), Problem> {
+        let write = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+            let staged = self.path.join("staged");
+            let mut file = File::create(&staged)?;
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            fs::rename(staged, self.file(&submission.id, ending))?;
+            File::open(&self.path)?.sync_all()?;
+            File::open(self.path.join(".."))?.sync_all()
+        };
+        write().map_err(unavailable)
+    }
+}

@@ -1,0 +1,179 @@
+//! A TAXII 2.1 server (OASIS Standard): discovery, API roots, collections, and an inbox.
+
+mod objects;
+mod query;
+
+use axum::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+use vatra_formats::export::named_uuid;
+
+use self::objects::{Contents, Resource};
+use self::query::Query;
+use crate::api::Call;
+use crate::archive::blocking;
+use crate::limits::BODY_BYTES_MAX;
+use crate::{Problem, Service, inbox};
+
+const TAXII: &str = "application/taxii+json;version=2.1";
+const STIX: &str = "application/stix+json;version=2.1";
+
+struct Collection {
+    alias: String,
+    title: String,
+    /// `None` for the inbox.
+    contents: Option<Contents>,
+}
+
+impl Collection {
+    /// The same at every node.
+    fn id(&self) -> String {
+        named_uuid(&[b"ops", self.alias.as_bytes()]).to_string()
+    }
+
+    fn resource(&self) -> Value {
+        json!({
+            "id": self.id(), "alias": self.alias, "title": self.title, "media_types": [STIX],
+            "can_read": self.contents.is_some(), "can_write": self.contents.is_none(),
+        })
+    }
+}
+
+async fn collections(service: &impl Service) -> Result<Vec<Collection>, Problem> {
+    let collection =
+        |alias: &str, title: &str, contents| Collection { alias: alias.to_owned(), title: title.to_owned(), contents };
+    let mut all = vec![
+        collection("alerts", "Alerts", Some(Contents::Alerts(None))),
+        collection("responses", "Answers of members", Some(Contents::Responses)),
+        collection("sightings", "Sightings", Some(Contents::Sightings)),
+        collection("roster", "Contacts", Some(Contents::Roster)),
+        collection("inbox", "Drafts for a person to release", None),
+    ];
+    let groups =
+        service.charter().await?.groups.into_iter().filter(|(_, members)| members.contains(service.identity().member));
+    all.extend(groups.map(|(name, members)| {
+        collection(
+            &format!("alerts-{name}"),
+            &format!("Alerts for {name} alone"),
+            Some(Contents::Alerts(Some(members))),
+        )
+    }));
+    all.sort_by_cached_key(Collection::id);
+    Ok(all)
+}
+
+fn answer(status: StatusCode, json: String) -> Response {
+    (status, [("content-type", TAXII), ("cache-control", "no-store")], json).into_response()
+}
+
+/// A refusal as the error resource of section 3.6.1.
+pub(crate) fn error(problem: Problem) -> Response {
+    let said = json!(problem);
+    let description = Vec::from_iter(["detail", "remedy"].iter().filter_map(|field| said[field].as_str())).join("; ");
+    let resource =
+        json!({"title": said["title"], "description": description, "http_status": problem.status().as_str()});
+    let mut response = problem.into_response().map(|_| resource.to_string().into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TAXII));
+    response
+}
+
+/// Whether a media range is one of these types, in version 2.1 or any (section 1.6.8).
+fn names(range: &str, types: &[&str]) -> bool {
+    let range = range.to_ascii_lowercase().replace([' ', '\t', '"'], "");
+    let mut parts = range.split(';');
+    parts.next().is_some_and(|name| types.contains(&name))
+        && parts.all(|parameter| match parameter.split_once('=') {
+            Some(("version", version)) => version == "2.1",
+            Some(("q", weight)) => weight.parse().is_ok_and(|weight: f32| weight > 0.0),
+            _ => true,
+        })
+}
+
+fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
+    let mut ranges =
+        headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+    if ranges.any(|range| names(range, &["application/taxii+json", "application/*", "*/*"])) {
+        return Ok(());
+    }
+    Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "unsupported", "Not acceptable", format!("send Accept: {TAXII}")))
+}
+
+pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
+    let uri = call.request.uri().clone();
+    let Some(path) = uri.path().strip_suffix('/') else {
+        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        return Ok((StatusCode::PERMANENT_REDIRECT, [(LOCATION, format!("{}/{query}", uri.path()))]).into_response());
+    };
+    check_accept(call.request.headers())?;
+    let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
+    let resource = match &Vec::from_iter(path.split('/').skip(1))[..] {
+        ["taxii2"] => {
+            let title = format!("Vatra at {}", call.service().identity().node);
+            json!({"title": title, "default": "/api/ops/", "api_roots": ["/api/ops/", "/api/exercise/"]})
+        }
+        ["api", "ops"] => root("Operations"),
+        ["api", "exercise"] => root("Exercises"),
+        // A node holds no records of exercises.
+        ["api", "exercise", "collections"] => json!({}),
+        ["api", "ops", "status", id] => inbox::status(&call.api, &call.caller, id).await?,
+        ["api", "ops", "collections"] => {
+            json!({"collections": Vec::from_iter(collections(call.service()).await?.iter().map(Collection::resource))})
+        }
+        ["api", "ops", "collections", name, rest @ ..] => {
+            let found = collections(call.service())
+                .await?
+                .into_iter()
+                .find(|known| known.alias == *name || known.id() == *name);
+            let collection = found.ok_or_else(|| Problem::not_found("there is no such collection"))?;
+            if !rest.is_empty() {
+                return within(call, collection, rest).await;
+            }
+            collection.resource()
+        }
+        _ => return Err(Problem::not_found("there is no such resource").with_remedy("begin at /taxii2/")),
+    };
+    if call.request.method() != Method::GET {
+        return Err(Problem::method_not_allowed("GET"));
+    }
+    Ok(answer(StatusCode::OK, resource.to_string()))
+}
+
+async fn within<S: Service>(mut call: Call<S>, collection: Collection, path: &[&str]) -> Result<Response, Problem> {
+    let (resource, id, methods) = match *path {
+        ["manifest"] => (Resource::Manifest, None, "GET"),
+        ["objects"] => (Resource::Envelope, None, "GET, POST"),
+        ["objects", id] => (Resource::Envelope, Some(id), "GET, DELETE"),
+        ["objects", id, "versions"] => (Resource::Versions, Some(id), "GET"),
+        _ => return Err(Problem::not_found("a collection has manifest/ and objects/")),
+    };
+    let method = call.request.method().clone();
+    if !methods.split(", ").any(|allowed| allowed == method) {
+        return Err(Problem::method_not_allowed(methods));
+    }
+    let turn = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    match (method, collection.contents) {
+        (Method::GET, Some(contents)) => {
+            let query = Query::read(call.parameters()?, id, call.api.shared.hub.store_id())?;
+            let clearance = call.caller.clearance();
+            blocking(call.service().archive(), move |archive| {
+                turn.while_held(objects::page(archive, &contents, clearance, &query, resource))
+            })
+            .await
+        }
+        (Method::POST, None) => {
+            let media_type = call.request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+            if !media_type.is_some_and(|given| names(given, &["application/taxii+json"])) {
+                return Err(Problem::new(
+                    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                    "unsupported",
+                    "Not understood",
+                    format!("send Content-Type: {TAXII}"),
+                ));
+            }
+            let envelope = call.raw_body().await?;
+            Ok(answer(StatusCode::ACCEPTED, inbox::submit(&call.api, &call.caller, envelope).await?.to_string()))
+        }
+        _ => Err(Problem::forbidden("the inbox can only be added to, and the other collections only be read")),
+    }
+}

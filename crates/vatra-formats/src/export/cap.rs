@@ -1,0 +1,151 @@
+//! Common Alerting Protocol 1.2 (OASIS Standard), and the Atom feed (RFC 4287) that lists its messages.
+
+use std::collections::BTreeSet;
+
+use vatra_model::WallMs;
+use vatra_model::schema::words::{Action, AlertStatus, Tlp};
+
+use super::{Publication, Publisher, classification, label, named_uuid, sector_words, time_to, uri};
+
+const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
+/// Earlier messages that an update names.
+const REFERENCES_MAX: usize = 100;
+
+fn escaped(text: &str) -> String {
+    // XML 1.0 cannot hold these at all.
+    let text =
+        text.replace(|c: char| matches!(c, '\u{fffe}' | '\u{ffff}') || (c < ' ' && !"\t\n\r".contains(c)), "\u{fffd}");
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// An element for each text.
+fn elements<T: AsRef<str>>(name: &str, texts: impl IntoIterator<Item = T>) -> String {
+    texts.into_iter().map(|text| format!("<{name}>{}</{name}>\n", escaped(text.as_ref()))).collect()
+}
+
+fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Item = T>) -> String {
+    let pair = |value: T| {
+        format!("<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n", escaped(value.as_ref()))
+    };
+    values.into_iter().map(pair).collect()
+}
+
+/// Section 3.3.2: whole seconds, and UTC as `-00:00`.
+fn time(at: WallMs) -> String {
+    time_to(19, at) + "-00:00"
+}
+
+fn capital(word: Option<&str>) -> [String; 1] {
+    let (first, rest) = word.unwrap_or("unknown").split_at(1);
+    [first.to_uppercase() + rest]
+}
+
+/// `<record>.<revision>`.
+fn identifier(publication: Publication<'_>) -> String {
+    format!("{}.{}", publication.alert.id, publication.history.revisions.len())
+}
+
+/// The newest message of an alert.
+pub fn message(publication: Publication<'_>) -> String {
+    let Publication { alert, history, publisher } = publication;
+    let earlier = history.revisions.iter().enumerate().rev().skip(1).take(REFERENCES_MAX);
+    let earlier = Vec::from_iter(
+        earlier.map(|(index, at)| format!("{},{}.{},{}", publisher.sender, alert.id, index + 1, time(*at))),
+    );
+    let kind = match alert.status {
+        AlertStatus::Cancelled | AlertStatus::Superseded => "Cancel",
+        _ if earlier.is_empty() => "Alert",
+        _ => "Update",
+    };
+    let readers = alert.audience.as_ref().map(|audience| format!(", only for {audience}")).unwrap_or_default();
+    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some()).then(|| label(alert.tlp) + &readers);
+    let parts = [
+        elements("identifier", [identifier(publication)]),
+        elements("sender", [&publisher.sender]),
+        elements("sent", [time(history.revised())]),
+        elements("status", ["Actual"]),
+        elements("msgType", [kind]),
+        elements("source", [alert.owner.as_str()]),
+        elements("scope", [if restriction.is_some() { "Restricted" } else { "Public" }]),
+        elements("restriction", restriction),
+        elements("code", alert.handling.iter().map(|handling| handling.as_str())),
+        elements("note", alert.timeline.last().map(|entry| &entry.text)),
+        elements("references", (!earlier.is_empty()).then(|| earlier.join(" "))),
+        elements("incidents", &alert.serial),
+        info(publication, alert.lang.as_deref(), &publication.title(), alert.body.as_deref()),
+        alert
+            .translations
+            .iter()
+            .map(|(lang, text)| info(publication, Some(lang), &text.title, text.body.as_deref()))
+            .collect(),
+    ];
+    format!("{DECLARATION}<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\">\n{}</alert>\n", parts.concat())
+}
+
+fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Option<&str>) -> String {
+    let Publication { alert, history, publisher } = publication;
+    let mut categories = BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_words(*sector).2));
+    if categories.is_empty() {
+        categories.insert("Other");
+    }
+    let response = |action: &Action| match action {
+        Action::Monitor => "Monitor",
+        Action::AcknowledgeBy | Action::ReportSightings => "Assess",
+        Action::Patch | Action::Isolate => "Execute",
+    };
+    let responses = match alert.status {
+        AlertStatus::Resolved => BTreeSet::from(["AllClear"]),
+        _ => alert.actions.iter().map(response).collect(),
+    };
+    let urgency = if publication.has_ended() { Some("past") } else { alert.urgency.map(|word| word.as_str()) };
+    let area = elements("areaDesc", [alert.countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &alert.countries);
+    let parts = [
+        elements("language", lang),
+        elements("category", categories),
+        elements("event", capital(Some(alert.kind.as_str()))),
+        elements("responseType", responses),
+        elements("urgency", capital(urgency)),
+        elements("severity", capital(Some(alert.severity.as_str()))),
+        elements("certainty", capital(alert.certainty.map(|word| word.as_str()))),
+        pairs("eventCode", "classification", classification(alert)),
+        elements("effective", [time(alert.effective.unwrap_or(history.created))]),
+        elements("onset", alert.onset.map(time)),
+        elements("expires", alert.expires.map(time)),
+        elements("senderName", [publisher.name_of(alert.owner)]),
+        elements("headline", [title]),
+        elements("description", body),
+        elements("instruction", &alert.instruction),
+        elements("web", alert.references.iter().find_map(|reference| reference.url.as_deref()).map(uri)),
+        pairs("parameter", "sector", alert.sectors.iter().map(|sector| sector.as_str())),
+        pairs("parameter", "vulnerability", &alert.vulnerabilities),
+        pairs("parameter", "confidence", alert.confidence.map(|percent| percent.to_string())),
+        pairs("parameter", "indicators", [alert.indicators_total.to_string()]),
+        if alert.countries.is_empty() { String::new() } else { format!("<area>\n{area}</area>\n") },
+    ];
+    format!("<info>\n{}</info>\n", parts.concat())
+}
+
+/// An entry of the feed; the message is `<folder>/<identifier>.xml`. Each revision has an id of its own, because readers of
+/// feeds pass over ids that they know.
+pub fn entry(publication: Publication<'_>, folder: &str) -> String {
+    let (name, publisher) = (identifier(publication), publication.publisher);
+    let parts = [
+        elements("id", [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()]).urn().to_string()]),
+        elements("title", [publication.title()]),
+        elements("updated", [publication.history.revised().to_string()]),
+        elements("rights", [label(publication.alert.tlp)]),
+        format!("<author>{}</author>\n", elements("name", [publisher.name_of(publication.alert.owner)])),
+    ];
+    format!("<entry>\n{}<link type=\"application/cap+xml\" href=\"{folder}/{name}.xml\"/>\n</entry>\n", parts.concat())
+}
+
+/// A page of the feed, with the address of the next (RFC 5005 section 3).
+pub fn feed(publisher: &Publisher, updated: WallMs, next: Option<&str>, entries: &str) -> String {
+    let parts = [
+        elements("id", [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()]),
+        elements("title", ["Vatra alerts"]),
+        elements("updated", [updated.to_string()]),
+        next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escaped(next))).unwrap_or_default(),
+    ];
+    format!("{DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">\n{}{entries}</feed>\n", parts.concat())
+}

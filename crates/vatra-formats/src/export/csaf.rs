@@ -1,0 +1,64 @@
+//! CSAF 2.0 (OASIS Standard) in its base profile: an alert has no tree of products, which the others need.
+
+use serde_json::{Value, json};
+use vatra_model::schema::words::Tlp;
+
+use super::{Publication, is_cve, label, pruned, time_to, uri};
+
+/// Where a document lies in a directory of them (section 7.1.11).
+pub fn path(publication: Publication<'_>) -> String {
+    let first = publication.history.revisions.first().unwrap_or(&publication.history.created);
+    format!("{}/{}.json", time_to(4, *first), publication.alert.id)
+}
+
+/// Its line of `changes.csv` (section 7.1.13).
+pub fn change(publication: Publication<'_>) -> String {
+    format!("\"{}\",\"{}\"\n", path(publication), publication.history.revised())
+}
+
+/// The document of an alert.
+pub fn document(publication: Publication<'_>) -> Value {
+    let Publication { alert, history, publisher } = publication;
+    // CSAF 2.0 knows TLP 1 alone; the text beside it has the exact label.
+    let tlp = match alert.tlp {
+        Tlp::Clear => "WHITE",
+        Tlp::Green => "GREEN",
+        Tlp::Amber | Tlp::AmberStrict => "AMBER",
+        Tlp::Red => "RED",
+    };
+    let mut terms = vec![label(alert.tlp)];
+    terms.extend(alert.audience.iter().map(|audience| format!("only for {audience}")));
+    terms.extend(alert.handling.iter().map(ToString::to_string));
+    let revisions = history.revisions.iter().zip(1..).map(|(at, number): (_, usize)| {
+json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Issued" } else { "Changed" }})
+});
+    let references = alert.references.iter().filter_map(|reference| {
+        Some(
+            json!({"url": uri(reference.url.as_ref()?), "summary": reference.source.as_deref().unwrap_or("Reference")}),
+        )
+    });
+    let vulnerability = |id: &String| match is_cve(id) {
+        true => json!({"cve": id}),
+        false => json!({"ids": [{"system_name": "Vatra", "text": id}]}),
+    };
+    let title = if publication.is_cancelled() { format!("Withdrawn: {}", alert.title) } else { publication.title() };
+    let instruction =
+        alert.instruction.as_ref().map(|text| json!({"category": "general", "title": "What to do", "text": text}));
+    let namespace = format!("https://{}.vatra.invalid", alert.owner.as_str().to_lowercase());
+    pruned(json!({
+        "document": {
+            "category": "csaf_base", "csaf_version": "2.0", "title": title, "lang": alert.lang,
+            "aggregate_severity": {"text": alert.severity},
+            "distribution": {"tlp": {"label": tlp}, "text": terms.join(", ")},
+            "notes": [{"category": "summary", "text": alert.body.as_ref().unwrap_or(&alert.title)}, instruction],
+            "publisher": {"category": "coordinator", "name": publisher.name_of(alert.owner), "namespace": namespace},
+            "references": Vec::from_iter(references),
+            "tracking": {
+                "id": alert.id, "aliases": [alert.serial], "status": "final",
+                "version": history.revisions.len().to_string(), "revision_history": Vec::from_iter(revisions),
+                "initial_release_date": history.revisions.first(), "current_release_date": history.revised(),
+            },
+        },
+        "vulnerabilities": Vec::from_iter(alert.vulnerabilities.iter().map(vulnerability)),
+    }))
+}

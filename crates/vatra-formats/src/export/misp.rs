@@ -1,0 +1,157 @@
+//! Events of a MISP feed (MISP core format, draft 20).
+
+use md5::{Digest, Md5};
+use serde_json::{Value, json};
+use vatra_model::schema::alert_parts::{Indicator, Keyed};
+use vatra_model::schema::words::{Handling, Severity};
+
+use super::{Publication, classification, named_uuid, pruned, record_uuid, sector_words, time_to};
+use crate::import::patterns::{is_indicator, simple_stix};
+
+/// What `manifest.json` says of an event.
+pub fn manifest_entry(publication: Publication<'_>) -> Value {
+    let Publication { alert, history, publisher } = publication;
+    let level = match alert.severity {
+        Severity::Extreme | Severity::Severe => 1,
+        Severity::Moderate => 2,
+        Severity::Minor => 3,
+        Severity::Unknown => 4,
+    };
+    let owner = named_uuid(&[b"identity", alert.owner.as_str().as_bytes()]).to_string();
+    json!({
+        "Orgc": {"name": publisher.name_of(alert.owner), "uuid": owner},
+        "Tag": Vec::from_iter(tags(publication).iter().map(|name| json!({"name": name}))),
+        "info": publication.title(), "date": time_to(10, alert.onset.unwrap_or(history.created)),
+        "analysis": if publication.has_ended() { 2 } else { 1 }, "threat_level_id": level,
+        "timestamp": history.revised().0 / 1000,
+    })
+}
+
+fn tags(publication: Publication<'_>) -> Vec<String> {
+    let alert = publication.alert;
+    let ours = |name: &str, value: &str| format!("vatra:{name}=\"{value}\"");
+    let mut tags = vec![
+        format!("tlp:{}", alert.tlp),
+        ours("kind", alert.kind.as_str()),
+        ours("severity", alert.severity.as_str()),
+        ours("status", publication.status()),
+    ];
+    tags.extend(alert.sectors.iter().map(|sector| match sector_words(*sector).1 {
+        Some(word) => format!("nis2:impact-sectors-impacted=\"{word}\""),
+        None => ours("sector", sector.as_str()),
+    }));
+    tags.extend(alert.handling.iter().map(|handling| match handling.as_str() {
+        _ if *handling == Handling::ChathamHouse => "tlp:ex:chr".to_owned(),
+        word if word.starts_with("pap:") => word.to_uppercase(),
+        word => ours("handling", word),
+    }));
+    tags.extend(alert.countries.iter().map(|code| ours("country", code)).chain(classification(alert)));
+    tags.extend(alert.urgency.map(|word| ours("urgency", word.as_str())));
+    tags.extend(alert.certainty.map(|word| ours("certainty", word.as_str())));
+    tags
+}
+
+/// The file of an event.
+pub fn event(publication: Publication<'_>) -> Value {
+    let alert = publication.alert;
+    let mut event = manifest_entry(publication);
+    let mut text = Vec::from_iter(alert.body.clone());
+    text.extend(alert.instruction.iter().map(|instruction| format!("## What to do\n\n{instruction}")));
+    text.extend(alert.timeline.iter().map(|entry| format!("- {}: {}", entry.at, entry.text)));
+    text.push(format!(
+        "Alert {} of {}: {}.",
+        alert.serial.as_ref().unwrap_or(&alert.code),
+        alert.owner,
+        publication.status()
+    ));
+    // MISP does not pull an event that has neither attributes nor a report.
+    event["EventReport"] = json!([{
+        "uuid": publication.uuid("body", "").to_string(), "name": "Alert", "content": text.join("\n\n"),
+        "timestamp": event["timestamp"],
+    }]);
+    event["uuid"] = record_uuid(alert.id).to_string().into();
+    event["published"] = true.into();
+    event["publish_timestamp"] = event["timestamp"].clone();
+    // "Your organisation only": MISP would pass it on to its community.
+    event["distribution"] = alert.audience.as_ref().map(|_| 0).into();
+    event["extends_uuid"] = alert.supersedes.first().map(|earlier| record_uuid(*earlier).to_string()).into();
+    event["Attribute"] = attributes(publication).into();
+    json!({"Event": pruned(event)})
+}
+
+fn attributes(publication: Publication<'_>) -> Vec<Value> {
+    let Publication { alert, history, .. } = publication;
+    let attribute = |(set, key): (&str, &str), kind: &str, value: &str| {
+        json!({
+            "uuid": publication.uuid(set, key).to_string(), "type": kind, "category": category(kind), "value": value,
+            "to_ids": false, "deleted": publication.is_cancelled(), "timestamp": history.revised().0 / 1000,
+        })
+    };
+    let mut all =
+        Vec::from_iter(alert.vulnerabilities.iter().map(|id| attribute(("vulnerabilities", id), "vulnerability", id)));
+    for reference in &alert.references {
+        let key = reference.key();
+        all.push(attribute(("references", &key), if reference.url.is_some() { "link" } else { "text" }, &key));
+    }
+    for item in &alert.indicators {
+        let (kind, value) = typed(item);
+        let mut made = attribute(("indicators", &item.iid), &kind, &value);
+        made["to_ids"] = publication.is_for_detection(item).unwrap_or(false).into();
+        made["comment"] = (kind == "other").then_some(&*item.kind).into();
+        (made["first_seen"], made["last_seen"]) = (json!(item.valid_from), json!(item.valid_until));
+        all.push(made);
+    }
+    // MISP keeps an attribute that is merely missing.
+    for (set, key) in history.removed.iter().filter(|(set, _)| !matches!(&**set, "timeline" | "instruction")) {
+        let mut gone = attribute((set, key), "other", &format!("withdrawn {}", publication.uuid(set, key)));
+        gone["deleted"] = true.into();
+        all.push(gone);
+    }
+    all
+}
+
+/// MISP's type of an indicator, and its value.
+fn typed(item: &Indicator) -> (String, String) {
+    let pattern = item.pattern.clone().unwrap_or_default();
+    let plain = item.value.clone().map(|value| (item.kind.as_str(), value));
+    let Some((kind, value)) = plain.or_else(|| simple_stix(&pattern)) else {
+        return ("stix2-pattern".to_owned(), pattern);
+    };
+    let kind = match kind {
+        "ipv4-addr" | "ipv6-addr" => "ip-dst",
+        "named-pipe" => "named pipe",
+        // The sample itself does not travel.
+        "malware-sample" => "filename|md5",
+        known if is_indicator(known) && known != "ja4" => known,
+        _ => "other",
+    };
+    (kind.to_owned(), value)
+}
+
+/// A category in which MISP allows a type.
+fn category(kind: &str) -> &'static str {
+    match kind {
+        "vulnerability" | "link" | "text" => "External analysis",
+        "other" => "Other",
+        "btc" | "xmr" | "iban" => "Financial fraud",
+        "mutex" | "named pipe" | "pdb" | "process-state" | "pattern-in-memory" => "Artifacts dropped",
+        _ if kind.starts_with("regkey") || kind.starts_with("windows-") => "Artifacts dropped",
+        "AS" | "cookie" | "favicon-mmh3" | "http-method" | "onion-address" | "snort" | "uri" | "url" | "zeek" => {
+            "Network activity"
+        }
+        _ if ["ip-", "domain", "hostname"].iter().any(|start| kind.starts_with(start)) => "Network activity",
+        _ => "Payload delivery",
+    }
+}
+
+/// The lines of `hashes.csv` for an event: MISP correlates by them without fetching it.
+pub fn hashes(publication: Publication<'_>) -> String {
+    let (event, mut lines) = (record_uuid(publication.alert.id), String::new());
+    for attribute in attributes(publication).iter().filter(|attribute| attribute["deleted"] == false) {
+        let [kind, value] = ["type", "value"].map(|field| attribute[field].as_str().unwrap_or_default());
+        for part in value.splitn(kind.split('|').count(), '|') {
+            lines += &format!("{},{event}\n", hex::encode(Md5::digest(part)));
+        }
+    }
+    lines
+}

@@ -1,0 +1,286 @@
+//! STIX 2.1 (OASIS Standard, errata 01). In every list an object comes after those that it refers to.
+
+mod shared;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use vatra_model::schema::alert_parts::{Indicator, Keyed};
+use vatra_model::schema::words::{AlertKind, ContactStatus, Handling, Party, SightingKind, Tlp};
+use vatra_model::view::ContactView;
+use vatra_model::{MemberCode, RecordId};
+
+pub use self::shared::all_shared;
+use super::{History, Publication, Publisher, classification, is_cve, pruned, record_uuid, uri, uuid_of};
+use crate::import::patterns::{of_observable, quoted};
+
+/// The objects of one record so far, and what they have in common.
+struct Objects<'a> {
+    list: Vec<Value>,
+    record: RecordId,
+    history: &'a History,
+    markings: Vec<Value>,
+    author: Value,
+    is_revoked: bool,
+}
+
+impl<'a> Objects<'a> {
+    fn new(record: RecordId, history: &'a History, tlp: Tlp, handling: &[Handling], is_revoked: bool) -> Objects<'a> {
+        let mut list = vec![shared::tlp(tlp)];
+        list.extend(handling.iter().copied().map(shared::handling));
+        let markings = list.iter().map(|marking| marking["id"].clone()).collect();
+        list.extend(shared::extension());
+        Objects { list, record, history, markings, author: Value::Null, is_revoked }
+    }
+
+    fn of(publication: Publication<'a>) -> Objects<'a> {
+        let Publication { alert, history, .. } = publication;
+        Objects::new(alert.id, history, alert.tlp, &alert.handling, publication.is_cancelled())
+    }
+
+    fn written_by(&mut self, publisher: &Publisher, member: MemberCode) {
+        self.author = self.push(shared::member(publisher, member));
+    }
+
+    /// Adds an object as it is; gives its id.
+    fn push(&mut self, object: Value) -> Value {
+        let id = object["id"].clone();
+        self.list.push(object);
+        id
+    }
+
+    /// Adds the object of an element, with the common properties; gives its id.
+    fn add(&mut self, kind: &str, (set, key): (&str, &str), mut fields: Value) -> Value {
+        fields["type"] = kind.into();
+        fields["spec_version"] = "2.1".into();
+        fields["id"] = format!("{kind}--{}", uuid_of(self.record, set, key)).into();
+        fields["created_by_ref"] = self.author.clone();
+        if fields.get("created").is_none() {
+            fields["created"] = json!(self.history.created);
+        }
+        fields["modified"] = json!(self.history.modified);
+        fields["object_marking_refs"] = self.markings.clone().into();
+        fields["revoked"] = self.is_revoked.then_some(true).into();
+        self.push(pruned(fields))
+    }
+}
+
+fn extension(mut fields: Value) -> Value {
+    fields["extension_type"] = "property-extension".into();
+    json!({shared::EXTENSION: fields})
+}
+
+fn report_id(alert: RecordId) -> String {
+    format!("report--{}", record_uuid(alert))
+}
+
+/// An alert: a report after what it holds, then its timeline and its translations.
+pub fn alert(publication: Publication<'_>) -> Vec<Value> {
+    let Publication { alert, history, publisher } = publication;
+    let mut objects = Objects::of(publication);
+    objects.written_by(publisher, alert.owner);
+    let mut refs: Vec<Value> = alert.sectors.iter().map(|sector| objects.push(shared::sector(*sector))).collect();
+    refs.extend(alert.countries.iter().map(|code| objects.push(shared::country(code))));
+    for id in &alert.vulnerabilities {
+        let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
+        refs.push(objects.add(
+            "vulnerability",
+            ("vulnerabilities", id),
+            json!({"name": id, "external_references": [reference]}),
+        ));
+    }
+    if let Some(text) = &alert.instruction {
+        let fields = json!({"name": format!("What to do about {}", alert.code), "description": text});
+        refs.push(objects.add("course-of-action", ("instruction", ""), fields));
+    }
+    for item in &alert.indicators {
+        let fields =
+            if publication.is_cancelled() { withdrawn(publication, &item.iid) } else { indicator(publication, item) };
+        refs.push(objects.add("indicator", ("indicators", &item.iid), fields));
+    }
+    for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
+        refs.push(objects.add("indicator", (set, key), withdrawn(publication, key)));
+    }
+    // A report must refer to something.
+    if refs.is_empty() {
+        refs.push(objects.author.clone());
+    }
+    let report = objects.add("report", ("", ""), report(publication, refs));
+    for entry in &alert.timeline {
+        let created = if entry.at <= history.modified { entry.at } else { history.created };
+        let fields =
+            json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
+        objects.add("note", ("timeline", &entry.key()), fields);
+    }
+    for (set, key) in &history.removed {
+        match &**set {
+            "timeline" => objects.add("note", (set, key), json!({"content": "Withdrawn", "object_refs": [report]})),
+            "instruction" => {
+                objects.add("course-of-action", (set, key), json!({"name": "Withdrawn", "description": "Withdrawn"}))
+            }
+            _ => continue,
+        };
+    }
+    if !alert.translations.is_empty() {
+        let texts =
+            alert.translations.iter().map(|(lang, text)| (lang, json!({"name": text.title, "description": text.body})));
+        objects.add(
+            "language-content",
+            ("translations", ""),
+            json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)}),
+        );
+    }
+    objects.list
+}
+
+fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
+    let alert = publication.alert;
+    let kind = match alert.kind {
+        AlertKind::Incident | AlertKind::Outage => "incident",
+        AlertKind::Vulnerability | AlertKind::Campaign => alert.kind.as_str(),
+        AlertKind::Threat | AlertKind::Advisory | AlertKind::Request => "threat-report",
+    };
+    // The label as a word too, for consumers that know only the markings of TLP 1.
+    let mut labels = vec![
+        format!("tlp:{}", alert.tlp),
+        format!("severity:{}", alert.severity),
+        format!("vatra:kind={}", alert.kind),
+    ];
+    labels.extend(alert.sectors.iter().map(|sector| format!("sector:{sector}")).chain(classification(alert)));
+    let mut references =
+        vec![json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)})];
+    references.extend(alert.references.iter().map(|reference| {
+        json!({
+            "source_name": reference.source.as_deref().unwrap_or("reference"), "url": reference.url.as_deref().map(uri),
+            "external_id": reference.id, "hashes": {"SHA-256": reference.hash},
+        })
+    }));
+    let ours = json!({
+        "alert": alert.id, "status": publication.status(), "cancel_disputed": alert.cancel_disputed, "class": alert.class,
+        "severity": alert.severity, "urgency": alert.urgency, "certainty": alert.certainty, "audience": alert.audience,
+        "onset": alert.onset, "expires": alert.expires, "actions": alert.actions, "attachments": alert.attachments,
+        "supersedes": alert.supersedes, "related": alert.related, "indicators_total": alert.indicators_total,
+        "conflict": !alert.conflicts.is_empty(),
+    });
+    json!({
+        "name": publication.title(), "description": alert.body, "report_types": [kind], "lang": alert.lang,
+        "published": alert.effective.unwrap_or(publication.history.created), "confidence": alert.confidence,
+        "labels": labels, "external_references": references, "object_refs": refs, "extensions": extension(ours),
+    })
+}
+
+fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
+    let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
+    let (language, pattern) = match item.pattern.clone().or_else(|| of_observable(kind, value)) {
+        Some(pattern) => ("stix", pattern),
+        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => (kind, value.to_owned()),
+        None => {
+            ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quoted(kind), quoted(value)))
+        }
+    };
+    let from = item.valid_from.unwrap_or(publication.history.created);
+    let ends =
+        [item.valid_until, publication.alert.expires, publication.has_ended().then(|| publication.history.revised())];
+    json!({
+        "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
+        "pattern_type": language, "valid_from": from,
+        "valid_until": ends.into_iter().flatten().min().map(|until| until.max(from.plus(1))),
+        "extensions": extension(json!({"iid": item.iid, "to_ids": publication.is_for_detection(item)})),
+    })
+}
+
+/// A new version of an indicator that matches nothing (RFC 6761 section 6.4): some consumers look at neither `revoked` nor
+/// `valid_until`, and would go on blocking the value.
+fn withdrawn(publication: Publication<'_>, iid: &str) -> Value {
+    let pattern = format!("[domain-name:value = '{}.withdrawn.invalid']", publication.uuid("indicators", iid));
+    let from = publication.history.created;
+    json!({"name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1)})
+}
+
+/// The members' answers to an alert: a note each, and an opinion where one is given.
+pub fn responses(publication: Publication<'_>) -> Vec<Value> {
+    let Publication { alert, publisher, .. } = publication;
+    if alert.responses.is_empty() {
+        return Vec::new();
+    }
+    let (mut objects, about) = (Objects::of(publication), [report_id(alert.id)]);
+    for (member, answer) in &alert.responses {
+        objects.written_by(publisher, *member);
+        let step = match (&answer.acknowledged, answer.outdated) {
+            (Some(_), false) => "acknowledged",
+            (Some(_), true) => "acknowledged it before it became graver",
+            (None, _) => "answered",
+        };
+        let said = format!("{member} {step}{}", answer.assessment.map(|word| format!(": {word}")).unwrap_or_default());
+        let mut ours = json!(answer);
+        for field in ["sightings", "version", "conflicts", "note"] {
+            ours[field] = Value::Null;
+        }
+        let fields = json!({
+            "abstract": said, "content": answer.note.as_ref().unwrap_or(&said), "object_refs": about,
+            "authors": [answer.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(ours),
+        });
+        objects.add("note", ("responses", member.as_str()), fields);
+        if let Some(opinion) = answer.agreement {
+            objects.add("opinion", ("opinions", member.as_str()), json!({"opinion": opinion, "object_refs": about}));
+        }
+    }
+    objects.list
+}
+
+/// What members have seen of an alert or of its indicators. A sighting that was corrected is revoked.
+pub fn sightings(publication: Publication<'_>) -> Vec<Value> {
+    let Publication { alert, publisher, .. } = publication;
+    let mut answers = alert.responses.iter().filter(|(_, answer)| !answer.sightings.is_empty()).peekable();
+    if answers.peek().is_none() {
+        return Vec::new();
+    }
+    let mut objects = Objects::of(publication);
+    for (member, answer) in answers {
+        objects.written_by(publisher, *member);
+        for seen in &answer.sightings {
+            let of = seen.of.as_ref().filter(|iid| alert.indicators.iter().any(|known| known.iid == **iid));
+            let of = of.map_or_else(
+                || report_id(alert.id),
+                |iid| format!("indicator--{}", publication.uuid("indicators", iid)),
+            );
+            let count = if seen.kind == Some(SightingKind::NotSeen) { Some(0) } else { seen.count };
+            let fields = json!({
+                "sighting_of_ref": of, "first_seen": seen.first_seen, "last_seen": seen.last_seen, "count": count,
+                "where_sighted_refs": [objects.author], "description": seen.kind,
+                "extensions": extension(json!({"iid": seen.id, "where": seen.place, "source": seen.source})),
+            });
+            objects.is_revoked = publication.is_cancelled()
+                || answer.sightings.iter().any(|later| later.replaces.as_ref() == Some(&seen.id));
+            objects.add("sighting", ("sightings", &format!("{member}/{}", seen.id)), fields);
+        }
+    }
+    objects.list
+}
+
+/// A contact: an identity. Of one that has left only the name is told.
+pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) -> Vec<Value> {
+    let has_left = contact.status == ContactStatus::Left;
+    let mut objects = Objects::new(contact.id, history, contact.tlp, &[], has_left);
+    objects.written_by(publisher, contact.owner);
+    let class = match contact.party {
+        Some(Party::Person) => "individual",
+        Some(Party::Organisation) => "organization",
+        Some(Party::Team) | None => "group",
+    };
+    let ways =
+        contact.phones.iter().map(|phone| &*phone.number).chain(contact.emails.iter().map(|email| &*email.address));
+    let ours = json!({
+        "contact": contact.id, "agency": contact.agency, "team": contact.team, "languages": contact.languages,
+        "chat": contact.chat, "keys": contact.keys, "valid_until": contact.valid_until, "audience": contact.audience,
+    });
+    let fields = match has_left || history.is_expired {
+        true => json!({"name": format!("ENDED: {}", contact.name), "identity_class": class}),
+        false => json!({
+            "name": contact.name, "identity_class": class, "roles": [contact.role], "description": contact.note,
+            "contact_information": Vec::from_iter(ways).join("\n"), "extensions": extension(ours),
+        }),
+    };
+    objects.add("identity", ("", ""), fields);
+    objects.list
+}

@@ -1,0 +1,85 @@
+//! Objects that belong to no record and that many refer to: markings, members, sectors, countries, our extension.
+
+use serde_json::{Value, json};
+use vatra_model::MemberCode;
+use vatra_model::schema::words::{Handling, Sector, Tlp};
+
+use crate::export::{Publisher, label, named_uuid, pruned, sector_words};
+
+/// What holds the fields for which STIX has no property.
+pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
+/// When all of these were made.
+const CREATED: &str = "2026-01-01T00:00:00.000Z";
+
+fn object(kind: &str, name: &str, mut fields: Value) -> Value {
+    fields["type"] = kind.into();
+    fields["spec_version"] = "2.1".into();
+    fields["id"] = format!("{kind}--{}", named_uuid(&[kind.as_bytes(), name.as_bytes()])).into();
+    fields["created"] = CREATED.into();
+    fields["modified"] = (kind != "marking-definition").then_some(CREATED).into();
+    pruned(fields)
+}
+
+/// The definition of our extension, after its author.
+pub(super) fn extension() -> [Value; 2] {
+    let project = object("identity", "vatra", json!({"name": "Vatra", "identity_class": "system"}));
+    let fields = json!({
+        "name": "Vatra", "created_by_ref": project["id"], "version": "1.0.0", "extension_types": ["property-extension"],
+        "schema": "Fields of alerts, answers and contacts as the OpenAPI description of a Vatra node has them.",
+    });
+    let mut definition = object("extension-definition", "", fields);
+    definition["id"] = EXTENSION.into();
+    [project, definition]
+}
+
+/// A marking of TLP 2.0, as OASIS has published it.
+pub(super) fn tlp(tlp: Tlp) -> Value {
+    let uuid = match tlp {
+        Tlp::Clear => "94868c89-83c2-464b-929b-a1a8aa3c8487",
+        Tlp::Green => "bab4a63c-aed9-4cf5-a766-dfca5abac2bb",
+        Tlp::Amber => "55d920b0-5e8b-4f79-9ee9-91f868d9b421",
+        Tlp::AmberStrict => "939a9414-2ddd-4d32-a0cd-375ea402b003",
+        Tlp::Red => "e828b379-4e03-4974-9ac4-e53a884c97c1",
+    };
+    json!({
+        "type": "marking-definition", "spec_version": "2.1", "id": format!("marking-definition--{uuid}"),
+        "created": "2022-10-01T00:00:00.000Z", "name": label(tlp),
+        "extensions": {"extension-definition--60a3c5c5-0d10-413e-aab3-9e08dde9e88d": {
+            "extension_type": "property-extension", "tlp_2_0": tlp,
+        }},
+    })
+}
+
+pub(super) fn handling(handling: Handling) -> Value {
+    let name = handling.as_str().to_uppercase();
+    object("marking-definition", &name, json!({"definition_type": "statement", "definition": {"statement": name}}))
+}
+
+pub(super) fn member(publisher: &Publisher, member: MemberCode) -> Value {
+    object("identity", member.as_str(), json!({"name": publisher.name_of(member), "identity_class": "organization"}))
+}
+
+pub(super) fn sector(sector: Sector) -> Value {
+    object(
+        "identity",
+        sector.as_str(),
+        json!({"name": sector, "identity_class": "class", "sectors": [sector_words(sector).0]}),
+    )
+}
+
+pub(super) fn country(code: &str) -> Value {
+    let fields =
+        if code == "EU" { json!({"name": code, "region": "europe"}) } else { json!({"name": code, "country": code}) };
+    object("location", code, fields)
+}
+
+/// Every shared object that there can be.
+pub fn all_shared(publisher: &Publisher) -> Vec<Value> {
+    let mut all = Vec::from(extension());
+    all.extend(Tlp::ALL.iter().copied().map(tlp));
+    all.extend(Handling::ALL.iter().copied().map(handling));
+    all.extend(publisher.members.keys().map(|code| member(publisher, *code)));
+    all.extend(Sector::ALL.iter().copied().map(sector));
+    all.extend(('A'..='Z').flat_map(|first| ('A'..='Z').map(move |second| country(&format!("{first}{second}")))));
+    all
+}

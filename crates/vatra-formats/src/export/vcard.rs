@@ -1,0 +1,89 @@
+//! vCard 4.0 (RFC 6350).
+
+use vatra_model::schema::alert_parts::Keyed;
+use vatra_model::schema::words::{ChatService, Party, PhoneUsage};
+use vatra_model::view::ContactView;
+
+use super::{History, Publisher, label, record_uuid, time_to, uri};
+
+/// Bytes of a line (section 3.2).
+const LINE_BYTES_MAX: usize = 75;
+
+fn text(value: &str) -> String {
+    value.replace('\\', "\\\\").replace(',', "\\,").replace(';', "\\;").replace('\r', "").replace('\n', "\\n")
+}
+
+/// The card of a contact.
+pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> String {
+    let kind = match contact.party {
+        Some(Party::Person) => "individual",
+        _ => "org",
+    };
+    let units =
+        [&Some(publisher.name_of(contact.owner)), &contact.agency, &contact.team].map(|unit| unit.as_deref().map(text));
+    let mut lines = vec![
+        "BEGIN:VCARD".to_owned(),
+        "VERSION:4.0".to_owned(),
+        format!("UID:{}", record_uuid(contact.id).urn()),
+        format!("KIND:{kind}"),
+        format!("FN:{}", text(&contact.name)),
+        format!("ORG:{}", Vec::from_iter(units.into_iter().flatten()).join(";")),
+        format!("CATEGORIES:{},{}", contact.owner, label(contact.tlp)),
+        format!("REV:{}Z", time_to(19, history.revised()).replace(['-', ':'], "")),
+    ];
+    lines.extend(contact.role.map(|role| format!("ROLE:{role}")));
+    lines.extend(contact.languages.iter().map(|lang| format!("LANG:{lang}")));
+    lines.extend(contact.tz.iter().map(|zone| format!("TZ:{}", text(zone))));
+    for phone in &contact.phones {
+        let kind = match phone.usage {
+            Some(PhoneUsage::Fax) => "fax",
+            Some(PhoneUsage::Mobile) => "cell",
+            Some(PhoneUsage::Emergency) => "voice;PREF=1",
+            Some(PhoneUsage::Satellite) => "x-satellite",
+            Some(PhoneUsage::Voice) | None => "voice",
+        };
+        lines.push(format!("TEL;TYPE={kind}:{}", text(&phone.number)));
+    }
+    lines.extend(contact.emails.iter().map(|email| format!("EMAIL:{}", text(&email.address))));
+    let by_uri = contact.chat.iter().filter(|chat| matches!(chat.service, ChatService::Xmpp | ChatService::Sip));
+    lines.extend(by_uri.map(|chat| format!("IMPP:{}", uri(&chat.key()))));
+    lines.extend(contact.keys.iter().filter_map(|key| Some(format!("KEY:{}", uri(key.url.as_ref()?)))));
+    lines
+        .extend([&contact.rfc2350, &contact.security_txt].into_iter().flatten().map(|url| format!("URL:{}", uri(url))));
+    lines.extend([format!("NOTE:{}", text(&note(contact))), "END:VCARD".to_owned()]);
+    lines.iter().map(|line| folded(line)).collect()
+}
+
+/// What a caller has to know and no property holds: every address book shows the note.
+fn note(contact: &ContactView) -> String {
+    let until = |end: Option<_>| end.map(|end| format!(", until {}", time_to(10, end))).unwrap_or_default();
+    let mut lines = vec![label(contact.tlp) + &until(contact.valid_until)];
+    for hours in contact.hours.iter().flat_map(|week| &week.0) {
+        lines.push(format!(
+            "{} {}-{}",
+            Vec::from_iter(hours.days.iter().map(|day| day.as_str())).join(" "),
+            hours.from,
+            hours.to
+        ));
+    }
+    lines.extend(
+        contact.phones.iter().filter_map(|phone| Some(format!("{}: {}", phone.number, phone.comment.as_ref()?))),
+    );
+    lines.extend(contact.chat.iter().map(Keyed::key));
+    lines.extend(contact.keys.iter().map(|key| key.key() + &until(key.expires)));
+    lines.extend(contact.note.clone());
+    lines.join("\n")
+}
+
+fn folded(line: &str) -> String {
+    let (mut folded, mut bytes) = (String::new(), 0);
+    for character in line.chars() {
+        if bytes + character.len_utf8() > LINE_BYTES_MAX {
+            folded.push_str("\r\n ");
+            bytes = 1;
+        }
+        folded.push(character);
+        bytes += character.len_utf8();
+    }
+    folded + "\r\n"
+}

@@ -1,0 +1,202 @@
+//! Records as TAXII and the feeds export them.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use anyhow::Context;
+use serde_json::json;
+use vatra_api::{Archive, Listed, Published, Refusal, Selection};
+use vatra_formats::export::{History, Publisher};
+use vatra_model::part::{PartName, part_id};
+use vatra_model::schema::alert_parts::Keyed;
+use vatra_model::schema::words::{AlertStatus, Tlp};
+use vatra_model::view::{View, WallUs};
+use vatra_model::{Change, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
+use vatra_projection::views::{Views, all_positions, event_type};
+use vatra_store::{Snapshot, StreamRow};
+use vatra_stream::EventType;
+
+use super::{Inner, disk_error, unreadable};
+
+/// The fields whose elements are objects of their own at consumers.
+const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
+
+impl Archive for Inner {
+    fn publisher(&self) -> Publisher {
+        let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner);
+        let members =
+            trust.charter().current().members.iter().map(|member| (member.code, member.name.clone())).collect();
+        Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members }
+    }
+
+    fn select(&self, selection: &Selection<'_>) -> Vec<Listed> {
+        let Selection { kind, clearance, fits, newest_first, limit } = *selection;
+        let order = |listed: &Listed| if newest_first { !listed.added.0 } else { listed.added.0 };
+        let (mut found, mut bound) = (Vec::new(), u64::MAX);
+        let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        for row in listing.all().iter().filter(|row| row.summary.record_kind == kind && row.lowest_tlp <= clearance) {
+            let listed = Listed {
+                record: row.record,
+                added: row.added,
+                is_edited: row.latest != row.created,
+                summary: row.summary,
+            };
+            if order(&listed) < bound && fits(&listed) {
+                found.push(listed);
+            }
+            if found.len() / 2 > limit {
+                bound = order(found.select_nth_unstable_by_key(limit, order).1);
+                found.truncate(limit);
+            }
+        }
+        drop(listing);
+        found.sort_unstable_by_key(order);
+        found.truncate(limit);
+        found
+    }
+
+    fn read(&self, listed: &Listed, clearance: Tlp) -> Result<Option<Published>, Refusal> {
+        match read(&self.shared.views, listed, clearance) {
+            Ok(published) => Ok(published),
+            Err(error) if disk_error(&error).is_some() => Err(unreadable(&error)),
+            Err(error) => {
+                tracing::error!(record = %listed.record, error = format!("{error:#}"), "a record cannot be exported");
+                Ok(None)
+            }
+        }
+    }
+}
+
+fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option<Published>> {
+    let snapshot = views.reader.snapshot()?;
+    let mut view = views.view(&snapshot, listed.record)?;
+    let mut positions = all_positions(&snapshot, listed.record)?;
+    if positions.len() > 1 {
+        positions.extend(positions_of_parts(views, &snapshot, listed.record, positions[0])?);
+    }
+    if let Some(View::Alert(alert)) = &mut view {
+        let parts = views.held_parts(&snapshot, alert)?;
+        alert.indicators.extend(parts.into_iter().flat_map(|part| part.view.indicators));
+        for part in alert.all_parts() {
+            positions.extend(all_positions(&snapshot, part.id)?);
+        }
+    }
+    positions.sort_unstable();
+    positions.dedup();
+    let rows = positions
+        .into_iter()
+        .map(|position| snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone")));
+    let rows = rows.collect::<anyhow::Result<Vec<StreamRow>>>()?;
+    let Some(first) = rows.first() else { return Ok(None) };
+    let issued = view.as_ref().and_then(View::as_alert).map_or(first.received, |alert| alert.issued_at);
+    let mut history = History {
+        created: issued.min(first.received),
+        modified: listed.added,
+        is_expired: listed.summary.is_expired,
+        ..History::default()
+    };
+    for row in
+        rows.iter().filter(|row| row.record == listed.record && event_type(row.kind) != Some(EventType::AlertResponded))
+    {
+        let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
+        history.revisions.push(earliest.max(WallMs(row.received.0 / 1_000 * 1_000)));
+    }
+    // It fails for a record whose sealing key is away, which must not pass for one that was taken back.
+    if rows.len() > 1 || view.is_none() {
+        history.removed = ever_shown(views, &snapshot, &rows, clearance)?;
+    }
+    let view = match view {
+        Some(view) if view.summary().tlp <= clearance => view,
+        Some(_) => tombstone(listed, clearance, AlertStatus::Superseded, "No longer shared with this reader")?,
+        None => tombstone(listed, clearance, AlertStatus::Cancelled, "Written with a key that was revoked")?,
+    };
+    if let Some(alert) = view.as_alert().filter(|_| !history.removed.is_empty()) {
+        let keys: [Vec<String>; 5] = [
+            alert.indicators.iter().map(Keyed::key).collect(),
+            alert.vulnerabilities.clone(),
+            alert.references.iter().map(Keyed::key).collect(),
+            alert.timeline.iter().map(Keyed::key).collect(),
+            alert.instruction.iter().map(|_| String::new()).collect(),
+        ];
+        for (set, keys) in SETS.into_iter().zip(keys) {
+            for key in keys {
+                history.removed.remove(&(set.to_owned(), key));
+            }
+        }
+    }
+    Ok(Some(Published { view, history }))
+}
+
+/// The changes of an alert's parts, also of those that its view names no longer since a revocation.
+fn positions_of_parts(
+    views: &Views,
+    snapshot: &Snapshot,
+    alert: RecordId,
+    created: Position,
+) -> anyhow::Result<Vec<Position>> {
+    let row = snapshot.stream_row(created)?.with_context(|| format!("position {created} is gone"))?;
+    let Change::Create(create) = views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? else {
+        return Ok(Vec::new());
+    };
+    let mut positions = Vec::new();
+    for writer in &create.writers {
+        for number in 1..=u16::MAX {
+            let of_part = all_positions(
+                snapshot,
+                part_id(PartName { alert, number }, &create.writers, *writer, create.audience.clone()),
+            )?;
+            if of_part.is_empty() {
+                break;
+            }
+            positions.extend(of_part);
+        }
+    }
+    Ok(positions)
+}
+
+/// Set and key of the elements that a record had at some time at which its label was within a clearance.
+fn ever_shown(
+    views: &Views,
+    snapshot: &Snapshot,
+    rows: &[StreamRow],
+    clearance: Tlp,
+) -> anyhow::Result<BTreeSet<(String, String)>> {
+    let (mut shown, mut unshown, mut label) = (BTreeSet::new(), BTreeSet::new(), Tlp::Red);
+    for row in rows.iter().filter(|row| !row.is_notice()) {
+        let ops = match views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? {
+            Change::Create(create) => create.ops,
+            Change::Edit(edit) if edit.section == SectionId::Core => edit.ops,
+            _ => continue,
+        };
+        for op in ops {
+            match op {
+                Op::Set { field, value: Value::Text(word) } if field == "tlp" => {
+                    label = Tlp::find(&word).unwrap_or(Tlp::Red)
+                }
+                Op::Set { field, value: Value::Text(_) } if SETS.contains(&&*field) => {
+                    unshown.insert((field, String::new()));
+                }
+                Op::Add { set, key, .. } if SETS.contains(&&*set) => drop(unshown.insert((set, key))),
+                Op::Remove { set, key } => drop(unshown.remove(&(set, key))),
+                _ => {}
+            }
+        }
+        if label <= clearance {
+            shown.extend(std::mem::take(&mut unshown));
+        }
+    }
+    Ok(shown)
+}
+
+/// What takes the place of a record that a reader may have and can see no longer.
+fn tombstone(listed: &Listed, clearance: Tlp, ending: AlertStatus, why: &str) -> serde_json::Result<View> {
+    let summary = &listed.summary;
+    let (record, status) =
+        if summary.record_kind == RecordKind::Contact { ("contact", "left") } else { ("alert", ending.as_str()) };
+    serde_json::from_value(json!({
+        "record": record, "id": listed.record, "code": listed.record.short(), "owner": summary.owner, "writers": [],
+        "kind": summary.alert_kind, "status": status, "title": why, "name": why, "tlp": summary.tlp.min(clearance),
+        "class": "routine", "severity": "unknown", "sectors": [], "cancel_disputed": false, "newer_than_node": false,
+        "issued_at": listed.added, "modified_at": WallUs::new(listed.added, 0), "version": [],
+    }))
+}

@@ -1,0 +1,143 @@
+//! Runs the site's sinks while that is this node's turn, and has the site note how far they have come.
+//!
+//! The leader of the site's group delivers. Alerts never wait for a quorum, so without a leader the first of the nodes that
+//! reach each other does; a receiver may then get events twice (ADR 0055).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument;
+use vatra_sinks::{Ended, Progress, Sink, SinkConfig};
+use vatra_site::{Subscription, SubscriptionChange};
+use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
+
+use super::NodeService;
+use super::subscriptions::{report, settings};
+
+/// Time between looks at who leads.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A site that has had no leader for so long will not have one soon.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+/// Time between notes of a sink's place: so much is delivered again after a crash.
+const NOTE_EVERY: Duration = Duration::from_secs(1);
+/// The same while it only passes over what does not match.
+const NOTE_IDLE_EVERY: Duration = Duration::from_secs(30);
+/// Time before a sink that could not start, or not read, is tried again.
+const RETRY: Duration = Duration::from_secs(5);
+
+impl NodeService {
+    /// Never returns; the sinks end when it is dropped.
+    pub(crate) async fn run_sinks(self, hub: Hub) {
+        let (site, me) = (&self.inner.shared.site, self.inner.config.borrow().certificate.certificate().key);
+        let (mut changes, mut led_at) = (site.subscription_changes(), Instant::now());
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
+        loop {
+            let is_my_turn = match site.status().leader {
+                Some(leader) => {
+                    led_at = Instant::now();
+                    leader == me
+                }
+                None if led_at.elapsed() >= LEADERLESS_AFTER => site.is_first_in_reach(),
+                None => !running.is_empty(),
+            };
+            let has_any = site.subscriptions(|all| {
+                // No two have the same generation.
+                let mut ending = std::mem::take(&mut running);
+                for (name, known) in all.iter().filter(|(_, known)| is_my_turn && known.paused.is_none()) {
+                    let start = || {
+                        tasks.spawn(
+                            self.clone()
+                                .run_sink(hub.clone(), name.clone(), known.clone())
+                                .instrument(tracing::warn_span!("sink", name)),
+                        )
+                    };
+                    running.insert(known.generation, ending.remove(&known.generation).unwrap_or_else(start));
+                }
+                ending.values().for_each(AbortHandle::abort);
+                !all.is_empty()
+            });
+            while tasks.try_join_next().is_some() {}
+            // Either way it is time for the next look.
+            let _ = timeout(if has_any { LOOK_EVERY } else { LEADERLESS_AFTER }, changes.changed()).await;
+        }
+    }
+
+    async fn run_sink(self, hub: Hub, name: String, subscription: Subscription) {
+        let settings = settings(&subscription);
+        let Some(config) = &settings.sink else { return };
+        let mut start = self.start_at(&subscription.place);
+        let position = match &start {
+            Start::After(ResumePoint::Cursor(cursor)) if cursor.store == hub.store_id() => cursor.position,
+            _ => Default::default(),
+        };
+        let progress = watch::Sender::new(Progress { position, delivered: 0, report: report(&subscription) });
+        let deliver = async {
+            loop {
+                let reason = match self.deliver(&hub, config, &settings.filter, &start, &progress).await {
+                    Ok(Ended::Closed) => return,
+                    Ok(Ended::Gone) => break,
+                    Ok(Ended::Unreadable(error)) => error.to_string(),
+                    Err(error) => error.to_string(),
+                };
+                progress.send_modify(|progress| {
+                    progress.report.fail(&reason);
+                    if progress.position != position {
+                        start = Start::After(ResumePoint::Cursor(Cursor {
+                            store: hub.store_id(),
+                            position: progress.position,
+                        }));
+                    }
+                });
+                sleep(RETRY).await;
+            }
+            tracing::warn!("the receiver answers 410 Gone; the sink is paused");
+            while self
+                .change(&name, SubscriptionChange::Paused(Some("the receiver answered 410 Gone".to_owned())))
+                .await
+                .is_err()
+            {
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.keep_place(&name, subscription.generation, progress.subscribe()) => {}
+            () = deliver => {}
+        }
+    }
+
+    async fn deliver(
+        &self,
+        hub: &Hub,
+        config: &SinkConfig,
+        filter: &[String],
+        start: &Start,
+        progress: &watch::Sender<Progress>,
+    ) -> anyhow::Result<Ended> {
+        let events = hub.subscribe(start, Filter::default().with(filter)?, config.tlp)?;
+        let Err(ended) = Sink::new(config, &self.inner.name)?.deliver(events, progress).await;
+        Ok(ended)
+    }
+
+    async fn keep_place(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
+        let (mut noted, mut noted_at) = (progress.borrow().clone(), Instant::now());
+        while progress.changed().await.is_ok() {
+            sleep(NOTE_EVERY).await;
+            let now = progress.borrow_and_update().clone();
+            let is_news = (now.delivered, &now.report) != (noted.delivered, &noted.report);
+            let is_due = is_news || (now != noted && noted_at.elapsed() >= NOTE_IDLE_EVERY);
+            // What the site cannot note now, it notes after the stream's next checkpoint.
+            if is_due
+                && self
+                    .note_place(name, generation, now.position, serde_json::json!(now.report).to_string())
+                    .await
+                    .is_ok()
+            {
+                (noted, noted_at) = (now, Instant::now());
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! E-mail through the site's relay (RFC 5321).
+
+use std::collections::BTreeSet;
+
+use lettre::address::Envelope;
+use lettre::message::Mailbox;
+use lettre::message::header::ContentType;
+use lettre::transport::smtp::client::{Certificate, CertificateStore, Identity, Tls, TlsParameters};
+use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use url::Url;
+use vatra_model::draft::DraftError;
+
+use crate::config::{SinkConfig, host};
+use crate::message::{Message, SendError};
+
+pub(crate) struct Email {
+    relay: AsyncSmtpTransport<Tokio1Executor>,
+    from: Mailbox,
+    to: Vec<Mailbox>,
+    /// The event under way, and who has it already.
+    sent: (String, BTreeSet<usize>),
+}
+
+impl Email {
+    pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, DraftError> {
+        let bad = |field| DraftError::new(field, "needs an e-mail address", "write it like duty@cert.example");
+        let from = config.from.as_ref().and_then(|from| from.parse().ok()).ok_or_else(|| bad("from"))?;
+        let to: Option<Vec<Mailbox>> = config.to.iter().map(|to| to.parse().ok()).collect();
+        let to = to.filter(|to| !to.is_empty()).ok_or_else(|| bad("to"))?;
+        let tls = || {
+            tls(config, url)
+                .map_err(|error| DraftError::new("ca", format!("cannot be used: {error}"), "give certificates in PEM"))
+        };
+        let (port, tls) = match url.scheme() {
+            "smtps" => (465, Tls::Wrapper(tls()?)),
+            "starttls" => (587, Tls::Required(tls()?)),
+            _ => (25, Tls::None),
+        };
+        let mut relay = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host(url))
+            .port(url.port().unwrap_or(port))
+            .tls(tls);
+        if let Some(secret) = config.secrets.first() {
+            let pair = secret
+                .split_once(':')
+                .ok_or_else(|| DraftError::new("secrets", "name no user", "write user:password"))?;
+            relay = relay.credentials(pair.into());
+        }
+        Ok(Email { relay: relay.build(), from, to, sent: Default::default() })
+    }
+
+    /// Each recipient has an envelope of its own: one closed mailbox must not keep the letter from the others.
+    pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
+        let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
+        let (subject, text) = letter(message);
+        let mail = self.to.iter().fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
+        let mail = mail
+            .from(self.from.clone())
+            .message_id(Some(id(message.attribute("id"))))
+            .references(id(message.attribute("subject")));
+        let mail = mail.subject(subject).header(ContentType::TEXT_PLAIN).body(text)?.formatted();
+        if self.sent.0 != message.attribute("id") {
+            self.sent = (message.attribute("id").to_owned(), BTreeSet::new());
+        }
+        let (mut refused, mut failed) = (None, None);
+        for (index, to) in self.to.iter().enumerate() {
+            if self.sent.1.contains(&index) {
+                continue;
+            }
+            match self
+                .relay
+                .send_raw(&Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?, &mail)
+                .await
+            {
+                Ok(_) => drop(self.sent.1.insert(index)),
+                Err(error) if error.is_permanent() => {
+                    tracing::warn!(%to, %error, "the relay refuses a letter");
+                    refused = Some(SendError::Refused(error.to_string()));
+                }
+                Err(error) => failed = Some(error.into()),
+            }
+        }
+        failed.or(refused.filter(|_| self.sent.1.is_empty())).map_or(Ok(()), Err)
+    }
+}
+
+fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transport::smtp::Error> {
+    let mut tls = TlsParameters::builder(host(url).to_owned());
+    if let Some(pem) = &config.ca {
+        tls =
+            tls.certificate_store(CertificateStore::None).add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
+    }
+    if let Some(pem) = &config.certificate {
+        tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
+    }
+    tls.build()
+}
+
+/// Subject and text. TLP 2.0 wants the label at the beginning of both.
+fn letter(message: &Message) -> (String, String) {
+    let label = message.attribute("dataclassification");
+    let field = |name| message.field(name).unwrap_or_default();
+    let what = match (message.kind().rsplit('.').next().unwrap_or_default(), message.field("status")) {
+        (_, Some(ending)) if ending != "active" => ending.to_owned(),
+        ("created", _) => field("severity").to_owned(),
+        ("updated" | "responded", _) => format!("now {}", field("severity")),
+        ("left", _) => "no longer followed".to_owned(),
+        (other, _) => other.to_owned(),
+    };
+    let title = message.field("title").or(message.field("name")).unwrap_or("read it at the node");
+    let subject = format!("{label} {} {} {}: {title}", what.to_uppercase(), field("owner"), field("code"));
+    let mut text = vec![subject.trim().to_owned()];
+    text.extend(message.field("body").map(str::to_owned));
+    text.extend(message.field("instruction").map(|instruction| format!("What to do: {instruction}")));
+    text.push(format!("Changed {}. All of it: vatra alert show {}\n", message.attribute("time"), message.record));
+    (text[0].clone(), text.join("\n\n"))
+}

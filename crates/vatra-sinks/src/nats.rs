@@ -1,0 +1,71 @@
+//! NATS JetStream. A message is delivered when a stream says that it has stored it; silence means that it has not.
+
+use async_nats::{Client, ConnectOptions, HeaderMap};
+use serde_json::Value;
+use vatra_model::draft::DraftError;
+
+use crate::config::SinkConfig;
+use crate::connect::Endpoint;
+use crate::message::{Message, SendError};
+
+/// JetStream's code for a message that is larger than its stream allows.
+const TOO_LARGE: u64 = 10_054;
+/// Room for the headers in a server's largest payload.
+const HEADER_BYTES: usize = 256;
+
+pub(crate) struct Nats {
+    endpoint: Endpoint,
+    secret: Option<String>,
+    prefix: String,
+    client: Option<Client>,
+}
+
+impl Nats {
+    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Nats, DraftError> {
+        let prefix = config.subject.clone().unwrap_or_else(|| "vatra".to_owned());
+        let is_token = |token: &str| {
+            !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        if !prefix.split('.').all(is_token) {
+            return Err(DraftError::new("subject", "is no subject to publish under", "write it like cert.alerts"));
+        }
+        Ok(Nats { endpoint, secret: config.secrets.first().cloned(), prefix, client: None })
+    }
+
+    fn options(&self) -> ConnectOptions {
+        let mut options = ConnectOptions::new().name("vatra").max_reconnects(1).ignore_discovered_servers();
+        if let Some(tls) = &self.endpoint.tls {
+            options = options.require_tls(true).tls_client_config((**tls).clone());
+        }
+        match self.secret.as_deref().map(|secret| (secret, secret.split_once(':'))) {
+            Some((_, Some((user, password)))) => options.user_and_password(user.to_owned(), password.to_owned()),
+            Some((token, None)) => options.token(token.to_owned()),
+            None => options,
+        }
+    }
+
+    pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => self.options().connect(self.endpoint.url.as_str()).await?,
+        };
+        let body = message.event.to_string();
+        if body.len() + HEADER_BYTES > client.server_info().max_payload {
+            return Err(SendError::Refused("it is larger than the server's max_payload".to_owned()));
+        }
+        let mut headers = HeaderMap::new();
+        // The stream drops what comes twice within its window.
+        headers.insert("Nats-Msg-Id", message.attribute("id"));
+        headers.insert("Content-Type", "application/cloudevents+json");
+        let answer =
+            client.request_with_headers(format!("{}.{}", self.prefix, message.kind()), headers, body.into()).await;
+        let answer = answer.map_err(|error| SendError::Unavailable(format!("no stream has stored it: {error}")))?;
+        self.client = Some(client);
+        let answer: Value = serde_json::from_slice(&answer.payload).unwrap_or_default();
+        match answer["error"]["description"].as_str() {
+            Some(why) if answer["error"]["err_code"] == TOO_LARGE => Err(SendError::Refused(why.to_owned())),
+            None if answer["seq"].as_u64() > Some(0) => Ok(()),
+            why => Err(SendError::Unavailable(why.unwrap_or("what answers under the subject is no stream").to_owned())),
+        }
+    }
+}
