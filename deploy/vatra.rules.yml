@@ -102,3 +102,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps cutting off or refusing programs that follow its alerts"
           description: "Look whether the SIEM or the desk's program hangs. If there are too many of them, raise `limits.subscribers`."
+      - alert: VatraSinkFails
+        expr: vatra_sink_failing + vatra_sink_paused + vatra_sink_dead_letters > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The sink {{ $labels.sink }} at the site of {{ $labels.instance }} does not get all its alerts"
+          description: "`vatra sink list --dir DIR` says why. They wait in the store."
