@@ -19,15 +19,16 @@ OUT := $(or $(CARGO_TARGET_DIR),target)
 # without optimisation, which takes half the time and is fast enough.
 TOOLS := $(or $(VATRA_TOOLS),$(or $(XDG_CACHE_HOME),$(or $(HOME),/tmp)/.cache)/vatra-tools)
 DENY_VERSION := 0.20.2
-# Needed to build; the second list only by tests and benchmarks that make networks or count packets.
+# Needed to build; the second list only by tests and benchmarks that make networks or play a client.
 PACKAGES := gcc libc6-dev make pkg-config
-PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver
+PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls
 RUST_MIN := 1.90
 
 export PATH := $(TOOLS)/bin:$(PATH)
 # Programs of Python that test the API as its clients.
 export VATRA_CLIENT_TOOLS := $(TOOLS)/clients/bin
 CLIENTS_WANTED := chaos-tests/clients/requirements.txt
+CLIENTS_OF_NPM := cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10
 
 # Most tests wait for nodes, links or timers half of their time.
 TEST_THREADS = $(shell echo $$((2 * $$(nproc))))
@@ -94,12 +95,13 @@ demo: setup ## Three members: cut one off, heal, compare. KEEP=1 leaves the node
 
 client-tools:
 	@cmp -s $(CLIENTS_WANTED) $(TOOLS)/clients/installed || { \
-	  echo "installing schemathesis, a generator of clients and selenium"; \
+	  echo "installing the clients that tests use: schemathesis, selenium, the tools of STIX and MISP, and others"; \
 	  rm -rf $(TOOLS)/clients; \
 	  python3 -m venv $(TOOLS)/clients && $(TOOLS)/clients/bin/pip install --quiet -r $(CLIENTS_WANTED) \
+	    && npm install --silent --ignore-scripts --no-audit --prefix $(TOOLS)/clients $(CLIENTS_OF_NPM) \
 	    && cp $(CLIENTS_WANTED) $(TOOLS)/clients/installed; \
 	} || { rm -rf $(TOOLS)/clients; \
-	  echo "going on without them: it takes python3 with venv (Debian: python3-venv) and PyPI" >&2; test -z "$${CI:-}"; }
+	  echo "going on without them: it takes python3 with venv (Debian: python3-venv), PyPI and npm" >&2; test -z "$${CI:-}"; }
 
 test: setup client-tools ## Run the whole test suite.
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \

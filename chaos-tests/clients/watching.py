@@ -30,6 +30,9 @@ class Prometheus:
     """Asks each node with a token of its own, as docs/operations.md describes."""
 
     def __init__(self, home, vatra, lab):
+        # Sinks have metrics only where there is one.
+        sink = [vatra, "sink", "add", "syslog", "log", "--url", "tls://localhost:1", "--dir", lab.nodes[0]]
+        subprocess.run(sink, check=True, capture_output=True)
         jobs = []
         for index, node in enumerate(lab.nodes):
             token = subprocess.run([vatra, "token", "add", "--name", "prometheus", "--role", "subscriber", "--dir", node],
@@ -76,7 +79,10 @@ def questions_of_the_board():
 
 def watch(prometheus, lab):
     until("all nodes are asked", lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES))
-    for number in range(20):
+    # A rate needs a count before it grows.
+    lab.publish(0)
+    until("the first alert is counted", lambda: prometheus.query('vatra_api_answer_seconds_count{route="/api/v1/alerts"}'))
+    for number in range(1, 20):
         lab.publish(number)
     end(lab.processes[-1])
 

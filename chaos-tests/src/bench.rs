@@ -9,6 +9,7 @@ mod heal;
 mod latency;
 mod load;
 mod machine;
+mod outputs;
 mod report;
 mod restart;
 
@@ -42,6 +43,8 @@ pub enum Scenario {
     Callers,
     /// The board of 13 members, asked for and in a browser.
     Console,
+    /// Pages of TAXII, webhooks, and a bulk import beside 100 sinks or sealed.
+    Outputs,
     /// Everything.
     All,
 }
@@ -119,6 +122,10 @@ impl Bench<'_> {
         if scenario.includes(Scenario::Console) {
             println!("console: two nodes of 13 members, up to {} alerts, a browser", console::ALERTS);
             figures.extend(console::measure(self.corpus, self.order.dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Outputs) {
+            println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.order.alerts);
+            figures.extend(outputs::measure(self.corpus, self.order.alerts, self.order.dir.as_deref())?);
         }
         if scenario.includes(Scenario::Heal) {
             println!("heal: {} s cut, {} alerts on each side", heal::CUT.as_secs(), heal::ALERTS_PER_SIDE);

@@ -8,6 +8,7 @@ pub mod cli;
 pub mod client;
 pub mod node;
 pub mod ports;
+pub mod receiver;
 pub mod relay;
 pub mod stream;
 pub mod usage;

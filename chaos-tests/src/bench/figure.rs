@@ -69,6 +69,14 @@ pub enum Figure {
     ArrivalMax,
     /// What an open console costs its node.
     OpenConsole,
+    /// A page of 1,000 STIX objects.
+    TaxiiPage,
+    /// Events a second to one receiver.
+    Webhooks,
+    /// How much longer a bulk import takes beside 100 sinks.
+    SinksCost,
+    /// The rate of a sealed bulk import over that of an open one.
+    SealedBulk,
     /// A reload of the console until the board has alerts, of 10,000.
     ConsoleStart,
 }
@@ -173,6 +181,12 @@ impl Figure {
                 ("console", "acknowledged elsewhere -> on the board, p50", "ms", Some(AtMost(50.0)), None)
             }
             Figure::ArrivalMax => ("console", "acknowledged elsewhere -> on the board, max", "ms", None, None),
+            Figure::TaxiiPage => ("outputs", "TAXII page of 1,000 objects, p99", "ms", Some(AtMost(40.0)), None),
+            Figure::Webhooks => ("outputs", "webhooks to one receiver", "/s", Some(AtLeast(2000.0)), None),
+            Figure::SinksCost => ("outputs", "bulk import beside 100 sinks, longer by", "%", Some(AtMost(10.0)), None),
+            Figure::SealedBulk => {
+                ("outputs", "sealed bulk import, rate of the open one", "x", Some(AtLeast(0.8)), None)
+            }
             Figure::OpenConsole => ("console", "processor of the node for it", "% of a core", Some(AtMost(0.5)), None),
             Figure::ConsoleStart => {
                 ("console", "reload -> alerts on the board, of 10,000", "ms", Some(AtMost(1_000.0)), None)

@@ -15,6 +15,7 @@ mod incarnations;
 mod joining;
 mod large_events;
 mod meshes;
+mod outputs;
 mod poison;
 mod relays;
 mod reload;

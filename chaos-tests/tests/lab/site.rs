@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use chaos_tests::corpus::Corpus;
+use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, Plan, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
@@ -59,6 +60,31 @@ fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::
         let serials: BTreeSet<String> = serials.collect::<anyhow::Result<_>>()?;
         Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
     })?;
+    Ok(())
+}
+
+#[test]
+fn one_node_delivers_a_sink_and_the_last_one_goes_on_without_a_quorum() -> anyhow::Result<()> {
+    let (corpus, receiver) = (Corpus::load()?, Receiver::start()?);
+    let (mut lab, [leader, second, third]) = site()?;
+    receiver.subscribe(lab.client(second), "siem", &[])?;
+    let deliver = |lab: &Lab, numbers| {
+        let ids = lab.publish(&corpus, third, numbers)?;
+        lab.wait_until(SECONDS_MAX, "delivery", || Ok(receiver.has(&ids))).map(|_| ids)
+    };
+    let first = deliver(&lab, 0..5)?;
+    let place = |node: usize| anyhow::Ok(lab.client(node).get("/api/v1/subscriptions")?.json()["items"][0].take());
+    lab.wait_until(SECONDS_MAX, "noted place", || {
+        Ok(place(leader)?["behind"] == 0 && place(third)?["at"] == place(leader)?["at"])
+    })?;
+    lab.node_mut(leader).kill()?;
+    deliver(&lab, 5..10)?;
+    lab.node_mut(second).kill()?;
+    lab.node_mut(third).kill()?;
+    lab.start(third)?;
+    deliver(&lab, 10..15)?;
+    let is_first = |event: &&Value| event["type"] == "vatra.alert.created" && first.contains(&text(event, "subject"));
+    assert_eq!(receiver.events().iter().filter(is_first).count(), 5, "what the site has noted comes once");
     Ok(())
 }
 

@@ -1,0 +1,178 @@
+"""Sinks against real receivers: the verifier of Standard Webhooks, both SDKs of CloudEvents, rsyslog, NATS, a mail server."""
+
+import asyncio
+import base64
+import contextlib
+import email
+import email.policy
+import http.server
+import json
+import os
+import pathlib
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+
+import nats
+from aiosmtpd.controller import Controller
+from cloudevents.v1.http import from_http
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from node import ask, call, javascript, publish, until, vatra
+from standardwebhooks import Webhook
+
+subprocess.run(
+    "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority -keyout ca.key -out ca.pem && "
+    "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key "
+    "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE && cat cert.pem key.pem >both.pem",
+    shell=True, check=True, capture_output=True,
+)
+TLS = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+TLS.load_cert_chain("both.pem")
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@contextlib.contextmanager
+def running(*program):
+    with subprocess.Popen(list(map(str, program))) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def add(kind, name, url, *options, secrets=()):
+    for number, secret in enumerate(secrets):
+        pathlib.Path(f"secret{number}").write_text(secret + "\n")
+        options += ("--secret-file", f"secret{number}")
+    vatra("sink", "add", kind, name, "--url", url, "--receiver-ca", "ca.pem", *options)
+
+
+def fails(name, reason=""):
+    until(f"failure of {name}", lambda: any(line.startswith(f"{name}: failing") and reason in line for line in vatra("sink", "list").splitlines()))
+
+
+def webhooks():
+    got = {"/structured": [], "/binary": []}
+
+    class Receiver(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+            got.get(self.path, []).append({"headers": dict(self.headers), "body": body})
+            self.send_response(204 if self.path in got else 307)
+            self.send_header("Location", "/binary")
+            self.end_headers()
+
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+    server.socket = TLS.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    url, signing = f"https://localhost:{server.server_port}", Ed25519PrivateKey.generate()
+    old, new = ("whsec_" + base64.b64encode(os.urandom(32)).decode() for _ in range(2))
+    keys = [new, old, "whsk_" + base64.b64encode(signing.private_bytes_raw()).decode()]
+    add("webhook", "one", url + "/structured", "--allow-private", secrets=[old])
+    add("webhook", "one", url + "/structured", "--allow-private", "--replace", secrets=keys)
+    add("webhook", "two", url + "/binary", "--allow-private", "--binary", "--tlp", "amber", secrets=keys)
+    add("webhook", "private", url + "/structured", secrets=keys)
+    add("webhook", "moved", url + "/moved", "--allow-private", secrets=keys)
+    publish("MARKER", tlp="red", audience=["LT"])
+    amber, green = publish("MARKER", tlp="amber", audience=["LT"]), publish("Підстанція")
+    fails("private", "private address")
+    fails("moved", "307")
+    until("delivery", lambda: all(green in str(requests) for requests in got.values()))
+    requests = got["/structured"] + got["/binary"]
+    assert "MARKER" not in str(requests) and old not in vatra("sink", "list", "--json")
+    assert 'vatra_sink_failing{sink="moved"} 1' in ask("GET", "/metrics").text
+    for headers, body in map(dict.values, requests):
+        Webhook(old).verify(body, headers)
+        Webhook(new).verify(body, headers)
+        signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.{body}".encode()
+        signing.public_key().verify(base64.b64decode(headers["webhook-signature"].split("v1a,")[1]), signed)
+    wanted = [(green, "TLP:GREEN", "Підстанція"), (amber, "TLP:AMBER", None), (green, "TLP:GREEN", "Підстанція")]
+    events = [from_http(*request.values()) for request in requests]
+    assert [(event["subject"], event["dataclassification"], event.data.get("title")) for event in events] == wanted
+    events = javascript("cloudevents", requests)
+    assert [(event["subject"], event["dataclassification"], event["data"].get("title")) for event in events] == wanted
+
+
+def syslog():
+    port, here, log = free_port(), os.getcwd(), pathlib.Path("syslog")
+    log.touch()
+    pathlib.Path("rsyslog.conf").write_text(f"""
+        global(defaultNetstreamDriverCAFile="{here}/ca.pem" defaultNetstreamDriverCertFile="{here}/cert.pem"
+               defaultNetstreamDriverKeyFile="{here}/key.pem")
+        module(load="imtcp" StreamDriver.Name="gtls" StreamDriver.Mode="1" StreamDriver.AuthMode="x509/certvalid")
+        input(type="imtcp" address="127.0.0.1" port="{port}")
+        template(name="fields" type="string" string="%syslogseverity-text% %hostname% %msgid% %msg%\\n")
+        local0.* action(type="omfile" file="{here}/syslog" template="fields")""")
+    rsyslog = ("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/rsyslog.conf")
+    add("syslog", "log", f"tls://localhost:{port}", "--client-cert", "both.pem")
+    add("syslog", "stranger", f"tls://localhost:{port}")
+    with running(*rsyslog):
+        first = publish("Мережа", severity="severe", body="long " * 4000)
+        until("line", lambda: first in log.read_text())
+        assert all(sink["behind"] for sink in call("GET", "/subscriptions")["items"] if sink["name"] == "stranger")
+    second = publish("While it was down")
+    fails("log")
+    with running(*rsyslog):
+        until("line", lambda: second in log.read_text())
+        # What the receiver refused for lack of a certificate did not count as delivered.
+        vatra("sink", "resume", "stranger")
+        fails("stranger")
+        add("syslog", "stranger", f"tls://localhost:{port}", "--client-cert", "both.pem", "--replace")
+        until("lines of both sinks", lambda: all(sum(alert in line for line in log.open()) >= 2 for alert in (first, second)))
+    *head, event = log.read_text().splitlines()[0].split(" ", 3)
+    assert head == ["crit", "ua-1", "alert.created"] and json.loads(event)["data"]["title"] == "Мережа"
+
+
+async def jetstream():
+    port = free_port()
+    options = ("-js", "-sd", ".", "-a", "127.0.0.1", "-p", port, "--tlscert", "cert.pem", "--tlskey", "key.pem")
+    with running(f"{sys.prefix}/bin/nats-server", *options, "--user", "desk", "--pass", "word"):
+        trust = ssl.create_default_context(cafile="ca.pem")
+        broker = await nats.connect(f"tls://desk:word@localhost:{port}", tls=trust, reconnect_time_wait=0.2)
+        add("nats", "broker", f"tls://localhost:{port}", "--subject", "cert", secrets=["desk:word"])
+        alerts = [publish(f"Number {number}") for number in range(5)]
+        fails("broker", "no stream")
+        await broker.jetstream().add_stream(name="alerts", subjects=["cert.alert.*"])
+        stream = await broker.jetstream().subscribe("cert.alert.created")
+        assert [json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts] == alerts
+        await broker.close()
+
+
+def mail():
+    letters = []
+
+    class Relay:
+        async def handle_RCPT(self, _server, _session, envelope, address, _options):
+            envelope.rcpt_tos.append(address)
+            return "550 No such mailbox" if address.startswith("left") else "250 OK"
+
+        async def handle_DATA(self, _server, _session, envelope):
+            letters.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
+            return "250 OK"
+
+    relay = Controller(Relay(), "127.0.0.1", free_port(), tls_context=TLS, require_starttls=True, ready_timeout=30)
+    relay.start()
+    people = ("--from", "vatra@cert.example", "--to", "left@cert.example", "--to", "duty@cert.example")
+    add("email", "duty", f"starttls://localhost:{relay.port}", *people)
+    slow, grave = publish("Slow mail"), publish("Мережа лежить", severity="severe", instruction="Call us.")
+    until("letter", lambda: letters)
+    call("PATCH", f"/alerts/{grave}", {"body": "A typing error less."})
+    call("PATCH", f"/alerts/{slow}", {"severity": "extreme"})
+    until("escalation", lambda: len(letters) > 1)
+    call("POST", f"/alerts/{grave}/cancel", {})
+    until("ending", lambda: len(letters) > 2)
+    subjects = [(letter["Subject"].split(" UA ")[0], letter["Subject"].split(": ")[1]) for letter in letters]
+    assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
+    assert "What to do: Call us." in letters[0].get_content()
+
+
+for trial in (webhooks, syslog, lambda: asyncio.run(jetstream()), mail):
+    trial()
+    for sink in call("GET", "/subscriptions")["items"]:
+        vatra("sink", "remove", sink["name"])

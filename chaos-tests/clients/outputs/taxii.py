@@ -1,0 +1,194 @@
+"""The TAXII server under taxii2-client, stix2, its validator and misp-stix, under pollers, and beside medallion."""
+
+import json
+import logging
+import pathlib
+import random
+
+import medallion
+import stix2
+import stix2validator
+from misp_stix_converter import ExternalSTIX2toMISPParser
+from node import FULL, TOKEN, URL, ask, call, publish, token, vatra
+from taxii2client.v21 import Server, as_pages
+
+logging.disable(logging.CRITICAL)
+TAXII = "application/taxii+json;version=2.1"
+ALERTS, INBOX = "/api/ops/collections/alerts/", "/api/ops/collections/inbox/"
+
+
+def collections(password=TOKEN):
+    return {item.alias: item for item in Server(f"{URL}/taxii2/", user="any", password=password).default.collections}
+
+
+def everything(alias):
+    pages = as_pages(collections()[alias].get_objects, per_request=7)
+    objects = list({item["id"]: item for page in pages for item in page["objects"]}.values())
+    for item in objects:
+        stix2.parse(json.dumps(item), allow_custom=False)
+        result = stix2validator.validate_instance(item, stix2validator.ValidationOptions(version="2.1"))
+        assert result.is_valid, (item, [str(error) for error in result.errors])
+    return objects
+
+
+def blocked_by_misp(objects):
+    reader = ExternalSTIX2toMISPParser()
+    reader.load_stix_bundle(stix2.v21.Bundle(objects=json.loads(json.dumps(objects))))
+    reader.parse_stix_bundle()
+    event = reader.misp_event
+    assert "tlp:green" in [tag.name for tag in event.tags], event.tags
+    return {item.value for item in event.attributes + [item for part in event.objects for item in part.attributes] if item.to_ids}
+
+
+def the_tools_of_stix_read_every_collection():
+    alert = publish(**FULL)
+    sightings = [{"id": "s1", "of": "a", "count": 3, "kind": "seen"}]
+    call("PUT", f"/alerts/{alert}/response", {"acknowledged": {"by": "Desk"}, "agreement": "agree", "sightings": sightings})
+    call("POST", "/contacts", {"name": "Duty desk", "role": "duty-officer", "emails": [{"address": "duty@cert.example"}]})
+    for alias, last in (("responses", "opinion"), ("sightings", "sighting"), ("roster", "identity")):
+        assert everything(alias)[-1]["type"] == last
+    assert "203.0.113.7" in blocked_by_misp(everything("alerts"))
+    call("POST", f"/alerts/{alert}/cancel", {})
+    assert all(value.endswith(".invalid") for value in blocked_by_misp(everything("alerts")))
+
+
+def medallion_answers_alike():
+    """With the same objects. The last column is medallion's status where it is not ours."""
+    def compared(page):
+        return [item for item in page.get("objects", []) if not item["id"].startswith("extension-definition")]
+
+    objects, manifest = (compared(ask("GET", ALERTS + part).json()) for part in ("objects/", "manifest/"))
+    shelf = ask("GET", ALERTS).json() | {"objects": objects, "manifest": manifest}
+    root = {"information": ask("GET", "/api/ops/").json(), "status": [], "collections": [shelf]}
+    pathlib.Path("data.json").write_text(json.dumps({"/discovery": {"title": "Oracle"}, "ops": root}))
+    backend = {"module": "medallion.backends.memory_backend", "module_class": "MemoryBackend", "filename": "data.json"}
+    pathlib.Path("oracle.json").write_text(json.dumps({"backend": backend, "users": {"a": "b"}, "taxii": {"max_page_size": 99}}))
+    oracle = medallion.load_app("oracle.json").test_client()
+    oracle.application.handle_exception = lambda _: oracle.application.make_response(({}, 500))
+    [report] = [item for item in objects if item["type"] == "report"]
+    cases = [
+        ("objects/", 200), ("manifest/", 200), ("objects/?limit=3", 200), ("objects/?limit=5000", 200),
+        ("objects/?match[type]=indicator,report", 200), ("objects/?match[type]=none", 200),
+        (f"objects/?match[id]={report['id']}", 200), (f"objects/{report['id']}/", 200),
+        (f"objects/{report['created_by_ref']}/", 200), (f"objects/{report['id']}/versions/", 200),
+        (f"objects/?added_after={manifest[5]['date_added']}", 200), ("objects/?match[other]=1", 200),
+        ("objects/?match[version]=all", 200), (f"objects/?match[version]={report['modified']}", 200),
+        ("objects/?match[spec_version]=2.0", 200), (f"objects/report--{shelf['id']}/", 404),
+        ("objects/?limit=0", 400), ("objects/?limit=x", 400), ("objects/?next=x", 400),
+        ("objects/?added_after=yesterday", 400, 500), ("objects/?match[version]=all,last", 400, 200),
+        ("objects/?match[type]=a&match[type]=b", 400, 200),
+    ]
+
+    def gist(page):
+        return sorted(item["id"] for item in compared(page)), page.get("versions"), page.get("more", False)
+
+    differences = []
+    for path, *statuses in cases:
+        ours = ask("GET", ALERTS + path)
+        theirs = oracle.get(f"/ops/collections/{shelf['id']}/{path}", auth=("a", "b"), headers={"Accept": TAXII})
+        if [ours.status_code, theirs.status_code] != [statuses[0], statuses[-1]] or (statuses == [200] and gist(ours.json()) != gist(theirs.json)):
+            differences.append((path, ours.status_code, theirs.status_code, gist(ours.json()), gist(theirs.json)))
+    assert not differences, differences
+
+
+def bad_requests_get_what_the_standard_names():
+    envelope = {"Content-Type": TAXII}
+    cases = [
+        ("GET", "/taxii2/", {"Authorization": "Basic eDp5"}, None, 401), ("POST", "/taxii2/", {}, None, 405),
+        ("GET", "/taxii2/", {"Accept": "application/json"}, None, 406),
+        ("GET", "/taxii2/", {"Accept": "application/taxii+json;version=2.0"}, None, 406),
+        ("GET", "/api/ops/status/none/", {}, None, 404), ("GET", "/api/ops/collections/none/", {}, None, 404),
+        ("GET", "/api/exercise/collections/alerts/objects/", {}, None, 404), ("GET", ALERTS + "objects/?limit=-1", {}, None, 400),
+        ("GET", INBOX + "objects/", {}, None, 403), ("POST", ALERTS + "objects/", envelope, "{}", 403),
+        ("DELETE", ALERTS + "objects/x/", {}, None, 403), ("DELETE", INBOX + "objects/x/", {}, None, 403),
+        ("POST", INBOX + "objects/", {"Content-Type": "application/json"}, "{}", 415),
+        ("POST", INBOX + "objects/", envelope, "{", 400), ("POST", INBOX + "objects/", envelope, '{"objects": [1]}', 422),
+        ("POST", INBOX + "objects/", envelope, '{"objects": []}', 422),
+        ("POST", INBOX + "objects/", envelope, " " * (ask("GET", "/api/ops/").json()["max_content_length"] + 1), 413),
+    ]
+    for method, path, headers, body, status in cases:
+        answer = ask(method, path, headers=headers, data=body)
+        assert (answer.status_code, answer.headers["Content-Type"]) == (status, TAXII), (method, path, answer.text)
+        assert answer.json()["title"] and answer.json()["http_status"] == str(status)
+    assert ask("GET", ALERTS + "objects?limit=1").headers["Location"] == ALERTS + "objects/?limit=1"
+    assert call("GET", "/inbox")["items"] == []
+
+
+def a_person_releases_what_a_tool_submits():
+    inbox = collections(token("tool", "clear"))["inbox"]
+    indicator = stix2.v21.Indicator(pattern="[domain-name:value = 'sent.example']", pattern_type="stix")
+    report = stix2.v21.Report(name="From a tool", published="2026-03-04T05:06:07Z", object_refs=[indicator.id])
+
+    def submit(*objects):
+        return inbox.add_objects({"objects": [json.loads(item.serialize()) for item in objects]}, wait_for_completion=False)
+
+    status = submit(indicator, report)
+    assert (status.status, status.pending_count, submit(indicator, report).id) == ("pending", 2, status.id)
+    assert "From a tool" in vatra("inbox", "list") and "sent.example" in vatra("inbox", "show", status.id[:8])
+    assert "--unlabelled-tlp" in vatra("inbox", "release", status.id, code=1)
+    assert call("GET", "/alerts?text=From+a+tool")["total"] == 0
+    alert = vatra("inbox", "release", status.id, "--unlabelled-tlp", "green").split()[-1]
+    status.refresh()
+    assert (status.status, status.success_count, call("GET", f"/alerts/{alert}")["title"]) == ("complete", 2, "From a tool")
+
+    status = submit(indicator, report.new_version(name="Nonsense"))
+    assert "other readers" in vatra("inbox", "release", status.id, "--to", "LT", code=1)
+    vatra("inbox", "reject", status.id, "--reason", "not ours")
+    status.refresh()
+    assert "not ours" in status.failures[0]["message"]
+    vatra("inbox", "release", submit(report.revoke()).id)
+    assert call("GET", f"/alerts/{alert}")["status"] == "cancelled"
+
+
+class Poller:
+    """Takes one page at a turn, keeps only newer versions, and refuses a reference to what it does not have.
+
+    `opencti` follows `next`, then asks from the last date_added, cut to milliseconds. `dates` knows no `next`.
+    `modified` takes the newest `modified` for `added_after`.
+    """
+
+    def __init__(self, manner, limit):
+        self.manner, self.query, self.held = manner, {"limit": limit}, {}
+
+    def turn(self):
+        answer = ask("GET", ALERTS + "objects/", params=self.query)
+        page = answer.json()
+        for item in page.get("objects", []):
+            for field, value in item.items():
+                assert not field.endswith(("_ref", "_refs")) or set(value if field[-1] == "s" else [value]) <= self.held.keys()
+            if item["id"] not in self.held or item.get("modified", "") > self.held[item["id"]].get("modified", ""):
+                self.held[item["id"]] = item
+        self.query["next"] = page.get("next") if self.manner != "dates" else None
+        if page and not self.query["next"]:
+            last = answer.headers["X-TAXII-Date-Added-Last"]
+            dates = {"opencti": last[:23] + "Z", "dates": last, "modified": page["objects"][-1].get("modified")}
+            self.query["added_after"] = dates[self.manner]
+        return page.get("more")
+
+    def finish(self):
+        assert any(not self.turn() for _ in range(2000)), "it never ends"
+        return self.held
+
+
+def pollers_miss_nothing_while_alerts_come_and_change():
+    chance, alerts = random.Random(1), []
+    pollers = [Poller(manner, limit) for manner in ("opencti", "dates", "modified") for limit in (37, 400)]
+    for step in range(60):
+        if step == 30:
+            publish(indicators=[{"iid": f"i{n}", "type": "domain", "value": f"{n}.large.example"} for n in range(1100)])
+        elif step < 3 or chance.random() < 0.5:
+            alerts.append(publish(**FULL))
+        else:
+            call("PATCH", f"/alerts/{chance.choice(alerts)}", {"title": f"Step {step}", "indicators": {"remove": [chance.choice("abc")]}})
+        for poller in chance.sample(pollers, 3):
+            poller.turn()
+    truth = Poller("dates", 1000).finish()
+    assert sum(item.get("name", "").endswith(".large.example") for item in truth.values()) == 1100
+    assert all(poller.finish() == truth for poller in pollers)
+
+
+the_tools_of_stix_read_every_collection()
+medallion_answers_alike()
+bad_requests_get_what_the_standard_names()
+a_person_releases_what_a_tool_submits()
+pollers_miss_nothing_while_alerts_come_and_change()

@@ -1,0 +1,98 @@
+//! A receiver of webhooks.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+use super::Client;
+
+/// It listens until the process ends.
+#[derive(Clone)]
+pub struct Receiver {
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    status_of: fn(&str) -> u16,
+    taken: Vec<String>,
+}
+
+impl Receiver {
+    /// One that takes everything.
+    pub fn start() -> anyhow::Result<Receiver> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let receiver = Receiver {
+            address: listener.local_addr()?,
+            state: Arc::new(Mutex::new(State { status_of: |_| 200, taken: Vec::new() })),
+        };
+        let listening = receiver.clone();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let receiver = listening.clone();
+                std::thread::spawn(move || receiver.converse(&stream));
+            }
+        });
+        Ok(receiver)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn converse(&self, mut stream: &TcpStream) -> Option<()> {
+        let mut reader = BufReader::new(stream);
+        loop {
+            let head =
+                Vec::from_iter(reader.by_ref().lines().map_while(|line| line.ok().filter(|line| !line.is_empty())));
+            let mut body = vec![0; head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?];
+            reader.read_exact(&mut body).ok()?;
+            let (body, mut state) = (String::from_utf8(body).ok()?, self.state());
+            let status = (state.status_of)(&body);
+            state.taken.extend((status == 200).then_some(body));
+            drop(state);
+            stream.write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes()).ok()?;
+        }
+    }
+
+    /// The settings of a sink that delivers here.
+    pub fn sink(&self) -> Value {
+        let (url, secret) = (format!("http://{}/", self.address), format!("whsec_{}", "A".repeat(32)));
+        json!({"kind": "webhook", "url": url, "tlp": "green", "secrets": [secret], "allow_private": true})
+    }
+
+    /// Adds such a sink to a node's site.
+    pub fn subscribe(&self, client: &Client, name: &str, filter: &[&str]) -> anyhow::Result<Value> {
+        client
+            .json(
+                Method::PUT,
+                &format!("/api/v1/subscriptions/{name}"),
+                &json!({"sink": self.sink(), "filter": filter}),
+            )?
+            .expect_status(200)
+    }
+
+    /// Answers each body with this status from now on.
+    pub fn answer(&self, status_of: fn(&str) -> u16) {
+        self.state().status_of = status_of;
+    }
+
+    /// How many events it has taken.
+    pub fn count(&self) -> usize {
+        self.state().taken.len()
+    }
+
+    /// These events.
+    pub fn events(&self) -> Vec<Value> {
+        self.state().taken.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
+    }
+
+    /// Whether it has taken an event of each of these records.
+    pub fn has(&self, ids: &[String]) -> bool {
+        let state = self.state();
+        ids.iter().all(|id| state.taken.iter().any(|body| body.contains(id)))
+    }
+}
