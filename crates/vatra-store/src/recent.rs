@@ -26,8 +26,9 @@ const SPILL_ROWS_MIN: usize = 512;
 const DELETED_ROWS_MAX: u64 = 4;
 /// Rows are kept by the first 12 bits of their id.
 const BUCKETS: u16 = 1 << 12;
-/// How many states back a reader may still find its own.
-const VERSIONS_MAX: usize = 64;
+/// How many states back a reader may still find its own; a slower one takes another snapshot. In a bulk import each
+/// state holds a megabyte of buckets that no other shares.
+const VERSIONS_MAX: usize = 8;
 
 /// Buckets that a new state shares together, so that a commit of one change copies little.
 const GROUP_BUCKETS: u16 = 1 << 6;

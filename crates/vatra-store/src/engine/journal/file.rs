@@ -178,9 +178,12 @@ fn new_salt() -> u64 {
 fn prepare(path: &Path, len: u64) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     if len < JOURNAL_BYTES {
-        let zeros = vec![0; (JOURNAL_BYTES - len) as usize];
+        // Page by page: of one large write the kernel makes large pages, and each flush has to go through a whole one.
+        let zeros = [0; 4096];
+        let fill = |at| file.write_all_at(&zeros[..zeros.len().min((JOURNAL_BYTES - at) as usize)], at);
+        let filled = (len..JOURNAL_BYTES).step_by(zeros.len()).try_for_each(fill);
         // What there is no room for takes none.
-        file.write_all_at(&zeros, len).and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(len)))?;
+        filled.and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(len)))?;
         inherit_owner(path)?;
         sync_parent(path)?;
     }
