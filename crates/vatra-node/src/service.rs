@@ -137,6 +137,10 @@ impl NodeService {
         let Ok(_room) = self.inner.room.acquire_many(places).await else {
             return vec![Err(stopping()); count];
         };
+        if count > 1 {
+            // For all that is under way: an alert that gets its number later costs a second change.
+            self.inner.shared.serials.stock_up(OPS_WAITING_MAX - self.inner.room.available_permits()).await;
+        }
         let urgency = if ops.iter().any(LocalOp::is_urgent) { Urgency::Urgent } else { Urgency::Local };
         // A bulk group that happens to hold urgent alerts must not overtake single ones.
         let urgency = if count > 1 { Urgency::Local } else { urgency };
@@ -212,9 +216,6 @@ impl Service for NodeService {
                 }
                 Err(refused) => answers[place] = Some(Err(refused)),
             }
-        }
-        if ops.len() > 1 {
-            self.inner.shared.serials.stock_up(ops.len()).await;
         }
         for (place, answer) in places.into_iter().zip(self.call(ops, terms(caller, if_match)).await) {
             answers[place] = Some(answer);

@@ -23,7 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// Time between notes of a sink's place: so much is delivered again after a crash.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
-/// The same while it only passes over what does not match.
+/// Each note is a write to the disk, so many sinks take longer.
+const NOTES_PER_SECOND: usize = 20;
+/// Time between notes while a sink only passes over what does not match.
 const NOTE_IDLE_EVERY: Duration = Duration::from_secs(30);
 /// Time before a sink that could not start, or not read, is tried again.
 const RETRY: Duration = Duration::from_secs(5);
@@ -125,7 +127,8 @@ impl NodeService {
     async fn keep_place(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
         let (mut noted, mut noted_at) = (progress.borrow().clone(), Instant::now());
         while progress.changed().await.is_ok() {
-            sleep(NOTE_EVERY).await;
+            let subscriptions = self.inner.shared.site.subscriptions(BTreeMap::len);
+            sleep(NOTE_EVERY * u32::try_from(subscriptions.div_ceil(NOTES_PER_SECOND)).unwrap_or(1).max(1)).await;
             let now = progress.borrow_and_update().clone();
             let is_news = (now.delivered, &now.report) != (noted.delivered, &noted.report);
             let is_due = is_news || (now != noted && noted_at.elapsed() >= NOTE_IDLE_EVERY);
