@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 use vatra_formats::export::{Publisher, stix};
 use vatra_model::schema::words::Tlp;
@@ -42,7 +42,7 @@ impl Contents {
         }
     }
 
-    fn objects(&self, published: &Published, publisher: &Publisher) -> Option<Vec<Value>> {
+    fn objects(&self, published: &Published, publisher: &Publisher) -> Option<Vec<stix::Object>> {
         let alert = published.alert(publisher);
         match self {
             Contents::Alerts(Some(only)) if published.view.audience().is_some_and(|audience| audience != only) => None,
@@ -73,7 +73,7 @@ struct Page<'q> {
 }
 
 impl Page<'_> {
-    fn add(&mut self, added: WallMs, objects: &[Value]) {
+    fn add(&mut self, added: WallMs, objects: &[stix::Object]) {
         // Of a very large alert several objects share a microsecond.
         let share = objects.len().div_ceil(1_000);
         for (index, object) in objects.iter().enumerate().filter(|(_, object)| self.query.names(object)) {

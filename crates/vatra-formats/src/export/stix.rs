@@ -2,6 +2,7 @@
 
 mod shared;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
@@ -14,9 +15,12 @@ pub use self::shared::all_shared;
 use super::{History, Publication, Publisher, classification, is_cve, pruned, record_uuid, uri, uuid_of};
 use crate::import::patterns::{of_observable, quoted};
 
+/// A STIX object. Those that nearly every record refers to are made once.
+pub type Object = Cow<'static, Value>;
+
 /// The objects of one record so far, and what they have in common.
 struct Objects<'a> {
-    list: Vec<Value>,
+    list: Vec<Object>,
     record: RecordId,
     history: &'a History,
     markings: Vec<Value>,
@@ -26,10 +30,10 @@ struct Objects<'a> {
 
 impl<'a> Objects<'a> {
     fn new(record: RecordId, history: &'a History, tlp: Tlp, handling: &[Handling], is_revoked: bool) -> Objects<'a> {
-        let mut list = vec![shared::tlp(tlp)];
-        list.extend(handling.iter().copied().map(shared::handling));
+        let mut list = vec![Cow::Borrowed(&shared::TLPS[tlp as usize])];
+        list.extend(handling.iter().copied().map(shared::handling).map(Cow::Owned));
         let markings = list.iter().map(|marking| marking["id"].clone()).collect();
-        list.extend(shared::extension());
+        list.extend(shared::EXTENSION_OBJECTS.iter().map(Cow::Borrowed));
         Objects { list, record, history, markings, author: Value::Null, is_revoked }
     }
 
@@ -39,11 +43,11 @@ impl<'a> Objects<'a> {
     }
 
     fn written_by(&mut self, publisher: &Publisher, member: MemberCode) {
-        self.author = self.push(shared::member(publisher, member));
+        self.author = self.push(Cow::Owned(shared::member(publisher, member)));
     }
 
     /// Adds an object as it is; gives its id.
-    fn push(&mut self, object: Value) -> Value {
+    fn push(&mut self, object: Object) -> Value {
         let id = object["id"].clone();
         self.list.push(object);
         id
@@ -61,7 +65,7 @@ impl<'a> Objects<'a> {
         fields["modified"] = json!(self.history.modified);
         fields["object_marking_refs"] = self.markings.clone().into();
         fields["revoked"] = self.is_revoked.then_some(true).into();
-        self.push(pruned(fields))
+        self.push(Cow::Owned(pruned(fields)))
     }
 }
 
@@ -75,12 +79,13 @@ fn report_id(alert: RecordId) -> String {
 }
 
 /// An alert: a report after what it holds, then its timeline and its translations.
-pub fn alert(publication: Publication<'_>) -> Vec<Value> {
+pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, history, publisher } = publication;
     let mut objects = Objects::of(publication);
     objects.written_by(publisher, alert.owner);
-    let mut refs: Vec<Value> = alert.sectors.iter().map(|sector| objects.push(shared::sector(*sector))).collect();
-    refs.extend(alert.countries.iter().map(|code| objects.push(shared::country(code))));
+    let mut refs: Vec<Value> =
+        alert.sectors.iter().map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))).collect();
+    refs.extend(alert.countries.iter().map(|code| objects.push(Cow::Owned(shared::country(code)))));
     for id in &alert.vulnerabilities {
         let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
         refs.push(objects.add(
@@ -198,7 +203,7 @@ fn withdrawn(publication: Publication<'_>, iid: &str) -> Value {
 }
 
 /// The members' answers to an alert: a note each, and an opinion where one is given.
-pub fn responses(publication: Publication<'_>) -> Vec<Value> {
+pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
     if alert.responses.is_empty() {
         return Vec::new();
@@ -229,7 +234,7 @@ pub fn responses(publication: Publication<'_>) -> Vec<Value> {
 }
 
 /// What members have seen of an alert or of its indicators. A sighting that was corrected is revoked.
-pub fn sightings(publication: Publication<'_>) -> Vec<Value> {
+pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
     let mut answers = alert.responses.iter().filter(|(_, answer)| !answer.sightings.is_empty()).peekable();
     if answers.peek().is_none() {
@@ -259,7 +264,7 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Value> {
 }
 
 /// A contact: an identity. Of one that has left only the name is told.
-pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) -> Vec<Value> {
+pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) -> Vec<Object> {
     let has_left = contact.status == ContactStatus::Left;
     let mut objects = Objects::new(contact.id, history, contact.tlp, &[], has_left);
     objects.written_by(publisher, contact.owner);

@@ -1,5 +1,7 @@
 //! Objects that belong to no record and that many refer to: markings, members, sectors, countries, our extension.
 
+use std::sync::LazyLock;
+
 use serde_json::{Value, json};
 use vatra_model::MemberCode;
 use vatra_model::schema::words::{Handling, Sector, Tlp};
@@ -21,7 +23,12 @@ fn object(kind: &str, name: &str, mut fields: Value) -> Value {
 }
 
 /// The definition of our extension, after its author.
-pub(super) fn extension() -> [Value; 2] {
+pub(super) static EXTENSION_OBJECTS: LazyLock<[Value; 2]> = LazyLock::new(extension);
+
+pub(super) static TLPS: LazyLock<Vec<Value>> = LazyLock::new(|| Tlp::ALL.iter().copied().map(tlp).collect());
+pub(super) static SECTORS: LazyLock<Vec<Value>> = LazyLock::new(|| Sector::ALL.iter().copied().map(sector).collect());
+
+fn extension() -> [Value; 2] {
     let project = object("identity", "vatra", json!({"name": "Vatra", "identity_class": "system"}));
     let fields = json!({
         "name": "Vatra", "created_by_ref": project["id"], "version": "1.0.0", "extension_types": ["property-extension"],
@@ -33,7 +40,7 @@ pub(super) fn extension() -> [Value; 2] {
 }
 
 /// A marking of TLP 2.0, as OASIS has published it.
-pub(super) fn tlp(tlp: Tlp) -> Value {
+fn tlp(tlp: Tlp) -> Value {
     let uuid = match tlp {
         Tlp::Clear => "94868c89-83c2-464b-929b-a1a8aa3c8487",
         Tlp::Green => "bab4a63c-aed9-4cf5-a766-dfca5abac2bb",
@@ -59,7 +66,7 @@ pub(super) fn member(publisher: &Publisher, member: MemberCode) -> Value {
     object("identity", member.as_str(), json!({"name": publisher.name_of(member), "identity_class": "organization"}))
 }
 
-pub(super) fn sector(sector: Sector) -> Value {
+fn sector(sector: Sector) -> Value {
     object(
         "identity",
         sector.as_str(),
@@ -74,12 +81,12 @@ pub(super) fn country(code: &str) -> Value {
 }
 
 /// Every shared object that there can be.
-pub fn all_shared(publisher: &Publisher) -> Vec<Value> {
+pub fn all_shared(publisher: &Publisher) -> Vec<super::Object> {
     let mut all = Vec::from(extension());
     all.extend(Tlp::ALL.iter().copied().map(tlp));
     all.extend(Handling::ALL.iter().copied().map(handling));
     all.extend(publisher.members.keys().map(|code| member(publisher, *code)));
     all.extend(Sector::ALL.iter().copied().map(sector));
     all.extend(('A'..='Z').flat_map(|first| ('A'..='Z').map(move |second| country(&format!("{first}{second}")))));
-    all
+    all.into_iter().map(super::Object::Owned).collect()
 }
