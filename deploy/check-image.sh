@@ -50,7 +50,7 @@ vatra join accept check.charter --dir node
 start() { docker run -d --name vatra-check --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra; }
 start
 within_a_minute 'is_healthy vatra-check'
-docker top vatra-check -o uid,args | grep '^ *65532 .*vatra node run'
+docker top vatra-check -o uid,pid,args | grep '^ *65532 .*vatra node run'
 publish vatra-check node "Kept over a restart"
 
 step "it stops in good order, and another container goes on with its volume"
