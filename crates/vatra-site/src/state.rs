@@ -8,7 +8,7 @@ use vatra_model::{RecordId, WallMs};
 /// How long a claim holds unless it is made again: a shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
 /// Claims at a time.
-pub const CLAIMS_MAX: usize = 5_000;
+pub const CLAIMS_MAX: usize = 3_000;
 /// Named subscriptions, sinks among them.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
 /// Bytes of a subscription's settings.
