@@ -1,4 +1,4 @@
-//! A site of three nodes: serials, claims and named readers go on when one is lost, and alerts when two are.
+//! A site of three nodes: serials, claims and named subscriptions go on when one is lost, and alerts when two are.
 
 use std::collections::BTreeSet;
 

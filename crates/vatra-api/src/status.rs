@@ -75,7 +75,7 @@ pub(crate) fn incarnation_hex<S: Serializer>(incarnation: &Incarnation, serializ
     serializer.collect_str(&format_args!("{:016x}", incarnation.0))
 }
 
-/// The Raft group in which the nodes of a site agree on serials, claims and named readers.
+/// The Raft group in which the nodes of a site agree on serials, claims and named subscriptions.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct SiteGroup {
     /// Whether this node is linked with a majority of the voters.

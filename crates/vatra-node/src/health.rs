@@ -43,7 +43,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sealing::judge(&facts.sealing, &mut found);
     sinks::judge(&facts.subscriptions, &mut found);
     if facts.lacks_site_quorum && !facts.is_settling() {
-        let what = "this node reaches no majority of its site: alerts go on, but claims and named readers are refused";
+        let what = "this node reaches no majority of its site: alerts and streams go on, but claims are refused";
         let remedy = "start the site's other nodes; revoke one that is gone for good with `vatra node revoke`";
         found.add(finding(Gravity::Warning, "site-quorum", what, remedy));
     }

@@ -1,4 +1,4 @@
-//! How far named readers of the stream have come, in a form that the site's other nodes understand.
+//! How far named subscriptions have come, in a form that the site's other nodes understand.
 //!
 //! A position means nothing elsewhere. What this node held at a moment, log by log, does: whoever has heard all up to the
 //! position of that moment has those entries. So with each acknowledgement such a moment is noted, and told with the first

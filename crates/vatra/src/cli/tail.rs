@@ -25,7 +25,7 @@ const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// Longest pause before coming back.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Time between acknowledgements of a named reader.
+/// Time between acknowledgements of a named subscription.
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
 /// Most characters of a title on a line.
 const TITLE_CHARS_MAX: usize = 42;
