@@ -75,6 +75,7 @@ pub(crate) struct Submissions {
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Drafts {
     /// Alerts that it would publish, or bring up to date.
+    #[schemars(with = "Vec<serde_json::Map<String, Value>>")]
     drafts: Vec<Value>,
     /// External ids of alerts that it would cancel.
     withdrawn: Vec<String>,
