@@ -5,6 +5,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::draft::json;
+use vatra_model::schema::texts::Line;
 use vatra_model::{RecordId, WallMs};
 
 use crate::alerts::check_readable;
@@ -62,7 +63,7 @@ pub struct ClaimOrder {
 #[schemars(rename = "ClaimDraft")]
 pub(crate) struct ClaimBody {
     /// Who takes the alert; the name of the caller's token unless it is given.
-    #[schemars(length(min = 1, max = 64))]
+    #[schemars(with = "Option<Line>", length(max = 64), extend("x-max-bytes" = CLAIMANT_BYTES_MAX))]
     by: Option<String>,
     /// The token of the present claim, to take the alert over from whoever has it.
     takes_over: Option<u64>,
@@ -86,8 +87,11 @@ pub(crate) async fn claim<S: Service>(mut call: Call<S>) -> Result<Response, Pro
     let body = call.optional_json_body().await?;
     let body = if body.is_empty() { ClaimBody::default() } else { json::read(&body, &[])? };
     let by = body.by.unwrap_or_else(|| call.caller.name().to_owned());
-    if by.trim().is_empty() || by.len() > CLAIMANT_BYTES_MAX || by.chars().any(char::is_control) {
-        let detail = format!("by is one line of 1 to {CLAIMANT_BYTES_MAX} bytes, not {}", by.len());
+    if by.trim().is_empty() || by.chars().any(char::is_control) {
+        return Err(Problem::field("by", "by is one line that is not empty"));
+    }
+    if by.len() > CLAIMANT_BYTES_MAX {
+        let detail = format!("by is larger than {CLAIMANT_BYTES_MAX} bytes: it has {}", by.len());
         return Err(Problem::field("by", detail).with_limit(CLAIMANT_BYTES_MAX as u64));
     }
     check_readable(&call.api, &call.caller, id).await?;
