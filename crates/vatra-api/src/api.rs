@@ -396,6 +396,7 @@ impl<S: Service> Call<S> {
             Operation::ReadStatus => health::status(self).await,
             Operation::Diagnose => doctor::diagnose(self).await,
             Operation::Reload => reload::reload(self).await,
+            Operation::WriteSnapshot => reload::snapshot(self).await,
             Operation::ListLogs => logs::list(self).await,
             Operation::CutLinks => links::cut(self).await,
             Operation::HealLinks => links::heal(self).await,

@@ -1,4 +1,4 @@
-//! Taking over a changed configuration while the node runs: `POST /api/v1/reload`.
+//! Upkeep of a node that runs: taking over a changed configuration, and snapshots of its store.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -24,4 +24,12 @@ pub(crate) async fn reload<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     call.no_parameters()?;
     call.no_fields().await?;
     Ok(to_json_response(StatusCode::OK, &call.service().reload(&call.caller).await?))
+}
+
+pub(crate) async fn snapshot<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    call.receive_body().await?;
+    call.no_fields().await?;
+    call.service().write_snapshot().await?;
+    Ok(to_json_response(StatusCode::OK, &serde_json::json!({})))
 }

@@ -124,6 +124,7 @@ routes! {
     GET "/api/v1/status" READ ReadStatus "See how the node is"
     GET "/api/v1/doctor" OPERATE Diagnose "See what is wrong with the node and what to do"
     POST "/api/v1/reload" ADMINISTER Reload "Take over what was changed in the node's configuration, without a restart"
+    POST "/api/v1/snapshot" ADMINISTER WriteSnapshot "Write one moment of the store beside it, for `vatra node backup`"
     GET "/api/v1/logs" OPERATE ListLogs "See how far this node holds which logs"
     POST "/api/v1/links/cut" OPERATE CutLinks "Cut links for a drill"
     POST "/api/v1/links/heal" OPERATE HealLinks "End every cut at once"
@@ -166,7 +167,9 @@ impl Operation {
         match self {
             Operation::Live | Operation::Ready => Pace::Probe,
             Operation::FollowStream | Operation::FollowStreamLines => Pace::Following,
-            Operation::CreateAlerts | Operation::ExportBundle | Operation::ImportBundle => Pace::Streaming,
+            Operation::WriteSnapshot | Operation::CreateAlerts | Operation::ExportBundle | Operation::ImportBundle => {
+                Pace::Streaming
+            }
             _ => Pace::Plain,
         }
     }

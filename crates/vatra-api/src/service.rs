@@ -170,6 +170,9 @@ pub trait Service: Subscriptions + Send + Sync + 'static {
     /// Takes over what was changed in the node's configuration; one with an error changes nothing.
     fn reload(&self, caller: &Caller) -> impl Future<Output = Result<Reloaded, Refusal>> + Send;
 
+    /// Writes one moment of the store beside it.
+    fn write_snapshot(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+
     /// How far this node holds logs, by log.
     fn logs(&self, query: LogsQuery) -> impl Future<Output = Result<Vec<LogHead>, Refusal>> + Send;
 

@@ -117,6 +117,7 @@ async fn serve(
         }
         started => Node { version, ..started? },
     };
+    crate::upkeep::remove_snapshots(&config);
     node.shared.serials.first_block().await;
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());

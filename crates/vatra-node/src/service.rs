@@ -386,6 +386,13 @@ impl Service for NodeService {
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
+    async fn write_snapshot(&self) -> Result<(), Refusal> {
+        let config = self.inner.config.borrow().clone();
+        let written =
+            self.read(move |inner| Ok(crate::upkeep::write_snapshot(&config, &inner.shared.views.reader))).await?;
+        written.map_err(|error| Refusal::new(RefusalKind::Conflict, format!("no snapshot was written: {error:#}")))
+    }
+
     async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, Refusal> {
         self.log_heads(query).await
     }

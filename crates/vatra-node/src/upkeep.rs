@@ -7,9 +7,11 @@ pub mod revoked;
 mod stopped;
 
 pub(crate) use self::copies::earlier_repair;
-pub use self::copies::{Owner, Repaired, back_up, clone_store, put_back, rebuild, repair};
+pub use self::copies::{Owner, Repaired, back_up, back_up_snapshot, clone_store, put_back, rebuild, repair};
 pub(crate) use self::fsck::is_damaged_beyond_entries;
 pub use self::fsck::{Checked, fsck};
 pub use self::rekey::leave_key;
 pub use self::rekey::note_whole;
 pub use self::stopped::{StoppedStore, has_lost_store, look, not_admitted};
+
+pub(crate) use self::copies::{remove_snapshots, write_snapshot};

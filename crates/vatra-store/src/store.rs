@@ -174,6 +174,31 @@ impl Store {
         Ok(())
     }
 
+    /// The engine below, whose rows end with their checksums: for whoever injects faults.
+    #[must_use]
+    pub fn engine(&self) -> &dyn Engine {
+        &*self.shared.engine
+    }
+
+    /// Fills this store, which is new, with every row of one moment of another, and closes it.
+    ///
+    /// # Errors
+    /// One of the two disks fails, or this one is full.
+    pub fn fill_from(self, source: &Snapshot) -> Result<(), EngineError> {
+        const BATCH_BYTES: usize = 4 << 20;
+        let (mut batch, mut written) = (Batch::new(), Ok(()));
+        for space in Space::ALL {
+            source.raw().scan(space, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
+                batch.put(space, key, stored);
+                if batch.byte_len() >= BATCH_BYTES && written.is_ok() {
+                    written = self.engine().commit(&std::mem::take(&mut batch));
+                }
+                if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        written.and_then(|()| self.engine().commit(&batch))
+    }
+
     /// Whether commits are accepted now.
     #[must_use]
     pub fn health(&self) -> StoreHealth {

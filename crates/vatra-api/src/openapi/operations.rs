@@ -214,6 +214,7 @@ impl Described {
             Operation::ReadStatus => self.ok_json::<StatusAnswer<'_>>(schemas),
             Operation::Diagnose => self.ok_json::<Diagnosis>(schemas),
             Operation::Reload => self.ok_json::<Reloaded>(schemas),
+            Operation::WriteSnapshot => self.ok("Done", "application/json", json!({"type": "object"})),
             Operation::ReadMe => self.ok_json::<Me<'_>>(schemas),
             Operation::ListClaims => self.ok_json::<Claims>(schemas),
             Operation::ReadCharter => self.ok_json::<CharterStatus>(schemas),

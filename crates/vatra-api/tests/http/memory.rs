@@ -516,6 +516,10 @@ impl Service for Node {
         Ok(Reloaded { changed: vec!["peer".to_owned()], ..Reloaded::default() })
     }
 
+    async fn write_snapshot(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     async fn heal_links(&self, _: &Caller) -> Result<usize, Refusal> {
         Ok(std::mem::take(&mut self.0.state().cuts).len())
     }

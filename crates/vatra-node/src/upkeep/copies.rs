@@ -1,4 +1,4 @@
-//! Copies of a stopped node's store: put aside as a backup, put back, taken along to a new node, or made anew
+//! Copies of a node's store: put aside as a backup, put back, taken along to a new node, or made anew
 //! from its entries.
 //!
 //! Whatever is copied is made durable and checked before anything is replaced, and what is replaced is kept. A store
@@ -10,6 +10,7 @@ mod repair;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ use crate::core::boot::{self, restore_logs};
 pub(super) const MANIFEST_FILE: &str = "backup.json";
 /// The store's directory in a backup.
 const BACKUP_STORE: &str = "store";
+/// What follows the name of a store in that of its snapshot.
+const SNAPSHOT: &str = "snapshot";
 /// Largest manifest.
 const MANIFEST_BYTES_MAX: usize = 1024 * 1024;
 /// The manifest's version.
@@ -60,6 +63,41 @@ pub struct Restoration {
     pub entries: u64,
 }
 
+/// Writes one moment of a running node's store beside it, in place of an earlier one, for [`back_up_snapshot`].
+pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
+    static AT_WORK: Mutex<()> = Mutex::new(());
+    let _turn = AT_WORK.try_lock().map_err(|_| anyhow!("another snapshot is being written"))?;
+    let (staged, place) = (beside(&config.store.path, "snapshotting"), beside(&config.store.path, SNAPSHOT));
+    let _unread = StoreLock::acquire(&place).context("the last snapshot is being copied")?;
+    remove_dir(&staged).and_then(|()| remove_dir(&place))?;
+    // The backup may go to the same disk.
+    repair::check_room(&config.store.path, 2 * reader.disk_bytes())?;
+    let filled = boot::open_at(config, &staged).and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
+    filled.and_then(|()| Ok(fs::rename(&staged, &place)?)).and(remove_dir(&staged))
+}
+
+/// Removes what a backup has left that was interrupted.
+pub(crate) fn remove_snapshots(config: &NodeConfig) {
+    for left in ["snapshotting", SNAPSHOT].map(|name| beside(&config.store.path, name)) {
+        if let Ok(_unused) = StoreLock::acquire(&left)
+            && let Err(error) = remove_dir(&left)
+        {
+            tracing::warn!(error = format!("{error:#}"), "an old snapshot stays");
+        }
+    }
+}
+
+/// Makes a backup of the snapshot that a running node has just written, and removes that.
+///
+/// # Errors
+/// As [`back_up`].
+pub fn back_up_snapshot(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
+    let snapshot = beside(&config.store.path, SNAPSHOT);
+    let _lock = lock(&snapshot)?;
+    let manifest = back_up_from(config, &snapshot, to, now);
+    remove_dir(&snapshot).and(manifest)
+}
+
 /// Copies a stopped node's store into a new directory, with a manifest.
 ///
 /// # Errors
@@ -67,9 +105,12 @@ pub struct Restoration {
 /// Nothing is left at the destination, or no manifest.
 pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
     let _lock = lock(&config.store.path)?;
+    back_up_from(config, &config.store.path, to, now)
+}
+
+fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
     ensure!(!to.try_exists().with_context(|| named(to))?, "{} exists already; nothing was written", to.display());
-    let copied =
-        copy_store(&config.store.path, &to.join(BACKUP_STORE)).and_then(|_| proven(config, &to.join(BACKUP_STORE)));
+    let copied = copy_store(store, &to.join(BACKUP_STORE)).and_then(|_| proven(config, &to.join(BACKUP_STORE)));
     let files = match copied {
         Ok(files) => files,
         Err(error) => {

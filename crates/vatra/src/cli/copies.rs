@@ -1,25 +1,29 @@
-//! `vatra node backup`, `restore` and `clone`: a stopped node's store, copied, put back, or taken along.
+//! `vatra node backup`, `restore` and `clone`: a node's store, copied, put back, or taken along.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
+use ureq::http::Method;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::upkeep;
+use vatra_store::{OpenError, StoreLock};
 
 use super::exit::Exit;
 use super::input;
 use super::node::address_text;
 use super::print::{self, Printer};
+use super::target::Target;
 use crate::founding::MemberKeys;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// Directory of the node; the node must not run.
+    /// Directory of the node; it may run.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Directory to make for the backup. Keys are not part of it.
@@ -63,9 +67,16 @@ pub(crate) struct CloneArgs {
     api: String,
 }
 
-pub(crate) fn backup(args: &BackupArgs, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    let manifest = upkeep::back_up(&config, &args.to, input::now())?;
+    let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
+    let manifest = if is_running {
+        // The node says nothing while it copies.
+        target.connect_within(Duration::from_secs(3_600))?.send(Method::POST, "/api/v1/snapshot", None, &[])?;
+        upkeep::back_up_snapshot(&config, &args.to, input::now())?
+    } else {
+        upkeep::back_up(&config, &args.to, input::now())?
+    };
     if out.is_json() {
         out.json(&manifest)?;
         return Ok(Exit::Done);

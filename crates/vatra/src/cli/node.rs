@@ -35,7 +35,7 @@ pub(crate) enum NodeCommand {
     Show(DirArgs),
     /// Check a node's configuration, keys, certificate and charter without starting it.
     Check(DirArgs),
-    /// Copy a stopped node's store into a new directory.
+    /// Copy the store of a node, running or stopped, into a new directory.
     Backup(BackupArgs),
     /// Put a backup's store in place of a stopped node's; the store that was there is kept.
     Restore(RestoreArgs),
@@ -134,7 +134,7 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
         NodeCommand::Init(args) => init(&args, out)?,
         NodeCommand::Show(args) => show(&args, out)?,
         NodeCommand::Check(args) => check(&args, out)?,
-        NodeCommand::Backup(args) => copies::backup(&args, out)?,
+        NodeCommand::Backup(args) => copies::backup(&args, target, out)?,
         NodeCommand::Restore(args) => copies::restore(&args, out)?,
         NodeCommand::Clone(args) => copies::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,

@@ -92,7 +92,7 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
 }
 
 /// Whether another store can be made beside one and leaves the node room to write.
-fn check_room(store: &Path, bytes: u64) -> anyhow::Result<()> {
+pub(super) fn check_room(store: &Path, bytes: u64) -> anyhow::Result<()> {
     let beside = store.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).with_context(|| named(path));
     ensure!(
