@@ -42,7 +42,9 @@ publish() {
 
 step "the image alone: no root, nothing to write to but its volume"
 docker load -qi dist/vatra_*.image.tar
-test "$(docker image inspect -f '{{.Size}}' vatra)" -lt 30000000
+size=$(docker image inspect -f '{{.Size}}' vatra)
+echo "$size bytes, unpacked, of 30000000 at most"
+test "$size" -le 30000000
 vatra() { docker run --rm --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra "$@"; }
 vatra join request --code UA --name Ukraine --address 192.0.2.1:4100 --dir node --node ua-1
 vatra charter found --federation Check --member ua-keys --out check.charter ua.join
