@@ -21,7 +21,7 @@ TOOLS := $(or $(VATRA_TOOLS),$(or $(XDG_CACHE_HOME),$(or $(HOME),/tmp)/.cache)/v
 DENY_VERSION := 0.20.2
 # Needed to build; the second list only by tests and benchmarks that make networks or play a client.
 PACKAGES := gcc libc6-dev make pkg-config
-PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls
+PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3
 RUST_MIN := 1.90
 
 export PATH := $(TOOLS)/bin:$(PATH)
@@ -35,6 +35,8 @@ TEST_THREADS = $(shell echo $$((2 * $$(nproc))))
 # What `sim` runs: scenarios, and so many drawn seeds.
 SIM_SCENARIOS ?= chaos-tests/scenarios/*.toml
 SIM_SEEDS ?= 500
+# Scenarios with a target of speed: `chaos` gives each the machine to itself.
+CHAOS_ALONE := $(patsubst %,chaos-tests/scenarios/%.toml,big-heal cnw-replay)
 # Seeds up to which `sim-builds` goes on with the optimised build.
 SIM_SEEDS_OPTIMISED ?= 2500
 # Seeds whose histories `sim-builds` compares.
@@ -43,7 +45,7 @@ SEEDS_COMPARED := 25
 # features that tests want of them, and builds nothing twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
 
-.PHONY: help setup demo test sim sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
+.PHONY: help setup demo test chaos sim sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
 
 help: ## Show this list.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -116,8 +118,14 @@ test: setup client-tools ## Run the whole test suite.
 
 sim: setup ## Simulate meshes and faults: kept failures, the scenario library, SIM_SEEDS=500 drawn ones.
 	$(CARGO) build $(SIMULATOR)
-	@$(if $(SIM_SCENARIOS),$(OUT)/debug/vatra-chaos sim run --brief $(SIM_SCENARIOS))
+	@$(if $(SIM_SCENARIOS),$(OUT)/debug/vatra-chaos run --skip-unable --jobs $$(nproc) $(SIM_SCENARIOS))
 	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
+
+chaos: setup ## Run the scenario library on real processes, into chaos-out/; PREVIOUS=BINARY for upgrades.
+	$(CARGO) build --release --locked -p vatra -p chaos-tests
+	@run() { $(OUT)/release/vatra-chaos run --backend netns --skip-unable --report chaos-out $(PREVIOUS:%=--previous %) "$$@"; }; \
+	code=0; run --jobs $$((3 * $$(nproc))) $(filter-out $(CHAOS_ALONE),$(wildcard $(SIM_SCENARIOS))) || code=$$?; \
+	test $$code -eq 4 || run $(CHAOS_ALONE); exit $$code
 
 sim-builds: setup ## Before a release: an optimised build makes the same histories; it draws 2,000 seeds more.
 	$(CARGO) build $(SIMULATOR)
@@ -212,4 +220,4 @@ image-check: image ## Start the image, and the lab of deploy/compose.yaml, and u
 
 clean: ## Remove what was built and measured.
 	$(CARGO) clean
-	rm -rf bench-out dist
+	rm -rf bench-out chaos-out dist

@@ -9,9 +9,9 @@ pub mod client;
 pub mod node;
 pub mod ports;
 pub mod receiver;
-pub mod relay;
 pub mod stream;
 pub mod usage;
+pub mod wan;
 pub mod wire;
 
 use std::ffi::OsStr;
@@ -19,6 +19,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -28,8 +29,8 @@ use tempfile::TempDir;
 pub use self::cli::{Cli, Outcome};
 pub use self::client::{Answer, Client};
 pub use self::node::Node;
-pub use self::relay::{Relay, Way};
 pub use self::stream::{Event, Follower, Start};
+pub use self::wan::Wan;
 
 use self::ports::PortBlock;
 use crate::corpus::Corpus;
@@ -168,13 +169,14 @@ impl Lab {
         Ok(index)
     }
 
-    /// Puts a relay between two nodes that do not run yet: each is told that the other listens there.
-    pub fn relay(&self, first: usize, second: usize) -> anyhow::Result<Relay> {
+    /// Puts a cable between two nodes that do not run yet; they are its ends 0 and 1.
+    pub fn cable(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
         let (here, there) = (self.node(first), self.node(second));
-        let relay = Relay::between(here.mesh(), there.mesh(), first as u64 * 100 + second as u64)?;
-        here.set_address_of_peer(there.mesh(), relay.address_of_second())?;
-        there.set_address_of_peer(here.mesh(), relay.address_of_first())?;
-        Ok(relay)
+        let anywhere = SocketAddr::new(here.mesh().ip(), 0);
+        let cable = Wan::start(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
+        here.set_address_of_peer(there.mesh(), cable.address(1)?)?;
+        there.set_address_of_peer(here.mesh(), cable.address(0)?)?;
+        Ok(cable)
     }
 
     /// Where the node with this place listens for other nodes (UDP) and serves its API (TCP).
@@ -380,4 +382,9 @@ impl Lab {
 /// A text field of a JSON object; empty when it is absent or no text.
 pub fn text(value: &Value, field: &str) -> String {
     value[field].as_str().unwrap_or_default().to_owned()
+}
+
+/// Locks, also after another thread has panicked: that one has said so.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

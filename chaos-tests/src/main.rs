@@ -8,7 +8,7 @@ use chaos_tests::scenario::verdict::HARNESS_EXIT_CODE;
 use chaos_tests::{bench, demo};
 use clap::{Parser, Subcommand};
 
-/// Demo and benchmarks of the alert mesh with real `vatra` processes on this machine, and its simulator.
+/// Faults for the alert mesh, simulated or on real `vatra` processes on this machine; its demo and benchmarks.
 #[derive(Debug, Parser)]
 #[command(name = "vatra-chaos", version, max_term_width = 100)]
 struct Arguments {
@@ -18,6 +18,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Chaos(simulator::Chaos),
     /// Three members lose one of them, go on, meet again and agree.
     Demo {
         /// Leave the nodes running at the end and say how to talk to them.
@@ -55,11 +57,11 @@ struct BenchArguments {
     dir: Option<PathBuf>,
 }
 
-/// The arguments; what is wrong with those of the simulator is a failure of the harness.
+/// The arguments; what is wrong with those of a command that has a verdict is a failure of the harness.
 fn arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
-        let is_sim = std::env::args().nth(1).is_some_and(|word| word == "sim");
-        if is_sim && error.use_stderr() {
+        let has_verdict = std::env::args().nth(1).is_some_and(|word| ["sim", "run", "check"].contains(&word.as_str()));
+        if has_verdict && error.use_stderr() {
             // What cannot be printed cannot be told either.
             drop(error.print());
             std::process::exit(i32::from(HARNESS_EXIT_CODE));
@@ -71,6 +73,7 @@ fn arguments() -> Arguments {
 fn main() -> ExitCode {
     let outcome = match arguments().command {
         Command::Sim(verb) => return simulator::execute(verb),
+        Command::Chaos(command) => return simulator::execute_chaos(command),
         Command::Demo { keep } => demo::run(keep),
         Command::Bench(arguments) => bench::run(&bench::Order {
             scenario: arguments.scenario,

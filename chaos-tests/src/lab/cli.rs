@@ -42,7 +42,7 @@ impl<'a> Cli<'a> {
 
 /// Runs a command to its end. An operator's own settings do not reach it; one that does not end is
 /// killed and is an error.
-pub(super) fn run(command: &mut Command) -> anyhow::Result<Outcome> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<Outcome> {
     command.env_remove("VATRA_API").env_remove("VATRA_TOKEN");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("run {command:?}"))?;

@@ -32,6 +32,8 @@ pub struct Answer {
     pub content_type: String,
     /// The version of what was read; empty when the answer names none.
     pub etag: String,
+    /// When the last object of a page of TAXII was added; empty for other answers.
+    pub added_last: String,
     /// The body as it came.
     pub text: String,
 }
@@ -73,9 +75,15 @@ pub struct LinkUp {
 
 impl Client {
     pub(super) fn new(address: SocketAddr, token: &str) -> Client {
+        Client::impatient(address, token, REQUEST_SECONDS_MAX)
+    }
+
+    /// One that gives a request up after so many seconds.
+    pub(crate) fn impatient(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            .timeout_global(Some(Duration::from_secs(REQUEST_SECONDS_MAX)))
+            .proxy(None)
+            .timeout_global(Some(Duration::from_secs(seconds_max)))
             .build();
         Client { agent: Agent::new_with_config(config), address, token: token.to_owned() }
     }
@@ -126,6 +134,7 @@ impl Client {
             status: answer.status().as_u16(),
             content_type,
             etag,
+            added_last: header("x-taxii-date-added-last"),
             text: answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string()?,
         })
     }

@@ -34,7 +34,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(super) fn open(
+    pub(crate) fn open(
         name: &str,
         member: &str,
         dir: &Path,
@@ -142,12 +142,16 @@ impl Node {
     }
 
     pub(super) fn start(&mut self, binary: &Path) -> anyhow::Result<()> {
+        self.start_by(Command::new(binary))
+    }
+
+    /// Starts it by a command that ends with the binary.
+    pub(crate) fn start_by(&mut self, mut command: Command) -> anyhow::Result<()> {
         if self.is_running() {
             bail!("{} runs already", self.name);
         }
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| self.log.display().to_string())?;
-        let mut command = Command::new(binary);
         command.args(["node", "run", "--dir"]).arg(&self.dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // A manager of services of the machine must not be told about a lab.
@@ -156,7 +160,7 @@ impl Node {
         if self.detached {
             command.process_group(0);
         }
-        self.process = Some(command.spawn().with_context(|| format!("start {}", binary.display()))?);
+        self.process = Some(command.spawn().with_context(|| format!("start {command:?}"))?);
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! A receiver of webhooks.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
@@ -24,7 +24,12 @@ struct State {
 impl Receiver {
     /// One that takes everything.
     pub fn start() -> anyhow::Result<Receiver> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+        Receiver::on(Ipv4Addr::LOCALHOST)
+    }
+
+    /// The same at an address of this machine.
+    pub fn on(address: Ipv4Addr) -> anyhow::Result<Receiver> {
+        let listener = TcpListener::bind((address, 0))?;
         let receiver = Receiver {
             address: listener.local_addr()?,
             state: Arc::new(Mutex::new(State { status_of: |_| 200, taken: Vec::new() })),
@@ -50,10 +55,9 @@ impl Receiver {
                 Vec::from_iter(reader.by_ref().lines().map_while(|line| line.ok().filter(|line| !line.is_empty())));
             let mut body = vec![0; head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?];
             reader.read_exact(&mut body).ok()?;
-            let (body, mut state) = (String::from_utf8(body).ok()?, self.state());
-            let status = (state.status_of)(&body);
-            state.taken.extend((status == 200).then_some(body));
-            drop(state);
+            let (body, status_of) = (String::from_utf8(body).ok()?, self.state().status_of);
+            let status = Some(status_of(&body)).filter(|status| *status > 0)?;
+            self.state().taken.extend((status == 200).then_some(body));
             stream.write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes()).ok()?;
         }
     }
@@ -75,7 +79,7 @@ impl Receiver {
             .expect_status(200)
     }
 
-    /// Answers each body with this status from now on.
+    /// Answers each body with this status from now on; with 0 it hangs up.
     pub fn answer(&self, status_of: fn(&str) -> u16) {
         self.state().status_of = status_of;
     }
@@ -88,6 +92,12 @@ impl Receiver {
     /// These events.
     pub fn events(&self) -> Vec<Value> {
         self.state().taken.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
+    }
+
+    /// Those since the last call; they are not kept.
+    #[must_use]
+    pub fn take_events(&self) -> Vec<Value> {
+        self.state().taken.drain(..).map(|body| serde_json::from_str(&body).unwrap_or_default()).collect()
     }
 
     /// Whether it has taken an event of each of these records.

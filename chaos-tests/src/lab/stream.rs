@@ -5,12 +5,14 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+
+use super::lock;
 
 /// Events that a follower keeps.
 const EVENTS_MAX: usize = 1_000_000;
@@ -67,6 +69,7 @@ impl Event {
 struct Heard {
     events: Vec<Event>,
     ended: Option<String>,
+    pause: Duration,
 }
 
 type Incoming = Arc<(Mutex<Heard>, Condvar)>;
@@ -121,6 +124,12 @@ impl Follower {
         Ok(Follower { socket, heard, thread: Some(thread) })
     }
 
+    /// Reads nothing from the socket for so long after each event.
+    pub fn pause_after_each(&self, pause: Duration) {
+        lock(&self.heard.0).pause = pause;
+        self.heard.1.notify_all();
+    }
+
     /// All events so far.
     pub fn events(&self) -> Vec<Event> {
         lock(&self.heard.0).events.clone()
@@ -129,6 +138,12 @@ impl Follower {
     /// The events that came after the first `count` ones.
     pub fn events_after(&self, count: usize) -> Vec<Event> {
         lock(&self.heard.0).events.get(count..).unwrap_or_default().to_vec()
+    }
+
+    /// The events that came since the last call; they are not kept.
+    #[must_use]
+    pub fn take_events(&self) -> Vec<Event> {
+        std::mem::take(&mut lock(&self.heard.0).events)
     }
 
     /// How many events came so far.
@@ -169,16 +184,13 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
+        self.pause_after_each(Duration::ZERO);
         // The thread reads until the socket ends; an error means that it has ended already.
         let _ended = self.socket.shutdown(Shutdown::Both);
         if let Some(thread) = self.thread.take() {
             let _panicked = thread.join();
         }
     }
-}
-
-fn lock(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
-    heard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads status line and headers; says whether the body comes in chunks.
@@ -249,8 +261,9 @@ fn take_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
     let mut heard = lock(&shared.0);
     ensure!(heard.events.len() < EVENTS_MAX, "more than {EVENTS_MAX} events");
     heard.events.push(event);
-    drop(heard);
     shared.1.notify_all();
+    let pause = heard.pause;
+    drop(shared.1.wait_timeout_while(heard, pause, |heard| !pause.is_zero() && heard.pause == pause));
     Ok(())
 }
 

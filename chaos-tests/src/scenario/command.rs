@@ -1,6 +1,7 @@
-//! `vatra-chaos sim`: the verbs of the command line.
+//! The verbs of the command line that are about scenarios.
 
 mod compare;
+mod either;
 mod many;
 mod one;
 mod out;
@@ -13,6 +14,8 @@ use clap::{Args, Subcommand};
 
 use crate::scenario::simulated;
 use crate::scenario::verdict::HARNESS_EXIT_CODE;
+
+pub use self::either::Chaos;
 
 /// What the simulator does.
 #[derive(Debug, Subcommand)]
@@ -201,6 +204,16 @@ pub fn execute(verb: Verb) -> ExitCode {
         Verb::List(order) => words::list(&order),
         Verb::Explain(order) => words::explain(&order),
     };
+    exit_code(done)
+}
+
+/// The same of what serves both backends.
+#[must_use]
+pub fn execute_chaos(command: Chaos) -> ExitCode {
+    exit_code(either::execute(command))
+}
+
+fn exit_code(done: anyhow::Result<u8>) -> ExitCode {
     match done {
         Ok(code) => ExitCode::from(code),
         Err(error) if out::is_closed_pipe(&error) => ExitCode::from(out::CLOSED_EXIT_CODE),

@@ -91,7 +91,7 @@ fn usual_seed() -> u64 {
 }
 
 fn usual_backends() -> Vec<Backend> {
-    vec![Backend::Sim]
+    vec![Backend::Sim, Backend::Netns]
 }
 
 fn usual_settle() -> Span {
@@ -108,14 +108,16 @@ fn read_apart<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Step>, D
 }
 
 /// What runs a scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Backend {
     /// The simulator.
+    #[default]
     Sim,
     /// Processes in network namespaces.
     Netns,
-    /// Containers.
+    /// Containers. Files may name it; nothing runs them there.
+    #[value(skip)]
     Compose,
 }
 
@@ -175,6 +177,12 @@ pub struct Expect {
     pub converge_after_heal: Option<Comparison<Span>>,
     /// Time from a write to its acknowledgement, 99 of 100.
     pub local_write_p99: Option<Comparison<Span>>,
+    /// Time from the last heal by a step until everybody has what was written before it.
+    pub converge_after_own_heal: Option<Comparison<Span>>,
+    /// Time from a write until another node has it, half of them.
+    pub propagation_p50: Option<Comparison<Span>>,
+    /// The same, 99 of 100.
+    pub propagation_p99: Option<Comparison<Span>>,
     /// Metrics and counters by name.
     #[serde(rename = "metric", with = "in_order", skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<(String, Comparison<f64>)>,

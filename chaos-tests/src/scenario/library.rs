@@ -48,6 +48,14 @@ library!(
     "index-rot",
     "frozen",
     "swarm",
+    "backup-restore",
+    "cnw-replay",
+    "rolling-upgrade",
+    "root-key-lost",
+    "bad-readers",
+    "limits",
+    "power-cuts",
+    "big-heal",
 );
 
 /// A scenario with where it came from.

@@ -2,7 +2,7 @@
 //!
 //! Each step draws from a stream that its own text names, so that leaving one out changes no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scenario::format::choice::{Links, Nodes};
 use crate::scenario::format::compare::Condition;
@@ -40,6 +40,12 @@ pub struct Occurrence {
 }
 
 impl Occurrence {
+    /// On one line, for a log.
+    #[must_use]
+    pub fn brief(&self) -> String {
+        self.action.brief() + &self.lasts.map(|lasts| format!(" for {lasts}")).unwrap_or_default()
+    }
+
     /// As a step of a file.
     #[must_use]
     pub fn step(&self) -> Step {
@@ -80,6 +86,21 @@ impl Plan {
         plan.timed.sort_by_key(|occurrence| occurrence.at);
         plan.timed.truncate(OCCURRENCES_MAX);
         plan
+    }
+
+    /// All that may happen.
+    pub fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.timed
+            .iter()
+            .chain(self.waiting.iter().map(|(_, occurrence)| occurrence))
+            .map(|occurrence| &occurrence.action)
+    }
+
+    /// Names of the nodes that steps with this verb are about.
+    #[must_use]
+    pub fn nodes_of(&self, verb: &str) -> BTreeSet<String> {
+        let nodes = self.actions().filter(|action| action.row().name == verb).filter_map(Action::nodes);
+        nodes.flat_map(|nodes| nodes.names().to_vec()).collect()
     }
 
     /// The scenario that says exactly this: nothing in it is left to chance.

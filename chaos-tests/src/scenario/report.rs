@@ -5,7 +5,12 @@ use std::fmt::Write as _;
 use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
 
+use super::format::Backend;
 use crate::scenario::verdict::{INVARIANTS, Outcome, Standing, Verdict, Violation};
+
+mod html;
+
+pub use self::html::{html, junit};
 
 const BOLD: Style = Style::new().bold();
 const GOOD: Style = AnsiColor::Green.on_default();
@@ -19,15 +24,6 @@ const WIDTH: usize = 100;
 const EVIDENCE_MAX: usize = 3;
 /// Lines of one piece of evidence.
 const EVIDENCE_LINES_MAX: usize = 16;
-
-/// What no run in the simulator shows.
-pub const NOT_SHOWN: &[&str] = &[
-    "real disks, file systems and engines: a simulated disk keeps whole batches, and finds a torn one when it starts",
-    "real QUIC, TLS and kernels: lines are modelled, with their delays, losses and queues",
-    "threads, memory, open files and time on a processor: the core runs alone and takes no time",
-    "heartbeats and keep-alives of connections: idle lines carry what the core says, no more",
-    "the HTTP interface, streams, webhooks, sealing and everything else outside of the core",
-];
 
 /// The color of a verdict.
 #[must_use]
@@ -55,13 +51,19 @@ pub fn headline(verdict: Verdict) -> &'static str {
 pub fn brief(outcome: &Outcome) -> String {
     let color = style(outcome.verdict);
     format!(
-        "{color}{:<5}{color:#} {:<20} seed {:<6} {:4.0} s simulated in {:6.2} s",
+        "{color}{:<5}{color:#} {:<20} seed {:<6} {}",
         headline(outcome.verdict),
         outcome.scenario,
         outcome.seed,
-        outcome.simulated_s,
-        outcome.wall_s
+        pace(outcome)
     )
+}
+
+fn pace(outcome: &Outcome) -> String {
+    match outcome.backend {
+        Backend::Sim => format!("{:.0} s simulated in {:.2} s", outcome.simulated_s, outcome.wall_s),
+        _ => format!("{:.0} s on real processes", outcome.wall_s),
+    }
 }
 
 /// A run for people. `wordy` adds what happened.
@@ -78,9 +80,8 @@ pub fn text(outcome: &Outcome, wordy: bool) -> String {
     );
     let _ = writeln!(
         out,
-        "{FAINT}{:.0} s simulated in {:.2} s; history {}{FAINT:#}",
-        outcome.simulated_s,
-        outcome.wall_s,
+        "{FAINT}{}; history {}{FAINT:#}",
+        pace(outcome),
         &outcome.history_hash.get(..16).unwrap_or(&outcome.history_hash)
     );
     if wordy {
@@ -94,7 +95,6 @@ pub fn text(outcome: &Outcome, wordy: bool) -> String {
         let color = match standing {
             Standing::Pass => GOOD,
             Standing::Fail => BAD,
-            Standing::Void => ODD,
             Standing::NotTested => FAINT,
         };
         let _ = writeln!(out, "  {:<4} {color}{:<10}{color:#} {}", invariant.id, standing.word(), invariant.promise);
@@ -149,9 +149,17 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
         took(outcome.core_agreed_ms),
         took(outcome.all_agreed_ms)
     );
-    let [half, most, all] = outcome.answer_ms;
-    let _ = writeln!(out, "  answered     writes within {half:.0} ms (p50), {most:.0} ms (p99), {all:.0} ms (all)");
-    let _ = writeln!(out, "  copies       {:.3} for each delivery", outcome.copies_per_delivery);
+    for (name, times) in outcome.timings.named() {
+        let Some([half, most, all]) = times.map(|times| times.map(|time| time.seconds() * 1e3)) else { continue };
+        let _ = writeln!(
+            out,
+            "  {:<12} within {half:.0} ms (p50), {most:.0} ms (p99), {all:.0} ms (all)",
+            name.replace('_', " ")
+        );
+    }
+    if outcome.backend == Backend::Sim {
+        let _ = writeln!(out, "  copies       {:.3} for each delivery", outcome.copies_per_delivery);
+    }
     if let Some(traffic) = &outcome.traffic {
         let idle = traffic.idle_metered_bits;
         let idle = idle.map_or_else(String::new, |bits| format!("; {bits:.0} bit/s on the busiest idle metered link"));
@@ -162,7 +170,7 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
     for (index, line) in wrapped(&counted, WIDTH - 15).into_iter().enumerate() {
         let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "counted" } else { "" });
     }
-    for (index, line) in NOT_SHOWN.iter().flat_map(|what| wrapped_words(what, WIDTH - 15)).enumerate() {
+    for (index, line) in outcome.not_shown.iter().flat_map(|what| wrapped_words(what, WIDTH - 15)).enumerate() {
         let _ = writeln!(out, "  {FAINT}{:<12} {line}{FAINT:#}", if index == 0 { "not shown" } else { "" });
     }
 }
@@ -259,8 +267,13 @@ pub fn whole(outcome: &Outcome, scenario: &str) -> Value {
         .iter()
         .map(|invariant| (invariant.id.to_owned(), outcome.standing(invariant).word().into()))
         .collect();
+    let [writes, deliveries, healed] = outcome.timings.named().map(|(_, times)| {
+        let [p50, p99, max] = times?.map(|time| time.seconds() * 1e3);
+        Some(json!({ "p50": p50, "p99": p99, "max": max }))
+    });
     json!({
         "schema": 1,
+        "backend": outcome.backend,
         "scenario": outcome.scenario,
         "file": outcome.file,
         "seed": outcome.seed,
@@ -282,9 +295,12 @@ pub fn whole(outcome: &Outcome, scenario: &str) -> Value {
         "copies_per_delivery": outcome.copies_per_delivery,
         "traffic": outcome.traffic,
         "untested": outcome.untested,
-        "answer_ms": { "p50": outcome.answer_ms[0], "p99": outcome.answer_ms[1], "max": outcome.answer_ms[2] },
+        "answer_ms": writes,
+        "propagation_ms": deliveries,
+        "own_heal_ms": healed,
+        "steps": outcome.timings.bands,
         "timeline": outcome.timeline,
-        "not_shown": NOT_SHOWN,
+        "not_shown": outcome.not_shown,
         "reproduce": outcome.reproduce,
         "scenario_toml": scenario,
     })

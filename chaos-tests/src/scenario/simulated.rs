@@ -5,7 +5,6 @@ mod ailing;
 mod calm;
 mod charter;
 mod counters;
-mod lines;
 mod perform;
 mod phases;
 mod setup;
@@ -17,17 +16,28 @@ mod work;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use crate::scenario::format::Scenario;
+use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::plan::Plan;
 use crate::scenario::simulated::phases::Agreed;
+use crate::scenario::timings::Timings;
 use crate::scenario::verdict::{Bite, Outcome, Verdict, Violation};
 use crate::sim::checks;
 use crate::sim::kept::Kept;
 
+pub(crate) use able::counters as check_counters;
 pub use able::{PROCESSES, REFUSED, check};
 pub use calm::Traffic;
 pub use counters::{COUNTERS, NODE_COUNTERS};
 pub use stage::Stage;
+
+/// What no run in the simulator shows.
+const NOT_SHOWN: [&str; 5] = [
+    "real disks, file systems and engines: a simulated disk keeps whole batches, and finds a torn one when it starts",
+    "real QUIC, TLS and kernels: lines are modelled, with their delays, losses and queues",
+    "threads, memory, open files and time on a processor: the core runs alone and takes no time",
+    "heartbeats and keep-alives of connections: idle lines carry what the core says, no more",
+    "the HTTP interface, streams, webhooks and everything else outside of the core",
+];
 
 /// A run that the harness itself did not survive.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,24 +99,19 @@ fn outcome(stage: &Stage, agreed: &Agreed, wall_s: f64) -> Outcome {
     let scenario = &stage.scenario;
     let mut violations: Vec<Violation> = stage.world.violations.iter().map(|text| of_world(text, stage)).collect();
     violations.extend(stage.violations.iter().cloned());
-    violations.extend(unexpected(stage, scenario, agreed));
-    let bites: Vec<Bite> = scenario.must_bite.iter().map(|(name, wanted)| bite(stage, name, wanted)).collect();
-    let verdict = if violations.iter().any(|violation| !violation.is_liveness()) {
-        Verdict::Safety
-    } else if !violations.is_empty() {
-        Verdict::Liveness
-    } else if bites.iter().any(|bite| !bite.holds) {
-        Verdict::Void
-    } else {
-        Verdict::Pass
-    };
+    // A run that ends before its faults do has no better count than that of its end.
+    let was = |name: &str| stage.bitten.get(name).copied().unwrap_or_else(|| counters::value(stage, name));
+    let bites = scenario.must_bite.iter().map(|(name, wanted)| Bite::new(name, wanted, was(name))).collect();
     let counted = COUNTERS.iter().map(|counter| (counter.name.to_owned(), (counter.of)(stage)));
-    let quantile = |permille| stage.work.quantile_us(permille).unwrap_or(0) as f64 / 1_000.0;
+    let deliveries =
+        stage.world.delays.samples.iter().filter(|sample| sample.at_us <= scenario.duration.0).copied().collect();
     Outcome {
         scenario: scenario.name.clone(),
         file: None,
         seed: stage.world.setup.seed,
-        verdict,
+        backend: Backend::Sim,
+        verdict: Verdict::Pass,
+        not_shown: NOT_SHOWN.map(str::to_owned).into(),
         history_hash: stage.world.history_hash(),
         simulated_s: stage.world.now_ms() as f64 / 1_000.0,
         wall_s,
@@ -122,42 +127,11 @@ fn outcome(stage: &Stage, agreed: &Agreed, wall_s: f64) -> Outcome {
         traffic: agreed.traffic.and_then(Result::ok),
         untested: untested::untested(stage, agreed),
         copies_per_delivery: stage.world.tally.copies_per_delivery(),
-        answer_ms: [quantile(500), quantile(990), quantile(1_000)],
+        timings: Timings { bands: stage.bands.clone(), writes: stage.work.answered.clone(), deliveries },
         timeline: stage.timeline.clone(),
         reproduce: String::new(),
     }
-}
-
-fn bite(stage: &Stage, name: &str, wanted: &crate::scenario::format::compare::Comparison<u64>) -> Bite {
-    // A run that ends before its faults do has no better count than that of its end.
-    let was = stage.bitten.get(name).copied().unwrap_or_else(|| counters::value(stage, name));
-    Bite { counter: name.to_owned(), wanted: wanted.to_string(), was, holds: wanted.holds(&was) }
-}
-
-/// Expectations of the file that were not met.
-fn unexpected(stage: &Stage, scenario: &Scenario, agreed: &Agreed) -> Vec<Violation> {
-    let mut found = Vec::new();
-    let now = stage.world.now_ms();
-    if let (Some(wanted), Some(took)) = (&scenario.expect.converge_after_heal, agreed.core_took)
-        && !wanted.holds(&took)
-    {
-        let what = format!("the core agreed {took} after the heal; expected {wanted}");
-        found.push(Violation::new("L2", now, what));
-    }
-    let p99 = stage.work.quantile_us(990).map(crate::scenario::format::quantity::Span);
-    if let (Some(wanted), Some(p99)) = (&scenario.expect.local_write_p99, p99)
-        && !wanted.holds(&p99)
-    {
-        let what = format!("99 of 100 writes were answered within {p99}; expected {wanted}");
-        found.push(Violation::new("L1", now, what));
-    }
-    for (name, wanted) in &scenario.expect.metrics {
-        let was = counters::value(stage, name);
-        if !wanted.holds(&(was as f64)) {
-            found.push(Violation::new("expect", now, format!("{name} is {was}; expected {wanted}")));
-        }
-    }
-    found
+    .judged(scenario)
 }
 
 /// A line of the world's own: `<ms> ms: <what> (<invariant>)`.

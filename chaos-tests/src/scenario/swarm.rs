@@ -192,7 +192,7 @@ pub fn scenario(seed: u64) -> Scenario {
         name: format!("seed-{seed}"),
         why: "drawn from the seed alone".to_owned(),
         seed,
-        backends: vec![Backend::Sim],
+        backends: vec![Backend::Sim, Backend::Netns],
         duration,
         settle: Span(60 * SECOND),
         links: lines(&mut chance, &nodes),
@@ -209,6 +209,7 @@ pub fn scenario(seed: u64) -> Scenario {
             updates: Share(chance.below(40) * 10_000),
             retracts: Share(chance.below(10) * 10_000),
             size: SizeLaw::Zipf(Between { low: Bytes(0), high: Bytes(2_000) }),
+            sealed: Share(if seed % 4 == 3 { 200_000 } else { 0 }),
             ..Workload::default()
         },
         steps: Vec::new(),

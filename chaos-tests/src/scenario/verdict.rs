@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::format::compare::Comparison;
+use super::format::quantity::Span;
+use super::format::{Backend, Scenario};
+use super::timings::Timings;
 use crate::scenario::simulated::Traffic;
 
 /// A promise that was broken.
@@ -32,7 +36,7 @@ impl Violation {
 }
 
 /// What a run comes to, worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// A safety invariant was broken.
@@ -42,6 +46,7 @@ pub enum Verdict {
     /// The faults did not bite: the run shows nothing.
     Void,
     /// Everything held.
+    #[default]
     Pass,
 }
 
@@ -84,9 +89,21 @@ pub struct Bite {
     pub holds: bool,
 }
 
+impl Bite {
+    /// What a counter was, against what it had to be.
+    #[must_use]
+    pub fn new(counter: &str, wanted: &Comparison<u64>, was: u64) -> Bite {
+        Bite { counter: counter.to_owned(), wanted: wanted.to_string(), was, holds: wanted.holds(&was) }
+    }
+}
+
 /// One run, as reports tell it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
+    /// What ran it.
+    pub backend: Backend,
+    /// What it says nothing of.
+    pub not_shown: Vec<String>,
     /// The scenario's name.
     pub scenario: String,
     /// The file, if it came from one.
@@ -125,8 +142,8 @@ pub struct Outcome {
     pub untested: BTreeMap<String, String>,
     /// Copies of entries that came over links, for each that somebody got.
     pub copies_per_delivery: f64,
-    /// Milliseconds from a write to its answer: half of them, 99 of 100, all.
-    pub answer_ms: [f64; 3],
+    /// How long things took.
+    pub timings: Timings,
     /// What happened, for people.
     pub timeline: Vec<String>,
     /// The line that replays it.
@@ -140,8 +157,6 @@ pub enum Standing {
     Pass,
     /// It was broken.
     Fail,
-    /// It held, and nothing tried it.
-    Void,
     /// Nothing in this run could have shown it broken.
     NotTested,
 }
@@ -153,7 +168,6 @@ impl Standing {
         match self {
             Standing::Pass => "pass",
             Standing::Fail => "FAIL",
-            Standing::Void => "VOID",
             Standing::NotTested => "not tested",
         }
     }
@@ -169,7 +183,67 @@ impl Outcome {
         if invariant.shown_by.is_empty() || self.untested.contains_key(invariant.id) {
             return Standing::NotTested;
         }
-        if self.verdict == Verdict::Void { Standing::Void } else { Standing::Pass }
+        Standing::Pass
+    }
+
+    /// With the expectations of the file that were not met, and the verdict.
+    #[must_use]
+    pub fn judged(mut self, scenario: &Scenario) -> Outcome {
+        let (expect, now) = (&scenario.expect, (self.simulated_s * 1_000.0).round() as u64);
+        if let (Some(wanted), Some(took)) =
+            (&expect.converge_after_heal, self.core_agreed_ms.map(|ms| Span(ms * 1_000)))
+            && !wanted.holds(&took)
+        {
+            self.violations.push(Violation::new(
+                "L2",
+                now,
+                format!("the core agreed {took} after the heal; expected {wanted}"),
+            ));
+        }
+        let [writes, deliveries, healed] = self.timings.named().map(|(_, times)| times);
+        let times = [
+            ("L1", expect.local_write_p99, writes.map(|[_, p99, _]| p99), "99 of 100 writes were answered"),
+            ("L2", expect.propagation_p50, deliveries.map(|[p50, ..]| p50), "half of all deliveries came"),
+            ("L2", expect.propagation_p99, deliveries.map(|[_, p99, _]| p99), "99 of 100 deliveries came"),
+            (
+                "L2",
+                expect.converge_after_own_heal,
+                healed.map(|[.., all]| all),
+                "after the last heal by a step all came",
+            ),
+        ];
+        for (invariant, wanted, was, what) in times {
+            match (wanted, was) {
+                (Some(wanted), Some(was)) if !wanted.holds(&was) => {
+                    self.violations.push(Violation::new(
+                        invariant,
+                        now,
+                        format!("{what} within {was}; expected {wanted}"),
+                    ));
+                }
+                // What was not measured has not been met.
+                (Some(_), None) => {
+                    self.bites.push(Bite {
+                        counter: format!("times for \"{what}\""),
+                        wanted: ">= 1".to_owned(),
+                        was: 0,
+                        holds: false,
+                    });
+                }
+                _ => {}
+            }
+        }
+        for (name, wanted) in &expect.metrics {
+            let was = self.counters.get(name).copied().unwrap_or(0);
+            if !wanted.holds(&(was as f64)) {
+                self.violations.push(Violation::new("expect", now, format!("{name} is {was}; expected {wanted}")));
+            }
+        }
+        let broken =
+            self.violations.iter().map(|found| if found.is_liveness() { Verdict::Liveness } else { Verdict::Safety });
+        self.verdict =
+            broken.chain(self.bites.iter().filter(|bite| !bite.holds).map(|_| Verdict::Void)).min().unwrap_or_default();
+        self
     }
 }
 
@@ -198,7 +272,11 @@ pub const INVARIANTS: &[Invariant] = &[
     invariant("S6", "reads at one node never go back", "views of a node before and after each restart"),
     invariant("S7", "no effect comes before its cause", "effective edits and what they rest on"),
     invariant("S8", "streams have no holes", "one subscriber at each node, who reads on after each restart"),
-    invariant("S9", "sealed content stays sealed", ""),
+    invariant(
+        "S9",
+        "sealed content stays sealed",
+        "what each node shows of sealed records, and its disk without the key",
+    ),
     invariant("S10", "one holder of a claim at a time", ""),
     invariant("S11", "what a revoked key wrote later is invisible", "effective changes and the ends of their logs"),
     invariant("S12", "clocks change nothing that nodes agree on", "stamps along each log"),

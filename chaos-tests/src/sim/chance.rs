@@ -2,6 +2,8 @@
 
 use sha2::{Digest, Sha256};
 
+use crate::scenario::format::quantity::Share;
+
 /// One stream of numbers: xoshiro256** (Blackman and Vigna), seeded by SHA-256.
 #[derive(Clone, Debug)]
 pub struct Chance([u64; 4]);
@@ -45,6 +47,18 @@ impl Chance {
     /// Whether something happens that happens so often in a thousand times.
     pub fn permille(&mut self, often: u32) -> bool {
         often > 0 && self.below(1000) < u64::from(often)
+    }
+
+    /// Whether something happens that happens in this share of all cases.
+    pub fn hits(&mut self, share: Share) -> bool {
+        share.0 > 0 && self.below(1_000_000) < share.0
+    }
+
+    /// So many hexadecimal digits: a text that does not compress to nothing.
+    pub fn digits(&mut self, count: usize) -> String {
+        let mut text: String = (0..count.div_ceil(16)).map(|_| format!("{:016x}", self.next_u64())).collect();
+        text.truncate(count);
+        text
     }
 
     /// One of several.

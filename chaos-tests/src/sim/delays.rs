@@ -1,8 +1,10 @@
 //! How long entries take from the disk of the node that wrote them to the disks of the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::LogId;
+
+use crate::scenario::timings::Sample;
 
 /// Times of entries; counted only while a test asks for it, as it costs memory for each of them.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +13,10 @@ pub struct Delays {
     written: BTreeMap<(LogId, u64), (usize, u64)>,
     /// Writer, reader and time between their disks, in microseconds.
     taken: Vec<(usize, usize, u64)>,
+    /// Who has had which entry: one that comes again after a lost disk is no delivery.
+    reached: BTreeSet<(usize, (LogId, u64))>,
+    /// When each was written, too.
+    pub samples: Vec<Sample>,
 }
 
 impl Delays {
@@ -22,13 +28,16 @@ impl Delays {
     /// An entry became durable at the node that wrote it.
     pub fn written(&mut self, node: usize, at: u64, place: (LogId, u64)) {
         if self.is_on {
-            self.written.insert(place, (node, at));
+            self.written.entry(place).or_insert((node, at));
         }
     }
 
     /// An entry became durable at another node.
     pub fn delivered(&mut self, node: usize, at: u64, place: (LogId, u64)) {
-        if let Some((writer, written)) = self.written.get(&place) {
+        if let Some((writer, written)) = self.written.get(&place)
+            && self.reached.insert((node, place))
+        {
+            self.samples.push(Sample { at_us: *written, took_us: at - written });
             self.taken.push((*writer, node, at - written));
         }
     }

@@ -5,7 +5,7 @@
 //! may be there.
 
 mod crash;
-mod damage;
+pub(crate) mod damage;
 
 pub use crash::{Keep, Lost};
 

@@ -22,111 +22,59 @@ const ACT_US: (u64, u64) = (150_000, 600_000);
 /// Entries of one act of a flood.
 pub(crate) const FLOOD_ENTRIES: usize = 40;
 
-/// What a hostile member does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Act {
-    /// Two entries for one place of its log, each to other peers (T3).
-    Equivocate,
-    /// A chain that leaves its log at an old place (T3).
-    ForkChain,
-    /// Frames that are no messages, and messages with impossible parts (T5).
-    Malformed,
-    /// Entries and changes past every limit (T5).
-    Oversized,
-    /// An entry at place 2^63 (T9).
-    SeqJump,
-    /// Entries beyond a gap that is never filled (T9).
-    NeverFilledGap,
-    /// Edits that rest on changes that do not exist (T9).
-    MissingDeps,
-    /// Stamps of the far future and of the far past (T7).
-    ClockLies,
-    /// Old entries of everybody, again (T8).
-    Replay,
-    /// It says that it holds nothing (T10).
-    ClaimNothing,
-    /// It says that it holds everything, and logs that do not exist (T10).
-    ClaimEverything,
-    /// It asks for all of every log, again and again (T10).
-    HugeRanges,
-    /// Heads of others' logs that nobody signed (T10).
-    InventHeads,
-    /// It answers no request (T10).
-    NeverAnswer,
-    /// As many valid entries as it can make (T11).
-    Flood,
-    /// Entries in others' logs, and edits of others' alerts (T13).
-    WriteOthers,
-    /// It passes nothing of others on (T19).
-    Withhold,
-    /// It passes others' entries on without their changes, as if these had been erased (T14, T19).
-    HollowOut,
-    /// Beacons from long ago (T2).
-    StaleBeacons,
-    /// Certificates that nobody entitled signed (T1, T15).
-    WrongCertificates,
-    /// It certifies others' nodes as its member's, passes their logs on as its own and their beacons not at all (T1, T13).
-    ClaimNodes,
-    /// It signs on, whether it may or not (T15).
-    WriteOn,
+macro_rules! acts {
+    ($($act:ident $name:literal $about:literal)+) => {
+        /// What a hostile member does.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Act {
+            $(#[doc = $about] $act,)+
+        }
+
+        impl Act {
+            /// All acts.
+            pub const ALL: [Act; [$($name),+].len()] = [$(Act::$act),+];
+
+            /// Its name, as scenarios and counts have it.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                [$($name),+][self as usize]
+            }
+
+            /// What it is, in words.
+            #[must_use]
+            pub fn about(self) -> &'static str {
+                [$($about),+][self as usize]
+            }
+        }
+    };
+}
+
+acts! {
+    Equivocate "equivocate" "Two entries for one place of its log, each to other peers"
+    ForkChain "fork_chain" "A chain that leaves its log at an old place"
+    Malformed "malformed" "Frames that are no messages, and messages with impossible parts"
+    Oversized "oversized" "Entries and changes past every limit"
+    SeqJump "seq_jump" "An entry at place 2^63"
+    NeverFilledGap "never_filled_gap" "Entries beyond a gap that is never filled"
+    MissingDeps "missing_deps" "Edits that rest on changes that do not exist"
+    ClockLies "clock_lies" "Stamps of the far future and of the far past"
+    Replay "replay" "Old entries of everybody, again"
+    ClaimNothing "claim_nothing" "It says that it holds nothing"
+    ClaimEverything "claim_everything" "It says that it holds everything, and logs that do not exist"
+    HugeRanges "huge_ranges" "It asks for all of every log, again and again"
+    InventHeads "invent_heads" "Heads of others' logs that nobody signed"
+    NeverAnswer "never_answer" "It answers no request"
+    Flood "flood" "As many valid entries as it can make"
+    WriteOthers "write_others" "Entries in others' logs, and edits of others' alerts"
+    Withhold "withhold" "It passes nothing of others on"
+    HollowOut "hollow_out" "It passes others' entries on without their changes, as if these had been erased"
+    StaleBeacons "stale_beacons" "Beacons from long ago"
+    WrongCertificates "wrong_certificates" "Certificates that nobody entitled signed"
+    ClaimNodes "claim_nodes" "It certifies others' nodes as its member's, passes their logs on as its own and their beacons not at all"
+    WriteOn "write_on" "It signs on, whether it may or not"
 }
 
 impl Act {
-    /// All acts.
-    pub const ALL: [Act; 22] = [
-        Act::Equivocate,
-        Act::ForkChain,
-        Act::Malformed,
-        Act::Oversized,
-        Act::SeqJump,
-        Act::NeverFilledGap,
-        Act::MissingDeps,
-        Act::ClockLies,
-        Act::Replay,
-        Act::ClaimNothing,
-        Act::ClaimEverything,
-        Act::HugeRanges,
-        Act::InventHeads,
-        Act::NeverAnswer,
-        Act::Flood,
-        Act::WriteOthers,
-        Act::Withhold,
-        Act::HollowOut,
-        Act::StaleBeacons,
-        Act::WrongCertificates,
-        Act::ClaimNodes,
-        Act::WriteOn,
-    ];
-
-    /// Its name, as scenarios and counts have it.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Act::Equivocate => "equivocate",
-            Act::ForkChain => "fork_chain",
-            Act::Malformed => "malformed",
-            Act::Oversized => "oversized",
-            Act::SeqJump => "seq_jump",
-            Act::NeverFilledGap => "never_filled_gap",
-            Act::MissingDeps => "missing_deps",
-            Act::ClockLies => "clock_lies",
-            Act::Replay => "replay",
-            Act::ClaimNothing => "claim_nothing",
-            Act::ClaimEverything => "claim_everything",
-            Act::HugeRanges => "huge_ranges",
-            Act::InventHeads => "invent_heads",
-            Act::NeverAnswer => "never_answer",
-            Act::Flood => "flood",
-            Act::WriteOthers => "write_others",
-            Act::Withhold => "withhold",
-            Act::HollowOut => "hollow_out",
-            Act::StaleBeacons => "stale_beacons",
-            Act::WrongCertificates => "wrong_certificates",
-            Act::ClaimNodes => "claim_nodes",
-            Act::WriteOn => "write_on",
-        }
-    }
-
     /// The act of this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Act> {

@@ -130,7 +130,7 @@ fn a_clone_of_a_running_node_forks_its_log_and_nothing_is_lost() -> anyhow::Resu
         lab.adopt(name, member, &federation.join(name))?;
     }
     let (lt, ua, pl) = (0, 1, 2);
-    let cable = lab.relay(lt, pl)?;
+    let cable = lab.cable(lt, pl)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
     let mut ids = lab.publish(&corpus, ua, 0..20)?;
@@ -138,7 +138,7 @@ fn a_clone_of_a_running_node_forks_its_log_and_nothing_is_lost() -> anyhow::Resu
 
     // The cable of UA and PL is taken away for good, then the one of LT and PL is cut for a while.
     lab.client(ua).cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
-    cable.cut();
+    cable.cut_all(true);
     lab.wait_until(SECONDS_MAX, "end of the links to PL", || Ok(lab.client(pl).links_up()?.is_empty()))?;
     let clone = clone_running(&mut lab, ua, Some(pl))?;
     lab.start(clone)?;
@@ -150,7 +150,7 @@ fn a_clone_of_a_running_node_forks_its_log_and_nothing_is_lost() -> anyhow::Resu
     lab.wait_until(SECONDS_MAX, "the copy's alerts at PL", || Ok(lab.client(pl).alert_count()? == 40))?;
     lab.wait_until(SECONDS_MAX, "UA's alerts at LT", || Ok(lab.client(lt).alert_count()? == 40))?;
 
-    cable.heal();
+    cable.cut_all(false);
     lab.wait_all_hold(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     for index in [lt, ua, pl, clone] {

@@ -44,11 +44,8 @@ fn a_restored_backup_opens_a_new_incarnation_and_gets_the_rest_back() -> anyhow:
     let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     let backup = lab.dir().join("backup");
-    let running = lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?;
-    ensure!(running.code == Some(1) && running.err.contains("stop the node first"), "{}", running.err);
-    lab.node_mut(0).stop()?;
     lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?.expect_code(0)?;
-    lab.start(0)?;
+    ensure!(!lab.node(0).dir().join("store.snapshot").exists(), "the running node's snapshot was left");
     let before = incarnation(&lab, 0)?;
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
     lab.wait_all_hold(40, SECONDS_MAX)?;
@@ -72,6 +69,7 @@ fn a_restored_backup_opens_a_new_incarnation_and_gets_the_rest_back() -> anyhow:
 
     // Cut off from everybody it takes alerts, and gives them numbers that it never gave before.
     lab.start(0)?;
+    assert_eq!(lab.client(0).alert_count()?, 20);
     let after = incarnation(&lab, 0)?;
     assert_ne!(before, after);
     ids.extend(lab.publish(&corpus, 0, 200..220)?);

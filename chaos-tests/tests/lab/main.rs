@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod boundary;
+mod chaos;
 mod clients;
 mod clocks;
 mod cuts;

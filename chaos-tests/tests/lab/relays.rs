@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan, Relay, Topology, Way};
+use chaos_tests::lab::{Lab, Plan, Topology, Wan};
+use chaos_tests::scenario::lines::{Direction, Network};
 
 use crate::cuts::{check_everywhere, publish};
 
@@ -15,9 +16,9 @@ const NOTICED_MAX: Duration = Duration::from_secs(6);
 const RELINKED_MAX: Duration = Duration::from_secs(12);
 
 /// Two members whose link runs through a relay.
-fn two() -> anyhow::Result<(Lab, Relay)> {
+fn two() -> anyhow::Result<(Lab, Wan)> {
     let mut lab = Lab::new(&Plan::of(&["UA", "LT"]).linked(Topology::Line))?;
-    let relay = lab.relay(0, 1)?;
+    let relay = lab.cable(0, 1)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     Ok((lab, relay))
@@ -29,14 +30,14 @@ fn alone(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
 }
 
 /// Cuts by the given means, publishes at both ends, heals, and expects both to be equal with nothing lost.
-fn cut_and_heal(cut: impl FnOnce(&Relay)) -> anyhow::Result<()> {
+fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let (lab, relay) = two()?;
+    let (lab, mut relay) = two()?;
     let mut ids = publish(&lab, &corpus, 0, 0..10)?;
     lab.wait_all_hold(10, SECONDS_MAX)?;
 
     let begin = Instant::now();
-    cut(&relay);
+    directions.iter().for_each(|direction| relay.set_cut(*direction, true));
     for index in [0, 1] {
         alone(&lab, index)?;
         let noticed = begin.elapsed();
@@ -54,11 +55,11 @@ fn cut_and_heal(cut: impl FnOnce(&Relay)) -> anyhow::Result<()> {
         let told = told.and_then(|told| told.split(" - ").next());
         ensure!(told.is_some_and(|told| told.contains("(since 20")), "since when is not told: {shown}");
     }
-    let dropped = relay.counts(Way::There).1 + relay.counts(Way::Back).1;
+    let dropped = relay.counts()["dropped_by_cut"];
     ensure!(dropped > 0, "the cut dropped nothing: this test shows nothing");
 
     let begin = Instant::now();
-    relay.heal();
+    relay.cut_all(false);
     lab.wait_linked(Topology::Full)?;
     let relinked = begin.elapsed();
     println!("linked again {relinked:?} after the heal");
@@ -69,31 +70,31 @@ fn cut_and_heal(cut: impl FnOnce(&Relay)) -> anyhow::Result<()> {
 
 #[test]
 fn a_cut_cable_is_noticed_at_both_ends() -> anyhow::Result<()> {
-    cut_and_heal(Relay::cut)
+    cut_and_heal(&[(0, 1), (1, 0)])
 }
 
 #[test]
 fn a_cable_that_is_cut_one_way_is_noticed_at_both_ends() -> anyhow::Result<()> {
-    cut_and_heal(|relay| relay.cut_one_way(Way::There))
+    cut_and_heal(&[(0, 1)])
 }
 
 #[test]
 fn a_cable_that_is_cut_the_other_way_is_noticed_at_both_ends() -> anyhow::Result<()> {
-    cut_and_heal(|relay| relay.cut_one_way(Way::Back))
+    cut_and_heal(&[(1, 0)])
 }
 
 #[test]
 fn a_ring_that_is_never_healed_converges() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&Plan::of(&["AA", "BB", "CC", "DD"]).linked(Topology::Ring))?;
-    let relay = lab.relay(1, 2)?;
+    let relay = lab.cable(1, 2)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
     let mut ids = publish(&lab, &corpus, 1, 0..10)?;
     lab.wait_all_hold(10, SECONDS_MAX)?;
 
     // From here on it is a line of AA's two neighbours and theirs, for ever.
-    relay.cut();
+    relay.cut_all(true);
     for index in 0..lab.len() {
         let first = 100 * (index as u64 + 1);
         ids.extend(publish(&lab, &corpus, index, first..first + 20)?);
@@ -120,27 +121,25 @@ fn a_ring_that_is_never_healed_converges() -> anyhow::Result<()> {
 
 #[test]
 fn a_long_lossy_link_carries_everything() -> anyhow::Result<()> {
-    const ONE_WAY: Duration = Duration::from_millis(300);
     const ROUNDS_MAX: u64 = 10;
     let corpus = Corpus::load()?;
-    let (lab, relay) = two()?;
-    for way in [Way::There, Way::Back] {
-        relay.delay(way, ONE_WAY);
-        relay.lose(way, 0.05);
+    let (lab, mut relay) = two()?;
+    for direction in relay.directions() {
+        relay.set_line(direction, toml::from_str("delay = '300ms'\nloss = '5%'")?);
     }
-    let (mut ids, mut passed, mut dropped) = (Vec::new(), 0, 0);
+    let (mut ids, mut dropped) = (Vec::new(), 0);
     // Until the line has lost something of what it had to carry.
     for round in 0..ROUNDS_MAX {
         let first = 100 * round;
         ids.extend(publish(&lab, &corpus, 0, first..first + 40)?);
         ids.extend(publish(&lab, &corpus, 1, first + 50..first + 90)?);
         lab.wait_all_hold(ids.len() as u64, 60)?;
-        (passed, dropped) = relay.counts(Way::There);
+        dropped = relay.counts()["lost_packets"];
         if dropped > 0 {
             break;
         }
     }
     check_everywhere(&lab, &ids)?;
-    ensure!(dropped > 0, "nothing of {passed} datagrams was lost: this test shows nothing");
+    ensure!(dropped > 0, "no datagram was lost: this test shows nothing");
     Ok(())
 }

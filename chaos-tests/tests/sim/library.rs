@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use chaos_tests::scenario::batch::Order;
-use chaos_tests::scenario::format::Scenario;
+use chaos_tests::scenario::format::{Backend, Scenario};
 use chaos_tests::scenario::library::{self, LIBRARY};
 use chaos_tests::scenario::verdict::Verdict;
-use chaos_tests::scenario::{report, simulated};
+use chaos_tests::scenario::{netns, report, simulated};
 
 #[test]
 fn the_library_is_whole_and_every_scenario_says_what_must_bite() {
@@ -24,7 +24,12 @@ fn the_library_is_whole_and_every_scenario_says_what_must_bite() {
     assert!(own.len() >= 15);
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text).unwrap_or_else(|error| panic!("{error}"));
-        simulated::check(&scenario).unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(simulated::check(&scenario).is_ok(), scenario.backends.contains(&Backend::Sim), "{name}");
+        assert_eq!(
+            netns::check(&scenario, scenario.seed).is_ok(),
+            scenario.backends.contains(&Backend::Netns),
+            "{name}"
+        );
         assert_eq!(scenario.name, *name);
         assert!(!scenario.why.is_empty() && !scenario.must_bite.is_empty(), "{name}");
         let printed = scenario.to_string();
@@ -51,7 +56,8 @@ macro_rules! library {
 
         #[test]
         fn every_scenario_of_the_library_has_its_test() {
-            let own: Vec<&str> = LIBRARY.iter().map(|(name, _)| *name).collect();
+            let simulated = LIBRARY.iter().filter(|(_, text)| !text.contains("backends = [\"netns\"]"));
+            let own: Vec<&str> = simulated.map(|(name, _)| *name).collect();
             assert_eq!(own, [$($name),+]);
         }
     };
@@ -92,4 +98,6 @@ library!(
     index_rot_passes "index-rot",
     frozen_passes "frozen",
     swarm_passes "swarm",
+    backup_restore_passes "backup-restore",
+    cnw_replay_passes "cnw-replay",
 );

@@ -102,10 +102,7 @@ fn exit_codes_tell_what_happened() {
             "[[step]]\nat = \"1s\"\ndo = \"cpu\"\nnode = \"ee\"\nshare = \"5%\"\n",
             "step[4]: backend sim cannot do this: the verb \"cpu\"",
         ),
-        (
-            "[[step]]\nat = \"1s\"\ndo = \"webhook\"\nnode = \"ee\"\nmode = \"dead\"\n",
-            "backends that can: netns, compose",
-        ),
+        ("[[step]]\nat = \"1s\"\ndo = \"webhook\"\nnode = \"ee\"\nmode = \"dead\"\n", "backends that can: netns"),
         ("[workload2]\nx = 1\n", "workload2: unknown field `workload2`, expected one of `schema`, "),
     ] {
         let bad = file(dir.path(), "bad.toml", more);
@@ -358,10 +355,11 @@ fn everything_known_is_listed_and_explained() {
             assert!(out(&explained).len() > word.len() + 10, "{word}");
         }
     }
-    let refused = "verbs that the simulator refuses: cpu, memory, fds, truncate, subscriber, webhook, upgrade\n";
+    let refused =
+        "verbs that the simulator refuses: cpu, memory, fds, truncate, subscriber, webhook, replace_root, upgrade\n";
     assert!(words.contains(refused), "{words}");
     for (verb, says) in [
-        ("cpu", "refuses it: it has no processes. Backends that can: netns, compose.\n"),
+        ("cpu", "refuses it: it has no processes. Backends that can: netns.\n"),
         ("disk", "refuses fault = \"flip\": "),
         ("import", "refuses damage = \"flipped\": its bundles are no files."),
     ] {

@@ -142,7 +142,7 @@ fn what_nothing_tried_is_not_tested() {
     };
     let quiet = untested("");
     // Bounds and traffic of members that may be hostile are not looked at in any case.
-    let never = ["L4", "O1", "R2", "R4", "S11", "S12", "S5", "S6"];
+    let never = ["L4", "O1", "R2", "R4", "S11", "S12", "S5", "S6", "S9"];
     assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
     assert_eq!(quiet["S5"], "no log was forked");
     let byz = |at: &str, act: &str| step(at, &format!("do = \"byz\"\nnode = \"e\"\nact = \"{act}\""));

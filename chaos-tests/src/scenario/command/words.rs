@@ -33,7 +33,7 @@ pub(super) fn explain(order: &Explain) -> anyhow::Result<u8> {
     match load(word) {
         Ok(loaded) => out::text(explain::scenario(&loaded.scenario))?,
         Err(error) if std::path::Path::new(word).exists() => return Err(error.into()),
-        Err(_) => anyhow::bail!("\"{word}\" is nothing that is known here; `vatra-chaos sim explain` lists all words"),
+        Err(_) => anyhow::bail!("\"{word}\" is nothing that is known here; `vatra-chaos explain` lists all words"),
     }
     Ok(0)
 }

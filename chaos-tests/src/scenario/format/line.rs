@@ -133,6 +133,11 @@ impl Profile {
 }
 
 impl LineChange {
+    /// Packets that a line loses in a burst.
+    pub const BURST_LOSS: Share = Share(600_000);
+    /// Packets after which a burst ends, unless `burst_end` says otherwise.
+    pub const BURST_END: Share = Share(200_000);
+
     /// This with what its profile says, which is then no longer needed.
     #[must_use]
     pub fn resolved(self) -> LineChange {

@@ -8,9 +8,11 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::quantity::Span;
 use crate::scenario::format::choice::Links;
 use crate::scenario::format::quantity::{Between, Bytes, Misread, Pace, Share};
 use crate::scenario::format::text::Count;
+use crate::sim::chance::Chance;
 
 /// Nodes of a scenario, observers included.
 pub const NODES_MAX: usize = 64;
@@ -103,8 +105,22 @@ pub struct Workload {
     pub size: SizeLaw,
     /// Subscribers of streams.
     pub subscribers: Count<0, 64>,
-    /// Reads, in the whole mesh.
+    /// Polls of TAXII, in the whole mesh.
     pub readers: Pace,
+    /// What real people did, beside all this.
+    pub trace: Option<Trace>,
+}
+
+/// A record of when alerts were issued, updated and answered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table such as { file = \"cnw\", speed = 1000 }")]
+pub struct Trace {
+    /// Its file, or `cnw` for the one that comes with the program.
+    pub file: String,
+    /// How many times as fast it is replayed.
+    pub speed: Count<1, 1_000_000_000>,
+    /// Longer pauses are shortened to this.
+    pub pause_max: Option<Span>,
 }
 
 impl Default for Workload {
@@ -117,6 +133,7 @@ impl Default for Workload {
             size: SizeLaw::Uniform(Between { low: Bytes(0), high: Bytes(300) }),
             subscribers: Count(0),
             readers: Pace::NEVER,
+            trace: None,
         }
     }
 }
@@ -128,6 +145,19 @@ pub enum SizeLaw {
     Uniform(Between<Bytes>),
     /// Small ones often, large ones seldom.
     Zipf(Between<Bytes>),
+}
+
+impl SizeLaw {
+    /// One size.
+    pub fn draw(self, chance: &mut Chance) -> usize {
+        let (SizeLaw::Uniform(range) | SizeLaw::Zipf(range)) = self;
+        let mut high = if matches!(self, SizeLaw::Zipf(_)) { range.low.0.max(64) } else { range.high.0 };
+        // Each doubling of the size is half as likely.
+        while high < range.high.0 && chance.permille(500) {
+            high = high.saturating_mul(2);
+        }
+        usize::try_from(chance.between(range.low.0, high.min(range.high.0))).unwrap_or(0)
+    }
 }
 
 impl FromStr for SizeLaw {

@@ -10,6 +10,7 @@ use crate::scenario::format::step::When;
 use crate::scenario::format::verbs::Action;
 use crate::scenario::format::{DURATION_MAX, STEPS_MAX, Scenario, SwarmKind};
 use crate::scenario::plan::links_of;
+use crate::scenario::trace;
 
 impl Scenario {
     /// Whether its parts fit each other: names that exist, steps within the run.
@@ -29,6 +30,7 @@ impl Scenario {
                 return Err(FileError::at(format!("link.{links}.{key}"), why));
             }
         }
+        trace::events(self)?;
         self.steps_fit()
     }
 
@@ -193,11 +195,13 @@ impl Scenario {
         let (verb, wanted) = match action {
             Action::Import { name, .. } => ("bundle", name),
             Action::RestoreDisk { name, .. } => ("snapshot_disk", name),
+            Action::Restore { name, .. } => ("backup", name),
             _ => return None,
         };
         let is_written = self.steps.iter().any(|step| match &step.action {
-            Action::Bundle { name, .. } => verb == "bundle" && name == wanted,
-            Action::SnapshotDisk { name, .. } => verb == "snapshot_disk" && name == wanted,
+            Action::Bundle { name, .. } | Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
+                step.action.row().name == verb && name == wanted
+            }
             _ => false,
         });
         (!is_written).then_some((verb, wanted))

@@ -186,6 +186,13 @@ impl Action {
             .find_map(|open| if let Open::Nodes(nodes) = open { Some(nodes.clone()) } else { None })
     }
 
+    /// When nodes that it takes down start again, once that is drawn.
+    #[must_use]
+    pub fn restart_after(&self) -> Option<Span> {
+        let (_, after) = self.values().into_iter().find(|(key, _)| *key == "restart_after")?;
+        after.as_str()?.parse().ok()
+    }
+
     /// Names of nodes in it.
     pub(super) fn names(&self) -> Vec<String> {
         let names = |open: Open<'_>| match open {

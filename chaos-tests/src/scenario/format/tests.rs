@@ -313,7 +313,7 @@ fn a_number_of_nodes_names_them() {
 fn every_verb_reads_what_it_prints() {
     for row in ROWS {
         // What reads a file or a copy needs a step that writes it.
-        let writers = ["bundle", "snapshot_disk"]
+        let writers = ["bundle", "snapshot_disk", "backup"]
             .map(|verb| format!("[[step]]\nat = \"1s\"\ndo = \"{verb}\"\nname = \"a-1\"\nnode = \"ee\"\n"))
             .concat();
         let mut text = format!("{SMALL}byzantine = [\"ee\"]\n{writers}[[step]]\nat = \"1s\"\ndo = \"{}\"\n", row.name);

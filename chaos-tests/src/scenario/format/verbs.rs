@@ -302,6 +302,10 @@ verbs! {
     SnapshotDisk = "snapshot_disk", No { name: Option<Label>, node: Nodes }
     /// ends the process and puts the copy of snapshot_disk in place of the store
     RestoreDisk = "restore_disk", No { name: Option<Label>, node: Nodes, restart_after: Option<Between<Span>> }
+    /// backs the store up by command, while the node runs
+    Backup = "backup", No { name: Option<Label>, node: Nodes }
+    /// stops the node and restores that backup by command
+    Restore = "restore", No { name: Option<Label>, node: Nodes, restart_after: Option<Between<Span>> }
     /// ends the process and leaves it an empty disk
     WipeDisk = "wipe_disk", No { node: Nodes, restart_after: Option<Between<Span>> }
     /// runs a second process with the same key from a copy of the store
@@ -331,6 +335,8 @@ verbs! {
         /// whose key
         key: Nodes,
     }
+    /// the member has lost its root key; the others sign an epoch with a new one, which certifies its node
+    ReplaceRoot = "replace_root", No { node: Nodes }
     /// writes what a node holds to a file, to be carried by hand
     Bundle = "bundle", No { name: Option<Label>, node: Nodes }
     /// reads a file of "bundle" at a node

@@ -12,7 +12,7 @@ use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::simulated::counters::{COUNTERS, NODE_COUNTERS};
 
 /// Backends that run processes.
-pub const PROCESSES: &[&str] = &["netns", "compose"];
+pub const PROCESSES: &[&str] = &["netns"];
 
 /// A verb that the simulator refuses, or one word of it.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,7 @@ pub const REFUSED: &[Refused] = &[
     refused("truncate", "its stores are no files"),
     refused("subscriber", "it has no streams"),
     refused("webhook", "it has no streams"),
+    refused("replace_root", "it has no command line"),
     refused("upgrade", "its nodes run the code that it was built from"),
     Refused { verb: "disk", only: Some(("fault", "flip")), why: "the verb \"bitflip\" damages what is stored" },
     Refused { verb: "import", only: Some(("damage", "flipped")), why: "its bundles are no files" },
@@ -81,9 +82,6 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
 
 fn workload(scenario: &Scenario) -> Result<(), FileError> {
     let work = &scenario.workload;
-    if work.sealed.0 > 0 {
-        return Err(refuse("workload.sealed", "alerts for some only: this version does not seal yet", &[]));
-    }
     let count = scenario.everybody().count() as u64;
     if work.subscribers.0 > count {
         let what = format!("more subscribers than nodes ({count}): it has one at each node in any case");
@@ -130,7 +128,8 @@ fn action(key: &str, action: &Action) -> Result<(), FileError> {
     Err(refuse(key, &what, PROCESSES))
 }
 
-fn counters(scenario: &Scenario) -> Result<(), FileError> {
+/// Whether all counters that a scenario names exist.
+pub(crate) fn counters(scenario: &Scenario) -> Result<(), FileError> {
     let all: Vec<&str> = COUNTERS.iter().map(|counter| counter.name).collect();
     let of_nodes: Vec<&str> = NODE_COUNTERS.iter().map(|(name, _)| *name).collect();
     let exists = |key: String, name: &str, known: &[&str]| {

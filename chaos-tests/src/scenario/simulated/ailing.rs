@@ -10,7 +10,7 @@ use vatra_replica::Input;
 use crate::scenario::format::choice::Label;
 use crate::scenario::format::quantity::{Between, Share, Span};
 use crate::scenario::format::verbs::{Damage, DiskFault};
-use crate::scenario::simulated::lines::Ticket;
+use crate::scenario::lines::Ticket;
 use crate::scenario::simulated::stage::Stage;
 use crate::sim::disk::{Image, Keep};
 use crate::sim::hostile::Act;

@@ -1,13 +1,12 @@
 //! What each verb does to the world.
 
-use std::collections::BTreeSet;
-
 use crate::scenario::format::choice::{Label, Links};
 use crate::scenario::format::quantity::{Between, Offset, Span};
 use crate::scenario::format::verbs::{Action, Rows, Unsynced};
-use crate::scenario::plan::{Occurrence, draw, offset_ms};
-use crate::scenario::simulated::lines::{Ticket, between_groups, directions, matching, outside_shape};
+use crate::scenario::lines::{Switch, Ticket, switches};
+use crate::scenario::plan::{Occurrence, offset_ms};
 use crate::scenario::simulated::stage::{Stage, Todo};
+use crate::scenario::timings::Band;
 use crate::sim::chance::Chance;
 use crate::sim::checks;
 use crate::sim::disk::Keep;
@@ -16,43 +15,30 @@ impl Stage {
     /// A step begins.
     pub(super) fn begin(&mut self, occurrence: Occurrence) {
         let ticket = self.ticket();
-        let lasts = occurrence.lasts.map(|lasts| format!(" for {lasts}")).unwrap_or_default();
-        self.tell(&format!("{}{lasts}", occurrence.action.brief()));
+        self.tell(&occurrence.brief());
+        self.bands.push(Band::of(&occurrence, self.world.now_ms()));
         if let Some(lasts) = occurrence.lasts {
             let at = self.world.now_ms() + lasts.ms();
             self.later(at, Todo::End(ticket));
         }
         let action = occurrence.action.clone();
+        let cuts = switches(&occurrence, &self.nodes_of(&action), &self.names, &self.world, self.own_chance(&action));
         self.under_way.insert(ticket, occurrence);
-        self.perform(ticket, &action);
+        let Some(cuts) = cuts else { return self.perform(ticket, &action) };
+        for switch in cuts {
+            match switch.after_ms {
+                0 => self.switch(ticket, &switch),
+                after => self.later(self.world.now_ms() + after, Todo::Switch(ticket, switch)),
+            }
+        }
     }
 
-    /// Every verb that the simulator knows; `able.rs` refuses the others when a file is read.
+    /// Every other verb that the simulator knows; `able.rs` refuses the others when a file is read.
     fn perform(&mut self, ticket: Ticket, action: &Action) {
         let nodes = self.nodes_of(action);
         match action {
-            Action::Partition { groups } => {
-                let directions = between_groups(&self.world, &self.names, &groups.0);
-                self.cut(ticket, directions);
-            }
-            Action::Isolate { .. } => self.cut_where(ticket, |from, to| nodes.contains(&from) || nodes.contains(&to)),
-            Action::Deaf { .. } => self.cut_where(ticket, |_, to| nodes.contains(&to)),
-            Action::Mute { .. } => self.cut_where(ticket, |from, _| nodes.contains(&from)),
-            Action::Ring { .. } => {
-                let last = nodes.len().saturating_sub(1);
-                self.cut_to_shape(ticket, &nodes, |a, b| a + 1 == b || (a == last && b == 0));
-            }
-            Action::Line { .. } => self.cut_to_shape(ticket, &nodes, |a, b| a + 1 == b),
-            Action::Star { .. } => self.cut_to_shape(ticket, &nodes, |a, _| a == 0),
-            Action::Cut { link } => {
-                let directions = matching(&self.world, &self.names, link);
-                self.cut(ticket, directions);
-            }
-            Action::Flap { .. } => self.flap(ticket, true, self.own_chance(action)),
-            Action::Swizzle { .. } => self.begin_swizzle(ticket, nodes, self.own_chance(action)),
             Action::Set { link, line } => {
-                let directions = matching(&self.world, &self.names, link);
-                self.lines.bend(ticket, directions, *line);
+                self.lines.change(&self.world, ticket, &self.names, link, *line);
                 self.lines.reshape(&mut self.world, &self.scenario, &self.names);
             }
             Action::Pause { .. } => nodes.iter().for_each(|node| self.world.pause(*node)),
@@ -100,13 +86,15 @@ impl Stage {
                 nodes.iter().for_each(|node| self.import(*node, name, *damage, times));
             }
             Action::Write { .. } => nodes.iter().for_each(|node| self.write_alerts(*node, action)),
-            Action::SnapshotDisk { name, .. } => {
+            Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
                 for &node in nodes {
                     let image = self.world.nodes[node].disk.backup();
                     self.copies.insert((node, name.clone()), image);
                 }
             }
-            Action::RestoreDisk { name, restart_after, .. } => self.restore(nodes, name, *restart_after),
+            Action::RestoreDisk { name, restart_after, .. } | Action::Restore { name, restart_after, .. } => {
+                self.restore(nodes, name, *restart_after)
+            }
             Action::WipeDisk { restart_after, .. } => {
                 self.each_down(nodes, *restart_after, |_, _| {});
                 for &node in nodes {
@@ -131,7 +119,7 @@ impl Stage {
         let nodes = self.nodes_of(&occurrence.action);
         match occurrence.action {
             Action::Set { .. } => {
-                self.lines.unbend(ticket);
+                self.lines.end(&mut self.world, ticket);
                 self.lines.reshape(&mut self.world, &self.scenario, &self.names);
             }
             Action::Disk { fault, .. } => nodes.iter().for_each(|node| self.mend_disk(*node, fault)),
@@ -144,7 +132,7 @@ impl Stage {
                     self.world.nodes[node].skew_ms = skew_ms;
                 }
             }
-            _ => self.lines.mend(&mut self.world, ticket, None),
+            _ => self.lines.end(&mut self.world, ticket),
         }
     }
 
@@ -161,60 +149,9 @@ impl Stage {
         Chance::new(self.world.setup.seed, &format!("{} at {}", action.brief(), self.world.now_ms()))
     }
 
-    fn cut(&mut self, ticket: Ticket, directions: Vec<(usize, usize)>) {
-        let count = self.lines.cut(&mut self.world, ticket, directions);
+    pub(super) fn switch(&mut self, ticket: Ticket, switch: &Switch) {
+        let count = self.lines.switch(&mut self.world, ticket, switch);
         self.count("cuts", count);
-    }
-
-    fn cut_where(&mut self, ticket: Ticket, is_meant: impl Fn(usize, usize) -> bool) {
-        let meant = directions(&self.world).into_iter().filter(|(from, to)| is_meant(*from, *to)).collect();
-        self.cut(ticket, meant);
-    }
-
-    fn cut_to_shape(&mut self, ticket: Ticket, order: &[usize], are_neighbours: impl Fn(usize, usize) -> bool) {
-        let outside = outside_shape(&self.world, order, are_neighbours);
-        self.cut(ticket, outside);
-    }
-
-    pub(super) fn flap(&mut self, ticket: Ticket, is_cut: bool, mut chance: Chance) {
-        let Some(Occurrence { action: Action::Flap { link, period }, .. }) = self.under_way.get(&ticket) else {
-            return;
-        };
-        let wait = draw(&mut chance, *period);
-        let directions = matching(&self.world, &self.names, link);
-        if is_cut {
-            self.cut(ticket, directions);
-        } else {
-            self.lines.mend(&mut self.world, ticket, None);
-        }
-        let at = self.world.now_ms() + wait.ms().max(1);
-        self.later(at, Todo::Flap { ticket, is_cut: !is_cut, chance: Box::new(chance) });
-    }
-
-    /// Nodes go one after another in the first half, and come back in another order in the second.
-    fn begin_swizzle(&mut self, ticket: Ticket, mut nodes: Vec<usize>, mut chance: Chance) {
-        let half = self.under_way.get(&ticket).and_then(|occurrence| occurrence.lasts).map_or(0, Span::ms) / 2;
-        let now = self.world.now_ms();
-        for (is_cut, begin) in [(true, now), (false, now + half)] {
-            chance.shuffle(&mut nodes);
-            for node in &nodes {
-                let at = begin + chance.below(half.max(1));
-                self.later(at, Todo::Swizzle { ticket, node: *node, is_cut });
-            }
-        }
-    }
-
-    pub(super) fn swizzle(&mut self, ticket: Ticket, node: usize, is_cut: bool) {
-        if !self.under_way.contains_key(&ticket) {
-            return;
-        }
-        let own = directions(&self.world).into_iter().filter(|(from, to)| *from == node || *to == node);
-        let own: Vec<(usize, usize)> = own.collect();
-        if is_cut {
-            self.cut(ticket, own);
-        } else {
-            own.into_iter().for_each(|direction| self.lines.mend(&mut self.world, ticket, Some(direction)));
-        }
     }
 
     /// Takes running nodes down, and starts them again when the step says so.
@@ -291,8 +228,7 @@ impl Stage {
     /// Undoes what is broken: lines, clocks, disks, and starts what is down.
     fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) {
         if let Some(links) = link {
-            let meant: BTreeSet<_> = matching(&self.world, &self.names, links).into_iter().collect();
-            self.lines.forget(&mut self.world, |from, to| meant.contains(&(from, to)));
+            self.lines.forget(&mut self.world, |from, to| links.matches(&self.names[from], &self.names[to]));
             self.lines.reshape(&mut self.world, &self.scenario, &self.names);
             return;
         }

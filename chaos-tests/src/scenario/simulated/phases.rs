@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use crate::scenario::format::quantity::Span;
+use crate::scenario::lines::largest_linked;
 use crate::scenario::plan::Plan;
 use crate::scenario::simulated::calm::Traffic;
 use crate::scenario::simulated::counters;
-use crate::scenario::simulated::lines::directions;
 use crate::scenario::simulated::stage::Stage;
 use crate::scenario::verdict::Violation;
 use crate::sim::chance::Chance;
@@ -85,7 +85,7 @@ impl Stage {
         let candidates: Vec<usize> = (0..self.names.len())
             .filter(|node| self.members[*node] && !broken.contains(node) && !self.is_hostile(*node))
             .collect();
-        let core = self.largest_linked(&candidates);
+        let core = largest_linked(&self.world, &candidates);
         self.tell(&format!("healed: {}; not: {}", self.list(&core), self.list(&broken)));
         agreed.core = core.iter().map(|node| self.names[*node].clone()).collect();
         agreed.broken = broken.iter().map(|node| self.names[*node].clone()).collect();
@@ -106,9 +106,7 @@ impl Stage {
             if chance.permille(500) {
                 self.world.crash_by_chance(node);
             }
-            let own = directions(&self.world).into_iter().filter(|(from, to)| *from == node || *to == node);
-            let own: Vec<(usize, usize)> = own.collect();
-            self.lines.cut(&mut self.world, ticket, own);
+            self.lines.isolate(&mut self.world, ticket, node);
         }
         self.repair(&core, |from, to| core.contains(&from) && core.contains(&to));
         let began = self.world.now_ms();
@@ -179,27 +177,5 @@ impl Stage {
     #[must_use]
     pub fn is_hostile(&self, node: usize) -> bool {
         self.scenario.mesh.byzantine.contains(&self.names[node]) || !self.world.is_honest(node)
-    }
-
-    /// The largest part of these nodes that is linked among itself.
-    fn largest_linked(&self, nodes: &[usize]) -> Vec<usize> {
-        let mut largest: Vec<usize> = Vec::new();
-        for &start in nodes {
-            let mut part = vec![start];
-            let mut next = 0;
-            while let Some(from) = part.get(next).copied() {
-                next += 1;
-                for &to in nodes {
-                    if self.world.link(from, to).is_some() && !part.contains(&to) {
-                        part.push(to);
-                    }
-                }
-            }
-            if part.len() > largest.len() {
-                part.sort_unstable();
-                largest = part;
-            }
-        }
-        largest
     }
 }

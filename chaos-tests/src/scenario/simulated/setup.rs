@@ -6,7 +6,7 @@ use vatra_replica::Cost;
 use crate::scenario::format::Scenario;
 use crate::scenario::format::line::{LineChange, LineCost, Rate};
 use crate::scenario::format::quantity::{Bytes, Share};
-use crate::scenario::format::verbs::Action;
+use crate::scenario::lines::{Direction, Network, line_between};
 use crate::scenario::plan::{Plan, links_of};
 use crate::sim::checks::l4_recovery::Recovery;
 use crate::sim::disk::{Disk, Keep};
@@ -25,27 +25,17 @@ pub(super) struct Cast {
     pub members: Vec<bool>,
 }
 
-/// Names that a plan lets join later.
-fn joining(plan: &Plan) -> Vec<String> {
-    let occurrences = plan.timed.iter().chain(plan.waiting.iter().map(|(_, occurrence)| occurrence));
-    let named = occurrences.filter_map(|occurrence| match &occurrence.action {
-        Action::Join { node } => Some(node.names().to_vec()),
-        _ => None,
-    });
-    named.flatten().collect()
-}
-
 /// The world of a scenario at its beginning. Everybody runs, but for those that join later.
 #[must_use]
 pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
-    let later = joining(plan);
+    let later = plan.nodes_of("join");
     let everybody = || scenario.everybody().map(str::to_owned);
     // The charter's founders come first.
     let names: Vec<String> = everybody()
         .filter(|name| !later.contains(name))
         .chain(everybody().filter(|name| later.contains(name)))
         .collect();
-    let founders = names.iter().filter(|name| !later.contains(name)).count();
+    let founders = names.iter().filter(|name| !later.contains(*name)).count();
     let is_observer: Vec<bool> = names.iter().map(|name| scenario.mesh.observers.contains(name)).collect();
 
     let mut federation = Federation::founded("simulated", seed, names.len(), founders.max(1));
@@ -66,6 +56,7 @@ pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
     let cost = line_between(scenario, "", "").cost;
     let setup = Setup { cost: cost_of(cost), ..Setup::new(seed, names.len()) };
     let mut world = World::with_sites(setup, federation, sites);
+    world.delays.start();
     let linked = links_of(scenario);
     let index = |name: &str| names.iter().position(|other| other == name);
     let pairs: Vec<(usize, usize)> =
@@ -74,7 +65,7 @@ pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
     for (a, b) in pairs {
         for (from, to) in [(a, b), (b, a)] {
             let line = line_between(scenario, &names[from], &names[to]);
-            shape_line(&mut world, from, to, line);
+            world.set_line((from, to), line);
         }
     }
     for (node, name) in names.iter().enumerate() {
@@ -92,35 +83,31 @@ pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
     Cast { world, names, writers, members }
 }
 
-/// What the file says of the line from one node to another: later rules stand over earlier ones.
-#[must_use]
-pub(super) fn line_between(scenario: &Scenario, from: &str, to: &str) -> LineChange {
-    let rules = scenario.links.iter().filter(|(links, _)| links.matches(from, to));
-    rules.fold(LineChange::default(), |line, (_, change)| change.over(line))
-}
-
-/// Makes a line what a scenario says; what it does not say is as between neighbours.
-pub(super) fn shape_line(world: &mut World, from: usize, to: usize, line: LineChange) {
-    if world.link(from, to).is_none() {
-        return;
+impl Network for World {
+    fn directions(&self) -> Vec<Direction> {
+        self.lines()
     }
-    world.pipe(from, to).shape = shape_of(line);
-    world.set_cost(from, to, line.cost.map(|cost| cost_of(Some(cost))));
+
+    fn set_cut(&mut self, (from, to): Direction, is_cut: bool) {
+        self.switch_line(from, to, is_cut);
+    }
+
+    fn set_line(&mut self, (from, to): Direction, line: LineChange) {
+        self.pipe(from, to).shape = shape_of(line);
+        self.set_cost(from, to, line.cost.map(|cost| cost_of(Some(cost))));
+    }
 }
 
 /// A shape as the simulator knows it.
 #[must_use]
 pub(super) fn shape_of(line: LineChange) -> Shape {
-    // A line in a burst loses most of its packets, and leaves it after five of them if nothing else is said.
-    const BURST_LOSS_PERMILLE: u32 = 600;
-    const BURST_END_PERMILLE: u32 = 200;
     let usual = Shape::NEAR;
     let permille = |share: Option<Share>| share.map_or(0, Share::permille);
     let bytes = |size: Bytes| usize::try_from(size.0).unwrap_or(usize::MAX);
     let burst = line.burst.filter(|share| share.0 > 0).map(|share| Burst {
         enter_permille: share.permille(),
-        leave_permille: line.burst_end.map_or(BURST_END_PERMILLE, Share::permille),
-        loss_permille: BURST_LOSS_PERMILLE,
+        leave_permille: line.burst_end.unwrap_or(LineChange::BURST_END).permille(),
+        loss_permille: LineChange::BURST_LOSS.permille(),
     });
     Shape {
         delay_us: line.delay.map_or(usual.delay_us, |delay| delay.0),

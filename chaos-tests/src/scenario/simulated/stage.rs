@@ -6,15 +6,16 @@ use crate::scenario::format::Scenario;
 use crate::scenario::format::choice::Label;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::quantity::Span;
+use crate::scenario::lines::{Lines, Switch, Ticket};
 use crate::scenario::plan::{Occurrence, Plan};
 use crate::scenario::simulated::ailing::Hostility;
-use crate::scenario::simulated::lines::{Lines, Ticket};
 use crate::scenario::simulated::setup::{Cast, cast};
 use crate::scenario::simulated::watch::Agreement;
 use crate::scenario::simulated::work::Work;
+use crate::scenario::timings::Band;
+use crate::scenario::trace;
 use crate::scenario::verdict::Violation;
 use crate::sim::World;
-use crate::sim::chance::Chance;
 use crate::sim::disk::{Backup, Image};
 
 /// Time between looks at what steps wait for.
@@ -42,6 +43,7 @@ pub struct Stage {
     pub violations: Vec<Violation>,
     /// What happened, for people.
     pub timeline: Vec<String>,
+    pub(super) bands: Vec<Band>,
     /// Copies of stores, by node and label.
     pub copies: BTreeMap<(usize, Option<Label>), Backup>,
     /// What people do.
@@ -69,10 +71,10 @@ pub(super) enum Todo {
     Begin(Box<Occurrence>),
     /// A step ends.
     End(Ticket),
-    /// A flapping line changes.
-    Flap { ticket: Ticket, is_cut: bool, chance: Box<Chance> },
-    /// One node of a swizzle is cut off, or let back in.
-    Swizzle { ticket: Ticket, node: usize, is_cut: bool },
+    /// A step that is under way cuts lines, or lets them work again.
+    Switch(Ticket, Switch),
+    /// Somebody does what a trace says.
+    Replay(trace::Event),
     /// A node starts again, unless something else happened to it since.
     Restart { node: usize, run: u64 },
     /// A clock drifts on: microseconds each second.
@@ -104,6 +106,7 @@ impl Stage {
             bitten: BTreeMap::new(),
             violations: Vec::new(),
             timeline: Vec::new(),
+            bands: Vec::new(),
             copies: BTreeMap::new(),
             work: Work::new(seed),
             bundles: BTreeMap::new(),
@@ -185,8 +188,8 @@ impl Stage {
         match todo {
             Todo::Begin(occurrence) => self.begin(*occurrence),
             Todo::End(ticket) => self.end(ticket),
-            Todo::Flap { ticket, is_cut, chance } => self.flap(ticket, is_cut, *chance),
-            Todo::Swizzle { ticket, node, is_cut } => self.swizzle(ticket, node, is_cut),
+            Todo::Switch(ticket, switch) => self.switch(ticket, &switch),
+            Todo::Replay(event) => self.replay(event),
             Todo::Restart { node, run } => {
                 if self.world.nodes[node].run == run {
                     self.start(node);

@@ -17,6 +17,7 @@ pub(super) fn untested(stage: &Stage, agreed: &Agreed) -> BTreeMap<String, Strin
         ("S5", world.tally.forks == 0, "no log was forked"),
         ("S6", !recoveries().any(|recovery| recovery.restarts() > 0), "no node was started again"),
         ("S7", !world.nodes.iter().any(|node| node.views.has_edits()), "nobody edited anything"),
+        ("S9", counted("sealed") == 0, "nothing was sealed"),
         ("S11", counted("revoked") == 0, "no key was revoked"),
         ("S11", !is_past_an_end(), "no node holds anything that a revoked key wrote after its end"),
         ("S12", counted("clock_changes") == 0 && !is_lied_to, "no clock was wrong"),

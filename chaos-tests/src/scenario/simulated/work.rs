@@ -1,13 +1,16 @@
 //! What people do all day: new alerts, edits, cancellations; and how long each write takes.
 
+use std::collections::BTreeMap;
+
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::words::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::{Class, Create, RecordId, record_id};
 use vatra_node::core::local::LocalOp;
 
-use crate::scenario::format::mesh::SizeLaw;
 use crate::scenario::format::verbs::Action;
 use crate::scenario::simulated::stage::{Stage, Todo};
+use crate::scenario::timings::Sample;
+use crate::scenario::trace;
 use crate::sim::chance::Chance;
 use crate::sim::workload;
 
@@ -17,8 +20,10 @@ pub struct Work {
     number: u64,
     pending: Vec<Pending>,
     is_over: bool,
-    /// Times from writes to their answers, in microseconds.
-    pub answered_us: Vec<u64>,
+    /// Times from writes to their answers.
+    pub answered: Vec<Sample>,
+    /// The alerts of a trace, by their numbers.
+    replayed: BTreeMap<usize, RecordId>,
     /// Writes whose node went down before it answered.
     pub unanswered: u64,
 }
@@ -39,18 +44,10 @@ impl Work {
             number: 0,
             pending: Vec::new(),
             is_over: false,
-            answered_us: Vec::new(),
+            answered: Vec::new(),
+            replayed: BTreeMap::new(),
             unanswered: 0,
         }
-    }
-
-    /// The time in which so many in a thousand writes were answered, in microseconds.
-    #[must_use]
-    pub fn quantile_us(&self, permille: usize) -> Option<u64> {
-        let mut sorted = self.answered_us.clone();
-        sorted.sort_unstable();
-        let last = sorted.len().checked_sub(1)?;
-        sorted.get((sorted.len() * permille / 1_000).min(last)).copied()
     }
 }
 
@@ -58,6 +55,28 @@ impl Stage {
     /// People begin to write.
     pub fn begin_work(&mut self) {
         self.write_later();
+        for event in trace::events(&self.scenario).unwrap_or_default() {
+            self.later(event.at_ms, Todo::Replay(event));
+        }
+    }
+
+    /// Somebody does what a trace says, as soon as the node runs and shows the alert.
+    pub(super) fn replay(&mut self, event: trace::Event) {
+        let node = self.index(&self.scenario.mesh.nodes[event.node]).unwrap_or_default();
+        let deed = match self.work.replayed.get(&event.alert) {
+            _ if !self.can_write(node) => None,
+            None if event.is_issue => {
+                let (body, nonce) = (self.work.chance.digits(event.bytes), self.work.chance.nonce());
+                let create = Box::new(self.create(node, Class::Priority, body, nonce, None));
+                self.work.replayed.insert(event.alert, record_id(self.world.nodes[node].site.member, &create));
+                Some(LocalOp::Create { create, parts: Vec::new(), class: Class::Priority })
+            }
+            alert => alert.copied().and_then(|alert| self.edit_of(node, alert, false)),
+        };
+        let Some(deed) = deed else { return self.later(self.world.now_ms() + 100, Todo::Replay(event)) };
+        self.work.number += 1;
+        self.count("replayed", 1);
+        self.submit(node, deed);
     }
 
     /// People stop.
@@ -95,6 +114,10 @@ impl Stage {
     pub fn write(&mut self, node: usize) {
         self.work.number += 1;
         let deed = self.deed(node);
+        self.submit(node, deed);
+    }
+
+    fn submit(&mut self, node: usize, deed: LocalOp) {
         self.count("writes", 1);
         let (token, run) = (self.world.nodes[node].next_token, self.world.nodes[node].run);
         let at_us = self.world.now_ms() * 1_000;
@@ -117,7 +140,7 @@ impl Stage {
                 continue;
             }
             if !node.pending.contains(&pending.token) {
-                self.work.answered_us.push(now_us - pending.at_us);
+                self.work.answered.push(Sample { at_us: pending.at_us, took_us: now_us - pending.at_us });
                 continue;
             }
             waits.push(pending);
@@ -145,15 +168,20 @@ impl Stage {
     }
 
     fn alert(&mut self, node: usize) -> LocalOp {
-        let size = self.size();
+        let size = self.scenario.workload.size.draw(&mut self.work.chance);
         let class = workload::class(&mut self.work.chance);
         let nonce = self.work.chance.nonce();
-        let create = self.create(node, class, "x".repeat(size), nonce);
+        let is_sealed = self.work.chance.hits(self.scenario.workload.sealed);
+        let reader = is_sealed
+            .then(|| self.work.chance.below(self.names.len() as u64) as usize)
+            .filter(|reader| self.members[*reader]);
+        self.count("sealed", u64::from(reader.is_some()));
+        let create = self.create(node, class, "x".repeat(size), nonce, reader);
         LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
     }
 
-    /// A new alert of a node's member.
-    fn create(&self, node: usize, class: Class, body: String, nonce: [u8; 16]) -> Create {
+    /// A new alert of a node's member, for everybody or for one reader.
+    fn create(&self, node: usize, class: Class, body: String, nonce: [u8; 16], reader: Option<usize>) -> Create {
         let severity = match class {
             Class::Flash => Severity::Extreme,
             Class::Priority => Severity::Moderate,
@@ -163,6 +191,10 @@ impl Stage {
         let mut draft = AlertDraft::new(AlertKind::Incident, title, severity, vec![Sector::Energy], Tlp::Green);
         draft.class = Some(class);
         draft.body = Some(body);
+        if let Some(reader) = reader {
+            (draft.tlp, draft.audience) =
+                (Tlp::Amber, Some([node, reader].map(|node| self.world.nodes[node].site.member.to_string()).into()));
+        }
         draft.into_create(self.world.nodes[node].site.member, nonce).expect("sizes were checked with the file")
     }
 
@@ -180,9 +212,7 @@ impl Stage {
         for _ in 0..alerts.map_or(1, |count| count.0) {
             self.work.number += 1;
             self.count("writes", 1);
-            let mut body: String = (0..size.div_ceil(16)).map(|_| format!("{:016x}", chance.next_u64())).collect();
-            body.truncate(size);
-            let create = self.create(node, class, body, chance.nonce());
+            let create = self.create(node, class, chance.digits(size), chance.nonce(), None);
             written.push(record_id(owner, &create));
             self.world.publish_op(node, LocalOp::Create { create: Box::new(create), parts: Vec::new(), class });
         }
@@ -191,27 +221,14 @@ impl Stage {
         }
     }
 
-    fn size(&mut self) -> usize {
-        let size = match self.scenario.workload.size {
-            SizeLaw::Uniform(range) => self.work.chance.between(range.low.0, range.high.0),
-            SizeLaw::Zipf(range) => {
-                // Each doubling of the size is half as likely.
-                let mut high = range.low.0.max(64);
-                while high < range.high.0 && self.work.chance.permille(500) {
-                    high = high.saturating_mul(2);
-                }
-                self.work.chance.between(range.low.0, high.clamp(range.low.0, range.high.0))
-            }
-        };
-        usize::try_from(size).unwrap_or(0)
-    }
-
     /// An edit of an alert that is shown here: of its core by its owner, an answer by anybody else.
     fn edit(&mut self, node: usize, retracts: bool) -> Option<LocalOp> {
-        let state = &self.world.nodes[node];
-        let seen: Vec<RecordId> = state.views.ids();
-        let chosen = self.work.chance.pick(&seen).copied()?;
-        let number = self.work.number;
+        let chosen = self.work.chance.pick(&self.world.nodes[node].views.ids()).copied()?;
+        self.edit_of(node, chosen, retracts)
+    }
+
+    fn edit_of(&mut self, node: usize, chosen: RecordId, retracts: bool) -> Option<LocalOp> {
+        let (state, number) = (&self.world.nodes[node], self.work.number);
         workload::edit(&mut self.work.chance, state.site.member, &state.views, chosen, number, Some(retracts))
     }
 }

@@ -11,7 +11,7 @@ use crate::sim::chance::Chance;
 use crate::sim::disk::{Disk, Image};
 
 /// What follows from entries, and readers are answered from.
-const INDEX: [Space; 5] = [Space::Documents, Space::History, Space::Ids, Space::Recent, Space::Stream];
+pub(crate) const INDEX: [Space; 5] = [Space::Documents, Space::History, Space::Ids, Space::Recent, Space::Stream];
 
 impl Disk {
     /// A bit of the row of an entry turns over.

@@ -1,0 +1,257 @@
+//! A wide-area network in user space: it carries the datagrams between nodes and cuts, delays, loses, doubles, reorders,
+//! damages and slows them, each direction on its own and by a seed.
+//!
+//! Each node has a public address at which the emulator listens, as behind a NAT. So it needs no rights and nothing of the
+//! kernel but UDP, and what it drops it drops without a word to either end, as a cut cable does.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+
+use super::lock;
+use crate::scenario::format::line::{LineChange, Rate};
+use crate::scenario::format::quantity::Share;
+use crate::scenario::lines::{Direction, Network};
+use crate::sim::chance::Chance;
+
+/// How often a waiting thread looks whether the network is still there.
+const LOOK: Duration = Duration::from_millis(200);
+/// Bytes of the headers of IPv4 and UDP, which take time on a line too.
+const HEADER_BYTES: u64 = 28;
+/// Bytes that wait before a line with a rate, unless its `queue` says otherwise.
+const QUEUE_BYTES: u64 = 128 * 1024;
+/// Datagrams under way on all lines; more count as dropped by a queue.
+const FLYING_MAX: usize = 200_000;
+
+/// The lines between some nodes; they end with this value.
+pub struct Wan(Arc<Shared>);
+
+struct Shared {
+    /// Of each node the socket at its public address, and where it really listens.
+    ends: Vec<(UdpSocket, SocketAddr)>,
+    began: Instant,
+    state: Mutex<State>,
+    sooner: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    lines: BTreeMap<Direction, Line>,
+    /// By microsecond of arrival, then in the order in which they were sent.
+    flying: BTreeMap<(u64, u64), (Direction, Vec<u8>)>,
+    sent: u64,
+}
+
+/// One direction. Times are microseconds.
+struct Line {
+    shape: LineChange,
+    chance: Chance,
+    is_cut: bool,
+    is_in_burst: bool,
+    free_at: u64,
+    last_arrival: u64,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+impl Line {
+    fn new(chance: Chance) -> Line {
+        let (shape, counts) = Default::default();
+        Line { shape, chance, is_cut: false, is_in_burst: false, free_at: 0, last_arrival: 0, counts }
+    }
+
+    fn count(&mut self, name: &'static str, is_so: bool) -> bool {
+        *self.counts.entry(name).or_default() += u64::from(is_so);
+        is_so
+    }
+
+    fn hits(&mut self, name: &'static str, share: Option<Share>) -> bool {
+        let is_hit = share.is_some_and(|share| self.chance.hits(share));
+        self.count(name, is_hit)
+    }
+
+    /// When a datagram arrives: never, once or twice.
+    fn carry(&mut self, now: u64, bytes: &mut [u8]) -> Vec<u64> {
+        let (shape, size) = (self.shape, bytes.len() as u64);
+        if self.count("dropped_by_cut", self.is_cut)
+            || self.count("black_holes", shape.mtu.is_some_and(|mtu| size > mtu.0))
+        {
+            return Vec::new();
+        }
+        self.free_at = self.free_at.max(now);
+        if let Some(Rate::Limited(rate)) = shape.rate {
+            let takes = |bytes: u64| bytes * 8_000_000 / rate.0;
+            let is_full = self.free_at - now > takes(shape.queue.map_or(QUEUE_BYTES, |queue| queue.0));
+            if self.count("dropped_by_queue", is_full) {
+                return Vec::new();
+            }
+            self.free_at += takes(size + HEADER_BYTES);
+        }
+        // A line is good or bad for a while (Gilbert and Elliott).
+        let turns = if self.is_in_burst { shape.burst_end.or(Some(LineChange::BURST_END)) } else { shape.burst };
+        self.is_in_burst ^= turns.is_some_and(|share| self.chance.hits(share));
+        if self.hits("lost_packets", shape.loss)
+            || self.hits("burst_losses", self.is_in_burst.then_some(LineChange::BURST_LOSS))
+        {
+            return Vec::new();
+        }
+        // The kernel gives it a good checksum, so that QUIC has to find the damage.
+        if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
+            bytes[self.chance.below(size) as usize] ^= 1 << self.chance.below(8);
+        }
+        let (delay, jitter) = (shape.delay.unwrap_or_default().0, shape.jitter.unwrap_or_default().0);
+        self.last_arrival = self.last_arrival.max(self.free_at + delay + self.chance.below(jitter + 1));
+        let late = if self.hits("reordered", shape.reorder) { 1_000 + self.chance.below(delay + 1) } else { 0 };
+        vec![self.last_arrival + late; 1 + usize::from(self.hits("duplicates", shape.duplicate))]
+    }
+}
+
+impl Wan {
+    /// Whole lines without delay in these directions, and none in others. Each node has a public address, whose port may be
+    /// 0, and the one that it sends from.
+    pub fn start(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
+        let mut ends = Vec::new();
+        for (public, own) in nodes {
+            let socket = UdpSocket::bind(public).with_context(|| format!("listen on {public}"))?;
+            socket.set_read_timeout(Some(LOOK))?;
+            ends.push((socket, *own));
+        }
+        let lines =
+            directions.iter().map(|way| (*way, Line::new(Chance::new(seed, &format!("line {way:?}"))))).collect();
+        let state = Mutex::new(State { lines, ..State::default() });
+        let shared = Arc::new(Shared { ends, began: Instant::now(), state, sooner: Condvar::new() });
+        for to in 0..nodes.len() {
+            let mut buffer = vec![0; 65_536];
+            repeat(Arc::downgrade(&shared), move |shared| shared.receive(to, &mut buffer));
+        }
+        repeat(Arc::downgrade(&shared), Shared::deliver);
+        Ok(Wan(shared))
+    }
+
+    /// Where the others find a node.
+    pub fn address(&self, node: usize) -> anyhow::Result<SocketAddr> {
+        Ok(self.0.ends[node].0.local_addr()?)
+    }
+
+    /// Cuts all lines, or heals them.
+    pub fn cut_all(&self, is_cut: bool) {
+        lock(&self.0.state).lines.values_mut().for_each(|line| line.is_cut = is_cut);
+    }
+
+    /// What all lines did so far, by the names of the counters of scenarios.
+    #[must_use]
+    pub fn counts(&self) -> BTreeMap<&'static str, u64> {
+        let mut sums = BTreeMap::new();
+        for (name, count) in lock(&self.0.state).lines.values().flat_map(|line| &line.counts) {
+            *sums.entry(*name).or_default() += count;
+        }
+        sums
+    }
+}
+
+impl Network for Wan {
+    fn directions(&self) -> Vec<Direction> {
+        lock(&self.0.state).lines.keys().copied().collect()
+    }
+
+    fn set_cut(&mut self, direction: Direction, is_cut: bool) {
+        lock(&self.0.state).lines.entry(direction).and_modify(|line| line.is_cut = is_cut);
+    }
+
+    fn set_line(&mut self, direction: Direction, shape: LineChange) {
+        lock(&self.0.state).lines.entry(direction).and_modify(|line| line.shape = shape);
+    }
+}
+
+impl Drop for Wan {
+    fn drop(&mut self) {
+        lock(&self.0.state).lines.clear();
+    }
+}
+
+/// Does something on a thread of its own for as long as there are lines.
+fn repeat(shared: Weak<Shared>, mut work: impl FnMut(&Shared) + Send + 'static) {
+    std::thread::spawn(move || {
+        while let Some(shared) = shared.upgrade().filter(|shared| !lock(&shared.state).lines.is_empty()) {
+            work(&shared);
+        }
+    });
+}
+
+impl Shared {
+    fn now(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
+    }
+
+    fn receive(&self, to: usize, buffer: &mut [u8]) {
+        let Ok((length, source)) = self.ends[to].0.recv_from(buffer) else { return };
+        let Some(from) = self.ends.iter().position(|(_, own)| *own == source) else { return };
+        let State { lines, flying, sent } = &mut *lock(&self.state);
+        let Some(line) = lines.get_mut(&(from, to)) else { return };
+        if line.count("dropped_by_queue", flying.len() >= FLYING_MAX) {
+            return;
+        }
+        for arrival in line.carry(self.now(), &mut buffer[..length]) {
+            if flying.first_key_value().is_none_or(|((next, _), _)| arrival < *next) {
+                self.sooner.notify_one();
+            }
+            *sent += 1;
+            flying.insert((arrival, *sent), ((from, to), buffer[..length].to_vec()));
+        }
+    }
+
+    fn deliver(&self) {
+        let mut state = lock(&self.state);
+        let next = state.flying.first_key_value().map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
+        if next != Some(0) {
+            let waited = self.sooner.wait_timeout(state, next.map_or(LOOK, Duration::from_micros));
+            return drop(waited.unwrap_or_else(PoisonError::into_inner));
+        }
+        let Some((_, ((from, to), bytes))) = state.flying.pop_first() else { return };
+        drop(state);
+        // A node that does not listen is like one that is away.
+        let _ = self.ends[from].0.send_to(&bytes, self.ends[to].1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends 10,000 datagrams of 1,000 bytes with their headers, one each millisecond; gives their arrivals, and how many were
+    /// changed.
+    fn send(keys: &str) -> (Vec<u64>, usize) {
+        let mut line =
+            Line { shape: toml::from_str(keys).expect("keys of a line"), ..Line::new(Chance::new(1, "test")) };
+        let (mut arrivals, mut changed) = (Vec::new(), 0);
+        for number in 0..10_000 {
+            let mut bytes = [0; 972];
+            arrivals.extend(line.carry(number * 1_000, &mut bytes));
+            changed += usize::from(bytes != [0; 972]);
+        }
+        (arrivals, changed)
+    }
+
+    #[test]
+    fn a_line_does_as_much_as_it_is_told() {
+        let arriving = [
+            ("", 10_000),
+            ("loss = '10%'", 9_000),
+            ("duplicate = '5%'", 10_500),
+            ("burst = '5%'\nburst_end = '20%'", 8_800),
+            ("rate = '4mbit'\nqueue = '10kB'", 5_010),
+            ("mtu = '971B'", 0),
+        ];
+        for (keys, count) in arriving {
+            assert!(send(keys).0.len().abs_diff(count) <= count / 40, "{keys}: {}", send(keys).0.len());
+            assert_eq!(send(keys), send(keys));
+        }
+        assert!(send("corrupt = '20%'").1.abs_diff(2_000) < 150);
+        assert!(!send("delay = '10ms'\nreorder = '1%'").0.is_sorted());
+        let (jittered, _) = send("delay = '50ms'\njitter = '5ms'");
+        assert!(jittered.is_sorted());
+        assert!((0..).zip(jittered).all(|(number, at)| (50_000..=55_000).contains(&(at - number * 1_000))));
+    }
+}

@@ -1,0 +1,522 @@
+//! A run from its first node to the last line of its history, in the phases of a simulated one: faults while people work, a
+//! healed core that must agree, then everybody.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use vatra_model::Class;
+
+use super::Inside;
+use super::able::Injector;
+use super::clients::SECRET;
+use super::federation::{Federation, public_address};
+use super::history::{self, Event, Reader};
+use super::machine::{Machine, own_address};
+use super::run::Run;
+use super::system::{Namespace, command, execute, within};
+use crate::lab::client::links_up_in;
+use crate::lab::{Wan, lock, text};
+use crate::scenario::format::Scenario;
+use crate::scenario::format::compare::Condition;
+use crate::scenario::format::mesh::Version;
+use crate::scenario::format::verbs::Action;
+use crate::scenario::lines::{Lines, Network, Switch, Ticket, largest_linked, switches};
+use crate::scenario::plan::{OCCURRENCES_MAX, Occurrence, Plan, links_of};
+use crate::scenario::timings::Band;
+use crate::scenario::trace;
+use crate::sim::chance::Chance;
+
+/// Time for everybody to link at the start and to agree in the end, at least.
+const REUNION: Duration = Duration::from_secs(30);
+/// Writes that wait for a node that does not answer; people give up further ones.
+const WRITES_WAITING_MAX: usize = 64;
+
+type Job = Box<dyn FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send>;
+
+enum Todo {
+    Begin(Occurrence),
+    End(Ticket, Action),
+    Switch(Ticket, Switch),
+    Start(usize),
+    Write(Chance),
+    Replay(trace::Event),
+    /// Looks whether a step's condition holds.
+    Look(Condition, Occurrence),
+}
+
+struct Director {
+    run: Arc<Run>,
+    names: Vec<String>,
+    wan: Wan,
+    lines: Lines,
+    /// By millisecond and ticket.
+    todo: BTreeMap<(u64, Ticket), Todo>,
+    tickets: Ticket,
+    /// Of each machine one does what steps say, one after the other, and one writes: the timeline waits for neither.
+    operators: Vec<SyncSender<Job>>,
+    writers: Vec<SyncSender<Job>>,
+    /// The marks of the alerts of a trace.
+    replayed: BTreeMap<usize, u64>,
+    /// The last deadline that a step has set.
+    deadline: u64,
+}
+
+/// Plays a run, in the namespaces that [`run`](super::run()) has made.
+///
+/// # Errors
+/// The harness failed, or a command of the manual did.
+pub fn inside(order: &Inside) -> anyhow::Result<()> {
+    ensure!(std::process::id() == 2, "this is for `vatra-chaos run`, which gives it namespaces of its own");
+    let scenario = Scenario::read("scenario", &fs::read_to_string(order.work.join("scenario.toml"))?)?;
+    let plan = Plan::new(&scenario, scenario.seed);
+    let mut director = Director::new(order, scenario, &plan)?;
+    let played = director.play(plan);
+    let run = &director.run;
+    run.is_over.store(true, Ordering::Relaxed);
+    for machine in &run.machines {
+        machine.kill(run)?;
+        machine.disk.iter().try_for_each(|disk| disk.unmount())?;
+    }
+    let mut history = lock(&run.history);
+    history.flush()?;
+    // Readers that are still at work write no half line behind it.
+    std::mem::forget(history);
+    played
+}
+
+impl Director {
+    fn new(order: &Inside, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
+        execute(
+            command("sh -ec")
+                .arg("ip link set lo up; ip address add 10.77.0.254/24 dev lo; mount -t tmpfs none /dev/shm"),
+        )?;
+        let (logs, later, cloned) = (order.report.join("logs"), plan.nodes_of("join"), plan.nodes_of("clone"));
+        [&logs, &order.work.join("nodes")].into_iter().try_for_each(fs::create_dir_all)?;
+        let everybody = || scenario.everybody().enumerate();
+        let founders = Vec::from_iter(everybody().filter(|(_, name)| !later.contains(*name)).map(|(node, _)| node));
+        let (federation, apart) =
+            (Federation::found(&order.work, &scenario, &founders)?, Arc::new(Namespace::new("mount")?));
+        let copies =
+            everybody().filter(|(_, name)| cloned.contains(*name)).map(|(node, name)| (node, format!("{name}-copy")));
+        let (originals, names): (Vec<_>, Vec<_>) =
+            everybody().map(|(node, name)| (node, name.to_owned())).chain(copies).unzip();
+        let mut machines = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let own = plan.actions().filter(|action| action.nodes().is_some_and(|nodes| nodes.names().contains(name)));
+            let needs = Vec::from_iter(own.map(Injector::of));
+            let machine =
+                Machine::new((index, name, originals[index]), &federation, &logs, &needs, (&apart, scenario.seed))?;
+            machine.state().is_member = founders.contains(&index);
+            machine.state().runs_previous = scenario.mesh.version.get(name) == Some(&Version::Previous);
+            machines.push(machine);
+        }
+        let (links, all) = (links_of(&scenario), 0..names.len());
+        let is_linked =
+            |a: usize, b: usize| links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()));
+        let pairs = all.clone().flat_map(|a| all.clone().map(move |b| (a, b)));
+        let directions = Vec::from_iter(pairs.filter(|(a, b)| is_linked(*a, *b) || is_linked(*b, *a)));
+        let wan = Wan::start(
+            &Vec::from_iter(all.map(|node| (public_address(node), own_address(node)))),
+            &directions,
+            scenario.seed,
+        )?;
+
+        let history = Mutex::new(BufWriter::new(File::create(order.report.join(history::FILE))?));
+        let (previous, (began, counts, marks, failure, is_over)) = (order.previous.clone(), Default::default());
+        let run =
+            Arc::new(Run { scenario, federation, machines, previous, began, history, counts, marks, failure, is_over });
+        run.record(Event::Began {
+            scenario: run.scenario.to_string(),
+            nodes: names.clone(),
+            reproduce: order.reproduce.clone(),
+        });
+        let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_WAITING_MAX].map(|room| {
+            let worker = |node| {
+                let (sender, jobs) = sync_channel::<Job>(room);
+                spawn(&run, node, move |run, machine| jobs.into_iter().for_each(|job| run.fail_on(job(run, machine))));
+                sender
+            };
+            (0..names.len()).map(worker).collect()
+        });
+        let (lines, todo, replayed) = Default::default();
+        Ok(Director { run, names, wan, lines, todo, tickets: 0, operators, writers, replayed, deadline: 0 })
+    }
+
+    fn operate(&self, node: usize, job: impl FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send + 'static) {
+        self.run.fail_on(
+            self.operators[node]
+                .send(Box::new(job))
+                .map_err(|_| anyhow::anyhow!("a thread of the harness has panicked")),
+        );
+    }
+
+    /// Whether the write was taken on.
+    fn write(&self, node: usize, write: impl FnOnce(&Run, &Machine) + Send + 'static) -> bool {
+        let job = |run: &Run, machine: &Machine| {
+            write(run, machine);
+            Ok(())
+        };
+        self.writers[node].try_send(Box::new(job)).is_ok()
+    }
+
+    /// Waits until these have done all that they were told.
+    fn wait_for(&self, workers: &[SyncSender<Job>]) -> anyhow::Result<()> {
+        for worker in workers {
+            let (done, is_done) = sync_channel(1);
+            drop(worker.send(Box::new(move |_, _| Ok(done.send(())?))));
+            is_done.recv()?;
+        }
+        lock(&self.run.failure).take().map_or(Ok(()), Err)
+    }
+
+    fn later(&mut self, at_ms: u64, todo: Todo) {
+        self.tickets += 1;
+        self.todo.insert((at_ms, self.tickets), todo);
+    }
+
+    fn can_write(&self, node: usize) -> bool {
+        self.run.machines[node].runs() && self.run.machines[node].original < self.run.scenario.mesh.nodes.len()
+    }
+
+    fn start(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        let (run, count) = (self.run.clone(), self.names.len());
+        self.heal(&Vec::from_iter(0..count), |_, _| true);
+        self.wait_for(&self.operators)?;
+        let is_linked = |machine: &Machine| {
+            let neighbours = self
+                .wan
+                .directions()
+                .into_iter()
+                .filter(|(from, to)| *from == machine.index && run.machines[*to].runs());
+            // In a large mesh a node keeps links with a few only.
+            let status = machine.client.status().unwrap_or_default();
+            links_up_in(&status).len() >= neighbours.count().min(2) && status["site_group"]["has_quorum"] == true
+        };
+        ensure!(
+            within(REUNION, || run.members().all(is_linked)),
+            "the nodes do not link before any fault; see their logs"
+        );
+        let work = &run.scenario.workload;
+        for (node, name) in self.names.iter().enumerate() {
+            let subscribers = (node..work.subscribers.0 as usize).step_by(count).count();
+            let subscribers = subscribers.max(1 + usize::from(plan.nodes_of("subscriber").contains(name)));
+            let hook = plan.nodes_of("webhook").contains(name).then_some(Reader::Webhook);
+            let readers = (0..subscribers)
+                .map(Reader::Subscriber)
+                .chain(hook)
+                .chain(work.readers.interval().map(|_| Reader::Taxii));
+            readers.for_each(|reader| self.add_reader(node, reader));
+            spawn(&run, node, |run, machine| run.fail_on(machine.watch(run)));
+            spawn(&run, node, |run, machine| machine.throttle(run));
+        }
+        Ok(())
+    }
+
+    fn add_reader(&self, node: usize, reader: Reader) {
+        self.run.machines[node].state().heard.entry(reader).or_default();
+        spawn(&self.run, node, move |run, machine| match reader {
+            Reader::Subscriber(_) | Reader::Replay => machine.subscribe(run, reader),
+            Reader::Webhook => run.fail_on(machine.receive(run)),
+            Reader::Taxii => machine.poll(
+                run,
+                run.scenario.workload.readers.interval().unwrap_or_default().ms() * run.machines.len() as u64,
+            ),
+        });
+    }
+
+    fn play(&mut self, plan: Plan) -> anyhow::Result<()> {
+        self.start(&plan)?;
+        let run = self.run.clone();
+        plan.timed.into_iter().for_each(|step| self.later(step.at.ms(), Todo::Begin(step)));
+        plan.waiting.into_iter().for_each(|(condition, step)| self.later(0, Todo::Look(condition, step)));
+        trace::events(&run.scenario)?.into_iter().for_each(|event| self.later(event.at_ms, Todo::Replay(event)));
+        self.write_later(0, run.chance("people"));
+        run.began.get_or_init(Instant::now);
+        loop {
+            let end = run.scenario.duration.0.max(self.deadline);
+            let next = self.todo.pop_first().filter(|((at_ms, _), _)| at_ms * 1_000 <= end);
+            std::thread::sleep(Duration::from_micros(
+                next.as_ref().map_or(end, |((at_ms, _), _)| at_ms * 1_000).saturating_sub(run.now()),
+            ));
+            let Some(((at_ms, ticket), todo)) = next else { break };
+            self.act(at_ms, ticket, todo);
+            self.wait_for(&[])?;
+        }
+        self.wait_for(&self.operators)?;
+        let bitten = self.counters();
+
+        run.machines.iter().filter(|copy| copy.original != copy.index).try_for_each(|copy| copy.retire(&run))?;
+        let everybody = Vec::from_iter(run.members().map(|machine| machine.index));
+        let core = everybody.iter().copied().filter(|node| !plan.keep_broken.contains(&self.names[*node]));
+        let core = largest_linked(&self.wan, &Vec::from_iter(core));
+        everybody
+            .iter()
+            .filter(|node| !core.contains(node))
+            .for_each(|node| self.lines.isolate(&mut self.wan, 0, *node));
+        let settle = Duration::from_micros(run.scenario.settle.0);
+        self.must_agree(&core, true, settle)?;
+        self.must_agree(&everybody, false, settle.max(REUNION))?;
+        self.look_at_the_end(settle.max(REUNION))?;
+        run.record(Event::Ended { bitten, counters: self.counters() });
+        self.wait_for(&[])
+    }
+
+    fn write_later(&mut self, now_ms: u64, mut chance: Chance) {
+        if let Some(interval) = self.run.scenario.workload.alerts.interval() {
+            self.later(now_ms + chance.below(2 * interval.ms() + 1), Todo::Write(chance));
+        }
+    }
+
+    fn act(&mut self, now_ms: u64, ticket: Ticket, todo: Todo) {
+        let run = self.run.clone();
+        match todo {
+            Todo::Look(condition, step) if !self.is_so(&condition) => {
+                self.later(now_ms + 100, Todo::Look(condition, step))
+            }
+            Todo::Begin(step) | Todo::Look(_, step) => self.begin(now_ms, ticket, &step),
+            Todo::Switch(ticket, switch) => run.count("cuts", self.lines.switch(&mut self.wan, ticket, &switch)),
+            Todo::Start(node) => self.operate(node, |run, machine| machine.start(run)),
+            Todo::End(ticket, action) => {
+                run.note(format!("end of {}", action.brief()));
+                self.lines.end(&mut self.wan, ticket);
+                self.lines.reshape(&mut self.wan, &run.scenario, &self.names);
+                let is_clone = matches!(action, Action::Clone { .. });
+                for node in self.nodes_of(&action) {
+                    self.operate(node, move |run, machine| match machine.twin(run).filter(|_| is_clone) {
+                        Some(copy) => copy.retire(run),
+                        None => machine.change_faults(run, |faults| drop(faults.remove(&ticket))),
+                    });
+                }
+            }
+            Todo::Write(mut chance) => {
+                let own = Chance::new(chance.next_u64(), "write");
+                let able = Vec::from_iter((0..self.names.len()).filter(|node| self.can_write(*node)));
+                let _is_taken =
+                    chance.pick(&able).is_some_and(|node| self.write(*node, |run, machine| machine.work(run, own)));
+                self.write_later(now_ms, chance);
+            }
+            Todo::Replay(event) => {
+                let mark = *self.replayed.entry(event.alert).or_insert_with(|| run.next_mark());
+                let replay = move |run: &Run, machine: &Machine| {
+                    if event.is_issue {
+                        machine.publish(
+                            run,
+                            mark,
+                            Class::Priority,
+                            &run.chance(&format!("text {mark}")).digits(event.bytes),
+                            None,
+                        );
+                    }
+                    run.count("replayed", (event.is_issue || machine.edit(run, mark, false)).into());
+                };
+                let is_there = event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
+                if !(is_there && self.can_write(event.node) && self.write(event.node, replay)) {
+                    self.later(now_ms + 100, Todo::Replay(event));
+                }
+            }
+        }
+    }
+
+    fn nodes_of(&self, action: &Action) -> Vec<usize> {
+        let Some(nodes) = action.nodes() else { return (0..self.run.scenario.everybody().count()).collect() };
+        nodes.names().iter().filter_map(|name| self.names.iter().position(|other| other == name)).collect()
+    }
+
+    fn begin(&mut self, now_ms: u64, ticket: Ticket, step: &Occurrence) {
+        let (run, action, nodes) = (self.run.clone(), &step.action, self.nodes_of(&step.action));
+        run.note(step.brief());
+        run.record(Event::Step(Band::of(step, now_ms)));
+        let chance = run.chance(&format!("{} at {now_ms}", action.brief()));
+        match (switches(step, &nodes, &self.names, &self.wan, chance), action) {
+            (Some(cuts), _) => {
+                cuts.into_iter().for_each(|switch| self.later(now_ms + switch.after_ms, Todo::Switch(ticket, switch)))
+            }
+            (_, Action::Set { link, line }) => {
+                self.lines.change(&self.wan, ticket, &self.names, link, *line);
+                self.lines.reshape(&mut self.wan, &run.scenario, &self.names);
+            }
+            (_, Action::Heal { link: Some(link), .. }) => {
+                self.heal(&[], |a, b| link.matches(&run.machines[a].name, &run.machines[b].name))
+            }
+            (_, Action::Heal { .. }) => self.heal(&nodes, |from, to| nodes.contains(&from) || nodes.contains(&to)),
+            (_, Action::Check { within, .. }) => {
+                run.count("checks", 1);
+                within.iter().for_each(|within| self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0));
+            }
+            (_, Action::Write { alerts, class, size, within, .. }) => {
+                for node in Vec::from_iter(nodes.into_iter().filter(|node| self.can_write(*node))) {
+                    let marks = Vec::from_iter((0..alerts.map_or(1, |count| count.0)).map(|_| run.next_mark()));
+                    within.iter().for_each(|within| {
+                        self.set_deadline(run.members().map(|machine| machine.index), marks.clone(), within.low.0)
+                    });
+                    let (class, size) = (class.unwrap_or(Class::Routine), size.map_or(300, |size| size.0 as usize));
+                    self.write(node, move |run, machine| match marks[..] {
+                        [mark] => {
+                            machine.publish(run, mark, class, &run.chance(&format!("text {mark}")).digits(size), None)
+                        }
+                        _ => machine.publish_all(run, &marks, class, size),
+                    });
+                }
+            }
+            _ => {
+                for node in nodes {
+                    let action = action.clone();
+                    action
+                        .restart_after()
+                        .into_iter()
+                        .for_each(|after| self.later(now_ms + after.ms(), Todo::Start(node)));
+                    self.operate(node, move |run, machine| machine.perform(run, ticket, &action));
+                }
+            }
+        }
+        step.lasts.into_iter().for_each(|lasts| self.later(now_ms + lasts.ms(), Todo::End(ticket, action.clone())));
+    }
+
+    fn set_deadline(&mut self, nodes: impl Iterator<Item = usize>, marks: Vec<u64>, within_us: u64) {
+        let (nodes, until) =
+            (nodes.filter(|node| self.run.machines[*node].runs()).collect(), self.run.now() + within_us);
+        self.deadline = self.deadline.max(until);
+        self.run.record(Event::Deadline { nodes, marks, until });
+    }
+
+    /// Heals some lines, ends all faults of these nodes, and starts them.
+    fn heal(&mut self, nodes: &[usize], is_meant: impl FnMut(usize, usize) -> bool) {
+        self.lines.forget(&mut self.wan, is_meant);
+        self.lines.reshape(&mut self.wan, &self.run.scenario, &self.names);
+        for node in nodes {
+            self.operate(*node, |run, machine| {
+                machine.change_faults(run, BTreeMap::clear).and_then(|()| machine.start(run))
+            });
+        }
+    }
+
+    fn is_so(&self, condition: &Condition) -> bool {
+        let Some(machine) = self.run.machines.iter().find(|machine| condition.node.as_ref() == Some(&machine.name))
+        else {
+            return condition.is.holds(self.counters().get(&condition.counter).unwrap_or(&0));
+        };
+        // A frozen node would hold the timeline up.
+        let is_well = machine.state().undisturbed().is_some();
+        let status = || is_well.then(|| machine.client.status().ok()).flatten();
+        let value = match condition.counter.as_str() {
+            "runs" => Some(machine.state().starts),
+            "acknowledged" => Some(machine.state().acknowledged),
+            "links" => status().map(|status| links_up_in(&status).len() as u64),
+            "entries" => status().and_then(|status| status["frontier"]["entries"].as_u64()),
+            _ => status().and_then(|status| Some(status["forks"].as_array()?.len() as u64)),
+        };
+        value.is_some_and(|value| condition.is.holds(&value))
+    }
+
+    fn counters(&self) -> BTreeMap<String, u64> {
+        let (mut sums, machines) = (BTreeMap::new(), &self.run.machines);
+        let disks =
+            machines.iter().flat_map(|machine| &machine.disk).flat_map(|disk| lock(&disk.device).counts.clone());
+        let files = machines.iter().filter_map(|machine| fs::read_dir(&machine.dir).ok()).flatten().flatten();
+        let repairs =
+            files.filter(|file| file.file_name().to_string_lossy().starts_with("store.before-repair")).count();
+        let own = lock(&self.run.counts).clone();
+        let has_rot = own.contains_key("flips");
+        let disks = disks.chain(machines.iter().filter(|_| has_rot).flat_map(Machine::flips));
+        for (name, count) in
+            own.into_iter().chain(self.wan.counts()).chain(disks).chain([("index_repairs", repairs as u64)])
+        {
+            *sums.entry(name.to_owned()).or_default() += count;
+        }
+        sums
+    }
+
+    /// These are healed, each writes, and all must come to hold and show the same.
+    fn must_agree(&mut self, nodes: &[usize], is_core: bool, time: Duration) -> anyhow::Result<()> {
+        let (run, began) = (self.run.clone(), self.run.now());
+        run.note(format!("healed: {}", Vec::from_iter(nodes.iter().map(|node| self.names[*node].as_str())).join(", ")));
+        self.heal(nodes, |from, to| !is_core || (nodes.contains(&from) && nodes.contains(&to)));
+        self.wait_for(&self.operators)?;
+        for node in nodes.iter().filter(|node| self.can_write(**node)) {
+            self.write(*node, |run, machine| machine.publish(run, run.next_mark(), Class::Routine, "healed", None));
+        }
+        self.wait_for(&Vec::from_iter(nodes.iter().map(|node| self.writers[*node].clone())))?;
+        let mut states = Vec::new();
+        let agree = within(time, || {
+            let statuses = nodes.iter().map(|node| run.machines[*node].client.status().unwrap_or_default());
+            states = statuses.map(|status| (text(&status["frontier"], "hash"), text(&status, "digest"))).collect();
+            states.iter().all(|state| !state.0.is_empty() && *state == states[0])
+        });
+        run.record(Event::Agreed { is_core, nodes: nodes.to_vec(), took: agree.then(|| run.now() - began), states });
+        Ok(())
+    }
+
+    /// Records what each node holds, once its readers have had their time, and looks for secrets in files.
+    fn look_at_the_end(&self, time: Duration) -> anyhow::Result<()> {
+        let run = &self.run;
+        // Who has heard of the last alert has read the whole stream.
+        let last = run.members().find(|machine| self.can_write(machine.index)).map(|writer| (writer, run.next_mark()));
+        last.iter().for_each(|(writer, mark)| writer.publish(run, *mark, Class::Routine, "last", None));
+        for machine in run.members() {
+            let last = last.map(|(_, mark)| mark);
+            self.add_reader(machine.index, Reader::Replay);
+            self.operate(machine.index, move |run, machine| {
+                within(time, || last.is_none_or(|mark| machine.state().alerts.contains_key(&mark)));
+                let damaged = || machine.client.status().unwrap_or_default()["store"]["damaged"].as_u64().unwrap_or(0);
+                within(time, || damaged() == 0);
+                // A node that lists nothing shows nothing.
+                let alerts = machine
+                    .list()
+                    .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
+                    .unwrap_or_default();
+                within(time, || {
+                    machine.state().heard.iter().all(|(reader, heard)| {
+                        alerts.iter().filter(|it| reader.is_owed(it)).all(|it| {
+                            heard.contains(&it.mark) && (*reader == Reader::Taxii || it.edits.is_subset(heard))
+                        })
+                    })
+                });
+                let readers = machine.state().heard.keys().copied().collect();
+                run.record(Event::Holds { node: machine.index, alerts, readers, damaged: damaged() });
+                Ok(())
+            });
+        }
+        self.wait_for(&self.operators)?;
+        let has_rot = ["flips", "index_flips"].iter().any(|name| lock(&run.counts).contains_key(name));
+        for machine in &run.machines {
+            let (node, log) = (machine.index, lock(&machine.node).log()?);
+            if let Some(line) = log.lines().find(|line| line.contains("panicked at crates/")) {
+                run.record(Event::Died { node, how: line.to_owned() });
+            }
+            if log.contains(SECRET) {
+                run.record(Event::Leak { file: format!("the log of {}", machine.name) });
+            }
+            // The node's own count knows nothing of rot that it has overlooked.
+            if has_rot
+                && machine.stop(run)?
+                && let Err(error) = run.federation.vatra(&format!("fsck --dir nodes/{}", machine.name))
+            {
+                run.record(Event::Died { node, how: format!("its store is damaged in the end: {error:#}") });
+            }
+        }
+        if run.scenario.workload.sealed.0 > 0 {
+            // Backups and bundles too.
+            let found =
+                crate::lab::cli::run(command("grep -rlaF --exclude=*.image").arg(SECRET).arg(&run.federation.work))?;
+            ensure!(
+                found.err.lines().all(|line| line.contains("No such file")),
+                "files cannot be searched: {}",
+                found.err
+            );
+            found.out.lines().for_each(|file| run.record(Event::Leak { file: file.to_owned() }));
+        }
+        Ok(())
+    }
+}
+
+/// A thread for one machine; it ends with the process at the latest.
+fn spawn(run: &Arc<Run>, node: usize, work: impl FnOnce(&Run, &Machine) + Send + 'static) {
+    let run = run.clone();
+    std::thread::spawn(move || work(&run, &run.machines[node]));
+}

@@ -1,0 +1,141 @@
+//! Founding and changing the federation of a run, with the commands of the manual.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+
+use anyhow::Context;
+use vatra_model::MemberCode;
+
+use super::history::Event;
+use super::machine::Machine;
+use super::run::Run;
+use super::system::execute;
+use crate::lab::lock;
+use crate::scenario::format::Scenario;
+
+/// Where the others find a node, as `vatra lab new` numbers them. The emulator listens there.
+pub(super) fn public_address(node: usize) -> SocketAddr {
+    (Ipv4Addr::new(10, 77, 0, node as u8 + 1), 4100 + 2 * node as u16).into()
+}
+
+pub(super) struct Federation {
+    /// Commands run here, and all their files are here.
+    pub work: PathBuf,
+    pub binary: PathBuf,
+    /// Of each member, in the order of the scenario.
+    pub codes: Vec<String>,
+    /// Who signs the next epoch; held while one is made.
+    signers: Mutex<Vec<usize>>,
+}
+
+impl Federation {
+    /// Makes keys and nodes for everybody, and a charter of those who do not join later.
+    pub(super) fn found(work: &Path, scenario: &Scenario, founders: &[usize]) -> anyhow::Result<Federation> {
+        let mut codes = Vec::from_iter(scenario.everybody().map(str::to_uppercase));
+        if codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
+            codes = (0..codes.len()).map(|node| format!("N{node}")).collect();
+        }
+        let signers = Vec::from_iter(founders.iter().copied().filter(|node| *node < scenario.mesh.nodes.len()));
+        let this = Federation {
+            work: work.to_owned(),
+            binary: crate::lab::binary::find()?.canonicalize()?,
+            codes,
+            signers: Mutex::new(signers),
+        };
+        this.vatra(&format!("lab new --host 10.77.0.{{}} --dir lab --members {}", this.codes.join(",")))?;
+        this.vatra("charter new --federation chaos --out draft")?;
+        founders.iter().try_for_each(|node| this.vatra(&this.addition(scenario, *node)))?;
+        this.sign(&lock(&this.signers))?;
+        Ok(this)
+    }
+
+    pub(super) fn vatra(&self, words: &str) -> anyhow::Result<()> {
+        execute(Command::new(&self.binary).args(words.split(' ')).current_dir(&self.work)).map(drop)
+    }
+
+    fn keys(&self, node: usize) -> String {
+        format!("lab/members/{}", self.codes[node].to_lowercase())
+    }
+
+    /// The name that `vatra lab new` gave a member's node.
+    pub(super) fn node_name(&self, node: usize) -> String {
+        format!("{}-1", self.codes[node].to_lowercase())
+    }
+
+    fn addition(&self, scenario: &Scenario, node: usize) -> String {
+        let role = if node < scenario.mesh.nodes.len() { "" } else { " --observer" };
+        format!("charter add draft {}/member.toml{role}", self.keys(node))
+    }
+
+    /// Makes the draft the newest charter.
+    fn sign(&self, signers: &[usize]) -> anyhow::Result<()> {
+        signers.iter().try_for_each(|node| self.vatra(&format!("charter sign draft --member {}", self.keys(*node))))?;
+        self.vatra("charter verify draft --out next")?;
+        fs::remove_file(self.work.join("draft"))?;
+        Ok(fs::rename(self.work.join("next"), self.work.join("charter"))?)
+    }
+
+    /// Puts the newest charter into the directory of a node.
+    pub(super) fn hand_charter_to(&self, dir: &Path) -> anyhow::Result<()> {
+        Ok(vatra_store::replace_file(&dir.join("charter.vatra"), &fs::read(self.work.join("charter"))?)?)
+    }
+
+    /// Makes an epoch with a change about one member, who does not sign it, and puts it into force at another.
+    fn next_epoch(&self, run: &Run, about: &Machine, change: &str) -> anyhow::Result<()> {
+        let signers = lock(&self.signers);
+        self.vatra("charter new --from charter --out draft")?;
+        self.vatra(change)?;
+        self.sign(&Vec::from_iter(signers.iter().copied().filter(|node| *node != about.index)))?;
+        let witness = witness(run, about)?;
+        self.hand_charter_to(&witness.dir)?;
+        self.vatra(&format!("node reload --dir nodes/{}", witness.name))
+    }
+
+    pub(super) fn join(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
+        self.next_epoch(run, machine, &self.addition(&run.scenario, machine.index))?;
+        lock(&self.signers).extend(Some(machine.index).filter(|node| *node < run.scenario.mesh.nodes.len()));
+        self.hand_charter_to(&machine.dir)
+    }
+
+    pub(super) fn leave(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
+        lock(&self.signers).retain(|node| *node != machine.index);
+        self.next_epoch(run, machine, &format!("charter remove draft {}", self.codes[machine.index]))
+    }
+
+    pub(super) fn revoke(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
+        let (witness, began) = (witness(run, machine)?, run.now());
+        self.next_epoch(
+            run,
+            machine,
+            &format!("charter revoke draft {} --dir nodes/{}", self.node_name(machine.index), witness.name),
+        )?;
+        run.record_at(began, Event::Revoked { node: machine.index, witness: witness.index, ended: run.now() });
+        Ok(())
+    }
+
+    /// The member's node does not run.
+    pub(super) fn replace_root(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
+        let (keys, code, name) = (self.keys(machine.index), &self.codes[machine.index], &machine.name);
+        fs::remove_dir_all(self.work.join(&keys))?;
+        self.vatra(&format!(
+            "member new --code {code} --name {code} --address {} --out {keys}",
+            public_address(machine.index)
+        ))?;
+        self.next_epoch(run, machine, &self.addition(&run.scenario, machine.index))?;
+        self.hand_charter_to(&machine.dir)?;
+        self.vatra(&format!("node rotate-key --dir nodes/{name} --member {keys}"))?;
+        self.vatra(&format!("node key add {keys}/sealing.key --dir nodes/{name}"))
+    }
+}
+
+/// Where the operator sits who brings a new epoch: at the first other node that is well.
+fn witness<'r>(run: &'r Run, but: &Machine) -> anyhow::Result<&'r Machine> {
+    let is_honest = |machine: &Machine| !run.scenario.mesh.byzantine.contains(&machine.name);
+    let found = run
+        .members()
+        .find(|other| other.index != but.index && is_honest(other) && other.state().undisturbed().is_some());
+    found.with_context(|| format!("no other node is well enough to take an epoch about {}", but.name))
+}

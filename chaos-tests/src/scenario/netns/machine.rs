@@ -1,0 +1,400 @@
+//! One machine of a run: its network namespace, its disk and clock, and the node on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+
+use super::able::Injector;
+use super::disk::{Disk, Faults};
+use super::federation::{Federation, public_address};
+use super::history::{Alert, Event, Reader};
+use super::run::Run;
+use super::system::{Namespace, command, execute, faketime, within};
+use crate::lab::wire::metric_sum;
+use crate::lab::{Client, Node, READY_SECONDS_MAX, lock, usage};
+use crate::scenario::format::verbs::{Action, DiskFault};
+use crate::scenario::lines::Ticket;
+use crate::sim::chance::Chance;
+
+/// A client gives a request up after this long.
+const REQUEST_SECONDS_MAX: u64 = 15;
+/// A store whose disk has failed tries it again each second; it has two tries to notice that it works.
+const DISK_RETRY: Duration = Duration::from_secs(2);
+/// Counters of scenarios that nodes keep, with their metrics.
+pub(super) const METRICS: [(&str, &str); 7] = [
+    ("fetched", "vatra_entries_served_total"),
+    ("retracted", "vatra_changes_retracted_total"),
+    ("connections", "vatra_mesh_links_up_total"),
+    ("rejected_frames", "vatra_rejects_total"),
+    ("shed", "vatra_pushes_shed_total"),
+    ("forks", "vatra_forks_total"),
+    ("vatra_panics_total", "vatra_panics_total"),
+];
+
+pub(super) struct Machine {
+    pub index: usize,
+    pub name: String,
+    /// The machine that it is a copy of, or itself.
+    pub original: usize,
+    pub dir: PathBuf,
+    pub client: Client,
+    pub disk: Option<Disk>,
+    /// The file from which libfaketime reads how wrong the clock is.
+    clock: Option<PathBuf>,
+    network: Namespace,
+    /// Held while the process starts or ends.
+    pub node: Mutex<Node>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub is_member: bool,
+    pub runs_previous: bool,
+    pub is_losing_power: bool,
+    /// Something was done to its files that no store has to survive.
+    pub may_not_open: bool,
+    /// The process, while it serves.
+    pub pid: Option<Pid>,
+    pub starts: u64,
+    pub acknowledged: u64,
+    /// Steps that are under way here, and since when.
+    pub faults: BTreeMap<Ticket, (u64, Action)>,
+    /// How often one began or ended.
+    changes: u64,
+    /// When a fault of its disk last ended.
+    disk_healed: Option<Instant>,
+    /// What people here have seen, by mark, and whether it is their own.
+    pub alerts: BTreeMap<u64, (Alert, bool)>,
+    /// The alerts that each reader has heard of.
+    pub heard: BTreeMap<Reader, BTreeSet<u64>>,
+}
+
+impl State {
+    /// What the latest step under way that cares about something says of it.
+    pub(super) fn fault<T>(&self, says: impl Fn(&Action) -> Option<T>) -> Option<T> {
+        self.faults.values().rev().find_map(|(_, action)| says(action))
+    }
+
+    /// While the node has to answer at once, a number that changes if it ever did not have to.
+    pub(super) fn undisturbed(&self) -> Option<u64> {
+        let is_harmless = |action: &Action| {
+            matches!(action, Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. })
+        };
+        let serves = self.is_member
+            && self.pid.is_some()
+            && !self.is_losing_power
+            && self.disk_healed.is_none_or(|at| at.elapsed() > DISK_RETRY);
+        (serves && self.faults.values().all(|(_, action)| is_harmless(action))).then_some(self.starts + self.changes)
+    }
+
+    /// The soft limits on the size of files and on open files.
+    fn limits(&self) -> [(Resource, &'static str, Option<u64>); 2] {
+        let size = self.fault(|action| matches!(action, Action::Disk { fault: DiskFault::Full, .. }).then_some(0));
+        let files = self.fault(|action| if let Action::Fds { limit, .. } = action { Some(limit.0) } else { None });
+        [(Resource::Fsize, "fsize", size), (Resource::Nofile, "nofile", files)]
+    }
+}
+
+/// Where a node really listens for others; its API has the next port.
+pub(super) fn own_address(node: usize) -> SocketAddr {
+    (Ipv4Addr::new(10, 78, node as u8, 2), 4100).into()
+}
+
+impl Machine {
+    /// Wires a namespace to the harness's, which alone it can reach, and installs a node; starts nothing.
+    pub(super) fn new(
+        (index, name, original): (usize, &str, usize),
+        federation: &Federation,
+        logs: &Path,
+        needs: &[Injector],
+        (apart, seed): (&Arc<Namespace>, u64),
+    ) -> anyhow::Result<Machine> {
+        let (network, mesh, gate) = (Namespace::new("net")?, own_address(index), format!("10.78.{index}.1"));
+        let outside = format!(
+            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gate}/24 dev n{index}",
+            network.pid()
+        );
+        execute(command("sh -ec").arg(outside))?;
+        let inside = format!(
+            "ip link set lo up; ip link set eth0 up; ip address add {}/24 dev eth0; ip route add 10.77.0.0/24 via {gate}",
+            mesh.ip()
+        );
+        execute(network.command("sh -ec").arg(inside))?;
+
+        let (dir, api, public) =
+            (federation.work.join("nodes").join(name), SocketAddr::new(mesh.ip(), 4101), public_address(original));
+        execute(command("cp -a").arg(federation.work.join("lab").join(federation.node_name(original))).arg(&dir))?;
+        let config = fs::read_to_string(dir.join("node.toml"))?.replace(&public.to_string(), "0.0.0.0:4100");
+        fs::write(
+            dir.join("node.toml"),
+            config.replace(&format!("{}:{}", public.ip(), public.port() + 1), &api.to_string()),
+        )?;
+        federation.hand_charter_to(&dir)?;
+        let log = logs.join(format!("{name}.log"));
+        fs::write(&log, "")?;
+        let node = Node::open(name, &federation.codes[original], &dir, mesh, api, log, false)?;
+        let disk = needs
+            .contains(&Injector::Disks)
+            .then(|| Disk::new(&dir, apart.clone(), Chance::new(seed, name)))
+            .transpose()?;
+        Ok(Machine {
+            index,
+            name: name.to_owned(),
+            original,
+            client: Client::impatient(api, node.client().token(), REQUEST_SECONDS_MAX),
+            clock: needs.contains(&Injector::Clocks).then(|| dir.with_extension("clock")),
+            dir,
+            disk,
+            network,
+            node: Mutex::new(node),
+            state: Mutex::default(),
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    pub(super) fn runs(&self) -> bool {
+        self.state().pid.is_some()
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // One that has just ended needs none.
+        let _ = self.state().pid.map(|pid| kill_process(pid, signal));
+    }
+
+    /// Makes its files reachable.
+    pub(super) fn mount(&self) -> anyhow::Result<()> {
+        self.disk.as_ref().map_or(Ok(()), Disk::mount)
+    }
+
+    /// Starts the node of a member, unless it runs, and waits until it serves.
+    pub(super) fn start(&self, run: &Run) -> anyhow::Result<()> {
+        if self.runs() || !self.state().is_member {
+            return Ok(());
+        }
+        self.mount()?;
+        self.set_clock(run.now())?;
+        let mut launch = self.network.command("prlimit");
+        launch
+            .args(self.state().limits().iter().filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))))
+            .arg("env");
+        if let Some(clock) = &self.clock {
+            launch.args([
+                format!("LD_PRELOAD={}", faketime().display()),
+                format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
+            ]);
+            launch.args(["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]);
+        }
+        launch.arg(run.previous.as_ref().filter(|_| self.state().runs_previous).unwrap_or(&run.federation.binary));
+        let (mut node, began) = (lock(&self.node), run.now());
+        node.start_by(launch)?;
+        let serves = || self.client.get("/livez").is_ok();
+        if within(Duration::from_secs(READY_SECONDS_MAX), || serves() || node.reap().unwrap_or(true))
+            && node.is_running()
+        {
+            let mut state = self.state();
+            run.count("restarts", u64::from(state.starts > 0));
+            state.may_not_open = state
+                .fault(|action| matches!(action, Action::Disk { fault: DiskFault::Flip, .. }).then_some(()))
+                .is_some();
+            (state.pid, state.starts) = (node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())), state.starts + 1);
+            if state.starts > 1 && state.undisturbed().is_some() {
+                run.record(Event::Started { node: self.index, took: run.now() - began });
+            }
+            return Ok(());
+        }
+        node.kill()?;
+        let how = format!("it does not start: {}", node.log_tail().lines().last().unwrap_or_default());
+        drop(node);
+        if !std::mem::take(&mut self.state().may_not_open) {
+            self.note_death(run, how);
+            return Ok(());
+        }
+        run.note(format!("{}: {how}; its operator starts it with an empty store", self.name));
+        self.wipe(run)?;
+        self.start(run)
+    }
+
+    /// A node without a disk or without files to open has a right to end.
+    fn note_death(&self, run: &Run, how: String) {
+        let is_excused = |action: &Action| {
+            matches!(action, Action::Fds { .. } | Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, .. })
+        };
+        match self.state().fault(|action| is_excused(action).then_some(())) {
+            Some(()) => run.note(format!("{}: {how}", self.name)),
+            None => run.record(Event::Died { node: self.index, how }),
+        }
+    }
+
+    /// Ends the process in some way, and kills what is left of it; whether it ran.
+    pub(super) fn end(&self, run: &Run, how: impl FnOnce(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<bool> {
+        let mut node = lock(&self.node);
+        if self.state().pid.take().is_none() {
+            return Ok(false);
+        }
+        run.record(Event::Down { node: self.index });
+        match node.exit_status()? {
+            Some(status) => self.note_death(run, format!("it ended with {status}")),
+            None => how(&mut node)?,
+        }
+        node.kill().map(|()| true)
+    }
+
+    pub(super) fn kill(&self, run: &Run) -> anyhow::Result<bool> {
+        self.end(run, |_| Ok(()))
+    }
+
+    /// In good order; a node that is frozen, or waits for its disk, is killed after a while as a service manager would.
+    pub(super) fn stop(&self, run: &Run) -> anyhow::Result<bool> {
+        let is_well = self.state().undisturbed().is_some();
+        self.end(run, |node| {
+            match node.stop() {
+                Ok((status, _)) if status.success() => {}
+                stopped if is_well => self.note_death(run, format!("it does not stop in good order: {stopped:?}")),
+                _ => run.note(format!("{} does not stop and is killed", self.name)),
+            }
+            Ok(())
+        })
+    }
+
+    /// Leaves it its keys and its configuration.
+    pub(super) fn wipe(&self, run: &Run) -> anyhow::Result<()> {
+        self.kill(run)?;
+        self.mount()?;
+        run.record(Event::Destroyed { node: self.index });
+        execute(command("rm -rf store fence").current_dir(&self.dir)).map(drop)
+    }
+
+    /// Changes which steps are under way here, and makes process, disk and clock what they say.
+    pub(super) fn change_faults(
+        &self,
+        run: &Run,
+        change: impl FnOnce(&mut BTreeMap<Ticket, (u64, Action)>),
+    ) -> anyhow::Result<()> {
+        let (mut state, mut faults) = (self.state(), Faults::default());
+        state.disk_healed =
+            state.fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now)).or(state.disk_healed);
+        change(&mut state.faults);
+        state.changes += 1;
+        for (_, action) in state.faults.values() {
+            let Action::Disk { delay, fault, share, .. } = action else { continue };
+            match fault {
+                DiskFault::Slow | DiskFault::FsyncDelay => faults.delay = delay.context("it was checked")?.low,
+                DiskFault::Eio => faults.errors = share.unwrap_or_default(),
+                DiskFault::Flip => faults.flips = share.unwrap_or_default(),
+                DiskFault::Lie => faults.lies = true,
+                DiskFault::Full => {}
+            }
+        }
+        for (resource, _, limit) in state.limits() {
+            let usual = getrlimit(resource);
+            // It may have just ended.
+            let _ =
+                state.pid.map(|pid| prlimit(Some(pid), resource, Rlimit { current: limit.or(usual.current), ..usual }));
+        }
+        let is_paused = state.fault(|action| matches!(action, Action::Pause { .. }).then_some(())).is_some();
+        drop(state);
+        self.signal(if is_paused { Signal::STOP } else { Signal::CONT });
+        self.set_clock(run.now())?;
+        let Some(disk) = &self.disk else { return Ok(()) };
+        lock(&disk.device).faults = faults;
+        // After errors ext4 stays read-only until it is checked and mounted anew.
+        if faults.errors.0 == 0 && lock(&disk.device).has_failed {
+            let ran = self.kill(run)?;
+            disk.unmount()?;
+            if ran {
+                run.note(format!("{} is rebooted after the errors of its disk", self.name));
+                self.start(run)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn set_clock(&self, now: u64) -> anyhow::Result<()> {
+        let Some(file) = &self.clock else { return Ok(()) };
+        let (state, mut wrong_us) = (self.state(), 0);
+        for (since, action) in state.faults.values() {
+            let Action::Clock { drift, jump, offset, .. } = action else { continue };
+            let gained = drift.unwrap_or_default().0 / 3_600 * (now.saturating_sub(*since) / 1_000_000).cast_signed();
+            wrong_us = offset.map_or(wrong_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
+        }
+        fs::write(file.with_extension("next"), format!("{:+.3}\n", wrong_us as f64 / 1e6))?;
+        Ok(fs::rename(file.with_extension("next"), file)?)
+    }
+
+    /// Leaves the process a share of every tenth of a second while a step says so. It needs no control group, and so no root.
+    pub(super) fn throttle(&self, run: &Run) {
+        let mut runs_ms = 0;
+        while run.goes_on_after(runs_ms) {
+            let share =
+                self.state().fault(|action| if let Action::Cpu { share, .. } = action { Some(share.0) } else { None });
+            runs_ms = share.map_or(100, |share| share.div_ceil(10_000));
+            if runs_ms < 100 {
+                self.signal(Signal::STOP);
+                run.goes_on_after(100 - runs_ms);
+                self.signal(Signal::CONT);
+            }
+        }
+    }
+
+    /// How many damaged entries its log names, and how many of them are whole again. The metrics leave out what a start meets.
+    pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
+        let log = lock(&self.node).log().unwrap_or_default();
+        let rows = log.lines().filter_map(|line| line.split_once("damage=row ")?.1.split_once(" of entries"));
+        let found = BTreeSet::from_iter(rows).len() as u64;
+        let left = (found > 0).then(|| self.client.status().ok()?["store"]["damaged"].as_u64()).flatten();
+        [("flips_found", found), ("flips_mended", found.saturating_sub(left.unwrap_or(found)))]
+    }
+
+    /// Looks twice a second at what the process uses and counts, and whether it is still there.
+    pub(super) fn watch(&self, run: &Run) -> anyhow::Result<()> {
+        let mut counted = BTreeMap::new();
+        while run.goes_on_after(500) {
+            self.set_clock(run.now())?;
+            let mut node = lock(&self.node);
+            if let Some(status) = node.exit_status()? {
+                node.reap()?;
+                self.state().pid = None;
+                self.note_death(
+                    run,
+                    format!("it ended with {status}: {}", node.log_tail().lines().last().unwrap_or_default()),
+                );
+            }
+            let Some(pid) = node.pid() else { continue };
+            drop(node);
+            let (Ok(usage), Ok(files)) =
+                (usage::of_process(pid), fs::read_dir(format!("/proc/{pid}/fd")).map(Iterator::count))
+            else {
+                continue;
+            };
+            let limit = self
+                .state()
+                .fault(|action| if let Action::Memory { limit, .. } = action { Some(limit.0) } else { None });
+            if limit.is_some_and(|limit| usage.rss_bytes > limit) {
+                run.note(format!("{} is out of memory: it is killed, and started again", self.name));
+                run.count("kills", self.kill(run)?.into());
+                self.start(run)?;
+                continue;
+            }
+            let Ok(metrics) = self.client.get("/metrics") else { continue };
+            let mut growth = |name: &'static str| {
+                let Some(now) = metric_sum(&metrics.text, name) else { return 0 };
+                now.saturating_sub(counted.insert((pid, name), now).unwrap_or(0))
+            };
+            METRICS.iter().for_each(|(counter, metric)| run.count(counter, growth(metric)));
+            run.count("vatra_panics_total", growth("vatra_api_panics_total"));
+            let dials = growth("vatra_mesh_dials_total");
+            run.record(Event::Usage { node: self.index, memory: usage.rss_peak_bytes, files: files as u64, dials });
+        }
+        Ok(())
+    }
+}

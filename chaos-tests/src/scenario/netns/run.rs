@@ -1,0 +1,88 @@
+//! What the threads of one run share.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::federation::Federation;
+use super::history::{Event, Record};
+use super::machine::Machine;
+use crate::lab::lock;
+use crate::scenario::format::Scenario;
+use crate::sim::chance::Chance;
+
+pub(super) struct Run {
+    pub scenario: Scenario,
+    pub federation: Federation,
+    /// In the order of the scenario, then one for the copy of each node that is cloned.
+    pub machines: Vec<Machine>,
+    /// The binary of the version before.
+    pub previous: Option<PathBuf>,
+    /// When all nodes were linked for the first time.
+    pub began: OnceLock<Instant>,
+    pub history: Mutex<BufWriter<File>>,
+    pub counts: Mutex<BTreeMap<&'static str, u64>>,
+    /// The last mark that was given out.
+    pub marks: AtomicU64,
+    /// What first went wrong with the harness itself.
+    pub failure: Mutex<Option<anyhow::Error>>,
+    pub is_over: AtomicBool,
+}
+
+impl Run {
+    pub(super) fn time_of(&self, instant: Instant) -> u64 {
+        self.began.get().map_or(0, |began| instant.saturating_duration_since(*began).as_micros() as u64)
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.time_of(Instant::now())
+    }
+
+    pub(super) fn record(&self, event: Event) {
+        self.record_at(self.now(), event);
+    }
+
+    pub(super) fn record_at(&self, at: u64, event: Event) {
+        let line = serde_json::to_string(&Record { at, event });
+        self.fail_on(line.map_err(Into::into).and_then(|line| Ok(writeln!(lock(&self.history), "{line}")?)));
+    }
+
+    /// For the timeline, and for whoever watches.
+    pub(super) fn note(&self, text: String) {
+        println!("{text}");
+        self.record(Event::Note { text });
+    }
+
+    pub(super) fn count(&self, name: &'static str, more: u64) {
+        *lock(&self.counts).entry(name).or_default() += more;
+    }
+
+    pub(super) fn fail_on(&self, done: anyhow::Result<()>) {
+        if let Err(error) = done {
+            lock(&self.failure).get_or_insert(error);
+        }
+    }
+
+    pub(super) fn chance(&self, name: &str) -> Chance {
+        Chance::new(self.scenario.seed, name)
+    }
+
+    pub(super) fn next_mark(&self) -> u64 {
+        self.marks.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Waits for a time; whether the run goes on.
+    pub(super) fn goes_on_after(&self, ms: u64) -> bool {
+        std::thread::sleep(Duration::from_millis(ms));
+        !self.is_over.load(Ordering::Relaxed)
+    }
+
+    /// The machines of the federation as it is now.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| machine.state().is_member)
+    }
+}

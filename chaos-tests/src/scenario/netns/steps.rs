@@ -1,0 +1,237 @@
+//! What each verb does to a machine.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use anyhow::Context;
+use rustix::process::Signal;
+use vatra_store::engine::{Batch, Direction, KeyRange};
+use vatra_store::{OpenOptions, Space, Store};
+
+use super::history::Event;
+use super::machine::Machine;
+use super::run::Run;
+use super::system::{command, execute};
+use crate::lab::lock;
+use crate::scenario::format::choice::Label;
+use crate::scenario::format::mesh::Version;
+use crate::scenario::format::quantity::Share;
+use crate::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
+use crate::scenario::lines::Ticket;
+use crate::sim::disk::damage::INDEX;
+
+fn label(name: &Option<Label>) -> &str {
+    name.as_ref().map_or("", |name| &name.0)
+}
+
+impl Machine {
+    /// A step begins here.
+    pub(super) fn perform(&self, run: &Run, ticket: Ticket, action: &Action) -> anyhow::Result<()> {
+        let (federation, is_member) = (&run.federation, self.state().is_member);
+        let lasting = |counter| {
+            self.change_faults(run, |faults| drop(faults.insert(ticket, (run.now(), action.clone()))))
+                .map(|()| (counter, true))
+        };
+        let (counter, has_bitten) = match action {
+            Action::Kill { .. } => ("kills", self.kill(run)?),
+            Action::Stop { .. } => ("kills", self.stop(run)?),
+            Action::Start { .. } | Action::PowerOn { .. } => return self.start(run),
+            Action::Pause { .. } => (lasting("pauses")?.0, self.runs()),
+            Action::Clock { .. } => lasting("clock_changes")?,
+            Action::Byz { .. } => lasting("hostile_acts")?,
+            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => lasting("limited")?,
+            Action::Subscriber { .. } | Action::Webhook { .. } => lasting("bad_readers")?,
+            Action::Disk { fault, .. } => {
+                self.state().may_not_open |= *fault == DiskFault::Flip;
+                (lasting("lies")?.0, *fault == DiskFault::Lie)
+            }
+            Action::PowerLoss { keep, .. } => ("power_losses", self.cut_power(run, *keep)?),
+            Action::Upgrade { version, .. } => {
+                self.stop(run)?;
+                let is_previous = *version == Version::Previous;
+                let was_previous = std::mem::replace(&mut self.state().runs_previous, is_previous);
+                self.start(run).map(|()| ("upgrades", was_previous != is_previous))?
+            }
+            Action::Join { .. } if !is_member => {
+                self.mount()?;
+                federation.join(run, self)?;
+                self.state().is_member = true;
+                self.start(run).map(|()| ("joined", true))?
+            }
+            Action::Leave { .. } if is_member => {
+                self.retire(run).and_then(|()| federation.leave(run, self)).map(|()| ("left", true))?
+            }
+            Action::Revoke { .. } if is_member => {
+                // An honest node stops; a thief goes on.
+                self.state().is_member = false;
+                if !run.scenario.mesh.byzantine.contains(&self.name) {
+                    self.stop(run)?;
+                }
+                federation.revoke(run, self).map(|()| ("revoked", true))?
+            }
+            Action::ReplaceRoot { .. } if is_member => {
+                self.stop(run)?;
+                federation.replace_root(run, self)?;
+                self.start(run).map(|()| ("replaced_roots", true))?
+            }
+            _ => return self.mount().and_then(|()| self.perform_on_files(run, action)),
+        };
+        run.count(counter, has_bitten.into());
+        Ok(())
+    }
+
+    fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
+        let vatra = |words: String| run.federation.vatra(&format!("{words} --dir nodes/{}", self.name));
+        let kept = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
+        let (work, store) = (&run.federation.work, self.dir.join("store"));
+        let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
+        match action {
+            Action::SnapshotDisk { name, .. } => return self.copy(run, "store", &work.join(kept("snapshot", name))),
+            Action::Backup { name, .. } => {
+                return remove(&kept("backup", name))
+                    .and_then(|_| vatra(format!("node backup --to {}", kept("backup", name))));
+            }
+            Action::Bundle { name, .. } if self.runs() => {
+                let file = format!("bundle-{}", label(name));
+                return remove(&file).and_then(|_| vatra(format!("bundle export {file}")));
+            }
+            Action::Import { damage, name, times, .. } if self.runs() => {
+                let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else { return Ok(()) };
+                return (0..times.map_or(1, |times| times.0))
+                    .try_for_each(|_| self.import(run, bundle.clone(), *damage));
+            }
+            Action::Clone { .. } => {
+                let Some(copy) = self.twin(run).filter(|copy| !copy.runs()) else { return Ok(()) };
+                self.copy(run, "store fence", &work.join(&copy.name))?;
+                copy.wipe(run)?;
+                execute(command("cp -a store fence").arg(&copy.dir).current_dir(work.join(&copy.name)))?;
+                copy.state().is_member = true;
+                run.count("clones", 1);
+                return copy.start(run);
+            }
+            Action::RestoreDisk { name, .. } if work.join(kept("snapshot", name)).exists() => {
+                self.kill(run)?;
+                fs::remove_dir_all(&store)?;
+                execute(command("cp -a").args([&work.join(kept("snapshot", name)).join("store"), &store]))?;
+                run.count("restored_disks", 1);
+            }
+            Action::Restore { name, .. } if work.join(kept("backup", name)).exists() => {
+                self.stop(run)?;
+                vatra(format!("node restore --from {}", kept("backup", name)))?;
+                run.count("restored_disks", 1);
+            }
+            Action::WipeDisk { .. } => {
+                run.count("wiped_disks", store.exists().into());
+                self.wipe(run)?;
+            }
+            Action::Truncate { share, .. } if store.exists() => {
+                self.kill(run)?;
+                let file = fs::File::options().write(true).open(store.join("store.redb"))?;
+                file.set_len(
+                    file.metadata()?.len() * (Share::MAX.0 - share.map_or(100_000, |share| share.0)) / Share::MAX.0,
+                )?;
+                self.state().may_not_open = true;
+            }
+            Action::Bitflip { count, rows, .. } if store.exists() => {
+                let ran = self.stop(run)?;
+                self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
+                if *rows != Some(Rows::Index) {
+                    run.record(Event::Destroyed { node: self.index });
+                }
+                return if ran { self.start(run) } else { Ok(()) };
+            }
+            // It finds nothing to do.
+            _ => return Ok(()),
+        }
+        run.record(Event::Destroyed { node: self.index });
+        // What the harness has written must outlast the next power cut.
+        execute(command("sync -f").arg(&self.dir)).map(drop)
+    }
+
+    /// The machine for its copy.
+    pub(super) fn twin<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
+        run.machines.iter().find(|other| other.original == self.index && other.index != self.index)
+    }
+
+    /// It stops and does not come back.
+    pub(super) fn retire(&self, run: &Run) -> anyhow::Result<()> {
+        self.state().is_member = false;
+        self.stop(run).map(drop)
+    }
+
+    fn cut_power(&self, run: &Run, keep: Option<Unsynced>) -> anyhow::Result<bool> {
+        let disk = self.disk.as_ref().context("a machine that loses power has a disk")?;
+        let share = match keep {
+            Some(Unsynced::Nothing) => Share(0),
+            Some(Unsynced::All) => Share::MAX,
+            Some(Unsynced::Torn) => Share(500_000),
+            Some(Unsynced::Random) | None => {
+                Share(run.chance(&format!("{} {}", self.name, self.state().starts)).below(Share::MAX.0))
+            }
+        };
+        // People go on writing until the power is gone, so that there is a flush to cut.
+        self.state().is_losing_power = true;
+        disk.cut_power(share)?;
+        let ran = self.kill(run)?;
+        self.state().is_losing_power = false;
+        if lock(&disk.device).faults.lies {
+            self.state().may_not_open = true;
+            run.record(Event::Destroyed { node: self.index });
+        }
+        disk.unmount().map(|()| ran)
+    }
+
+    /// Copies files while the process is frozen, as a snapshot of a machine does.
+    fn copy(&self, run: &Run, files: &str, to: &Path) -> anyhow::Result<()> {
+        execute(command("rm -rf").arg(to))?;
+        fs::create_dir(to)?;
+        self.signal(Signal::STOP);
+        let copied = execute(command(&format!("cp -a {files}")).arg(to).current_dir(&self.dir));
+        copied.and(self.change_faults(run, |_| ()))
+    }
+
+    /// Flips a bit in each of some rows, below their checksums. Most bits of the engine's file belong to no row.
+    fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<()> {
+        let (spaces, counter) =
+            if rows == Some(Rows::Index) { (&INDEX[..], "index_flips") } else { (&[Space::Entries][..], "flips") };
+        let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
+        let (mut all, mut batch, mut chance) =
+            (Vec::new(), Batch::new(), run.chance(&format!("rot {}", self.state().starts)));
+        for space in spaces {
+            store.engine().snapshot()?.scan(*space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
+                all.push((*space, key.to_vec(), value.to_vec()));
+                ControlFlow::Continue(())
+            })?;
+        }
+        chance.shuffle(&mut all);
+        for (space, key, mut value) in all.into_iter().take(count) {
+            let byte = chance.below(value.len() as u64) as usize;
+            value[byte] ^= 1 << chance.below(8);
+            batch.put(space, &key, &value);
+        }
+        run.count(counter, batch.len() as u64);
+        Ok(store.engine().commit(&batch)?)
+    }
+
+    fn import(&self, run: &Run, mut bundle: Vec<u8>, damage: Option<Damage>) -> anyhow::Result<()> {
+        let middle = bundle.len() / 2;
+        match damage {
+            Some(Damage::Truncated) => bundle.truncate(middle),
+            Some(Damage::Flipped) => bundle[middle] ^= 1,
+            Some(Damage::None) | None => {}
+        }
+        let answer = self.client.send(
+            ureq::http::Method::POST,
+            "/api/v1/bundle/import",
+            "application/vnd.vatra.bundle",
+            bundle,
+        )?;
+        let last: serde_json::Value = serde_json::from_str(answer.text.lines().last().unwrap_or("null"))?;
+        match last["result"]["new"].as_u64() {
+            Some(new) => run.count(if new > 0 { "imports" } else { "imports_again" }, 1),
+            None => run.note(format!("{} refuses the bundle", self.name)),
+        }
+        Ok(())
+    }
+}

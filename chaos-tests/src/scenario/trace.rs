@@ -1,0 +1,70 @@
+//! Replaying when real alerts were issued, updated and answered.
+
+use serde::Deserialize;
+use vatra_model::WallMs;
+
+use super::format::Scenario;
+use super::format::error::FileError;
+
+/// Text of an alert, however long the real one was.
+const BYTES_MAX: usize = 16 * 1024;
+
+/// One line of a file. Without a country it is the issue of an alert, or a later update.
+#[derive(Deserialize)]
+struct Line {
+    t: WallMs,
+    alert: String,
+    cc: Option<String>,
+    #[serde(default)]
+    bytes: usize,
+}
+
+/// One write.
+#[derive(Clone, Copy, Debug)]
+pub struct Event {
+    /// Time since the run began.
+    pub at_ms: u64,
+    /// Who writes, as a place in `mesh.nodes`: owners take turns, and countries are dealt out among the nodes.
+    pub node: usize,
+    /// The alert's number.
+    pub alert: usize,
+    /// Whether it is new. Else its owner updates it, or another answers.
+    pub is_issue: bool,
+    /// Size of its text.
+    pub bytes: usize,
+}
+
+/// What the trace of a scenario comes to.
+///
+/// # Errors
+/// The file cannot be read, or a line is no event.
+pub fn events(scenario: &Scenario) -> Result<Vec<Event>, FileError> {
+    let Some(trace) = &scenario.workload.trace else { return Ok(Vec::new()) };
+    let wrong = |why: String| FileError::at("workload.trace.file", format!("{}: {why}", trace.file));
+    let text = match trace.file.as_str() {
+        "cnw" => include_str!("../../data/cnw.jsonl").to_owned(),
+        file => std::fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?,
+    };
+    let lines = serde_json::Deserializer::from_str(&text).into_iter().collect::<Result<Vec<Line>, _>>();
+    let mut lines = lines.map_err(|error| wrong(error.to_string()))?;
+    lines.sort_by_key(|line| line.t);
+    let (mut alerts, mut countries, mut events) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut before, mut at_us) = (None, 0);
+    for line in lines {
+        let pause_us = (line.t.0 - before.replace(line.t.0).unwrap_or(line.t.0)) * 1_000 / trace.speed.0;
+        at_us += pause_us.min(trace.pause_max.map_or(u64::MAX, |most| most.0));
+        let is_issue = !alerts.contains(&line.alert);
+        let alert = number(&mut alerts, line.alert);
+        let node = line.cc.filter(|_| !is_issue).map_or(alert, |country| number(&mut countries, country));
+        let (node, bytes) = (node % scenario.mesh.nodes.len(), line.bytes.min(BYTES_MAX));
+        events.push(Event { at_ms: at_us / 1_000, node, alert, is_issue, bytes });
+    }
+    Ok(events)
+}
+
+fn number(known: &mut Vec<String>, name: String) -> usize {
+    known.iter().position(|other| *other == name).unwrap_or_else(|| {
+        known.push(name);
+        known.len() - 1
+    })
+}

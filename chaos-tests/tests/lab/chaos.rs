@@ -1,0 +1,103 @@
+//! A chaos tester runs scenarios on real processes: the smoke set, a verdict that is judged again, and Ctrl-C.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use chaos_tests::scenario::netns::Injector;
+use rustix::process::{Pid, Signal, kill_process};
+
+/// The scenario's file, with three members at work around some steps; `None` if this machine cannot run it.
+fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
+    if let Err(remedy) = [Injector::Namespaces].iter().chain(needs).try_for_each(|injector| injector.probe()) {
+        eprintln!("not tested: {remedy}");
+        return None;
+    }
+    let around = r#"
+        schema = 1
+        name = "smoke"
+        duration = "8s"
+        mesh.nodes = ["ua", "lt", "pl"]
+        link.default = { delay = "10ms", loss = "1%" }
+        workload = { alerts = "8/s", sealed = "20%", readers = "2/s" }
+    "#;
+    fs::write(dir.join("smoke.toml"), format!("{around}{steps}")).expect("a file");
+    Some(chaos(dir, "run smoke.toml --backend netns --report report"))
+}
+
+fn chaos(dir: &Path, words: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
+    command.args(words.split(' ')).current_dir(dir).env("TMPDIR", dir);
+    command
+}
+
+fn ends_with(code: i32, mut command: Command) -> String {
+    let output = command.output().expect("it runs");
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert_eq!(output.status.code(), Some(code), "{said}");
+    said
+}
+
+#[test]
+fn a_cut_and_a_restore_of_a_running_nodes_backup_pass_and_a_history_that_lacks_the_alerts_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = r#"
+        step = [
+            { at = "1s", do = "isolate", node = "pl", for = "3s" },
+            { at = "2s", do = "backup", node = "ua" },
+            { at = "5s", do = "restore", node = "ua", restart_after = "1s" },
+        ]
+        must_bite = { dropped_by_cut = ">= 1", restored_disks = "== 1" }
+    "#;
+    let Some(run) = scenario(dir.path(), &[], steps) else { return };
+    ends_with(0, run);
+    assert!(fs::read_to_string(dir.path().join("report/report.html")).unwrap().contains("<svg"));
+    ends_with(0, chaos(dir.path(), "check report"));
+
+    let history = fs::read_to_string(dir.path().join("report/history.jsonl")).unwrap();
+    let emptied = history.lines().map(|line| {
+        let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
+        line.get_mut("alerts").into_iter().for_each(|alerts| *alerts = serde_json::json!([]));
+        format!("{line}\n")
+    });
+    fs::write(dir.path().join("emptied.jsonl"), String::from_iter(emptied)).unwrap();
+    assert!(ends_with(1, chaos(dir.path(), "check emptied.jsonl")).contains("lost: "));
+}
+
+#[test]
+fn power_cuts_on_ext4_and_a_wrong_clock_lose_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = r#"
+        step = [
+            { at = "1s", do = "clock", node = "lt", jump = "-2h" },
+            { from = "2s", to = "7s", every = "2s", do = "power_loss", node = "ua", restart_after = "0.1s" },
+        ]
+        must_bite = { power_losses = ">= 2", clock_changes = "== 1" }
+    "#;
+    let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else { return };
+    ends_with(0, run);
+}
+
+#[test]
+fn ctrl_c_leaves_no_process_and_no_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut run) = scenario(dir.path(), &[], "") else { return };
+    let mut child = run.stderr(Stdio::null()).spawn().unwrap();
+    let wait_for_nodes = |count: usize| {
+        let began = Instant::now();
+        let lines =
+            || fs::read_dir("/proc").unwrap().filter_map(|it| fs::read_to_string(it.ok()?.path().join("cmdline")).ok());
+        while lines().filter(|line| line.contains("node\0run") && line.contains(dir.path().to_str().unwrap())).count()
+            != count
+        {
+            assert!(began.elapsed() < Duration::from_secs(30), "there are not {count} nodes");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    };
+    wait_for_nodes(3);
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(4));
+    wait_for_nodes(0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the scenario and the report's folder");
+}
