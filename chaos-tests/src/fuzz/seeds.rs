@@ -74,6 +74,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         members: vec![member],
         revocations: Vec::new(),
         groups: Default::default(),
+        retention: None,
     };
     let sign = |epoch: &CharterEpoch| {
         let mut signed = SignedEpoch::draft(epoch.clone()).expect("a good epoch");

@@ -51,6 +51,7 @@ impl Federation {
             members: listed,
             revocations: Vec::new(),
             groups: Default::default(),
+            retention: None,
         };
         let charter = Charter::found(signed(name, seed, members, epoch)).expect("all members have signed");
         let sites = (0..members).map(|index| site(name, seed, index, &charter)).collect();

@@ -20,7 +20,7 @@ use crate::change::ChangeError;
 use crate::ids::{LogId, MemberCode, NodeKey};
 
 pub use ended::LogEnd;
-pub use epoch::{CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use merging::Merged;
 pub use own::OwnRevocation;
 

@@ -67,9 +67,8 @@ pub enum EntryError {
         bytes: usize,
     },
     /// A change is missing and only its hash is there. The signature holds without it, so whoever passes an entry on
-    /// could leave out what it says; what may be left out is for an erase statement of the record's owner to say, and
-    /// this version knows of none (ADR 0032).
-    #[error("a change is left out as erased, and this version knows of no statement that erases changes")]
+    /// could leave out what it says; what may be left out is for its writer's member to say (ADR 0032).
+    #[error("a change is left out, and no statement of its member is known here that erases or prunes it")]
     Erased,
     /// The changes are not those that were signed.
     #[error("the changes are not those that the header names")]
@@ -156,7 +155,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
 pub enum Slot {
     /// Its bytes, shared by all copies of the entry in memory.
     Present(Arc<[u8]>),
-    /// Erased by its record's owner: only SHA-256 of its bytes is left. No entry with one passes [`Entry::check`] yet.
+    /// Erased or pruned: only SHA-256 of its bytes is left.
     Erased([u8; 32]),
 }
 
@@ -166,6 +165,11 @@ impl Slot {
             Slot::Present(bytes) => Sha256::digest(bytes).into(),
             Slot::Erased(hash) => *hash,
         }
+    }
+
+    /// Leaves only its hash.
+    pub fn erase(&mut self) {
+        *self = Slot::Erased(self.hash());
     }
 
     /// The change's bytes, unless they were erased.
@@ -252,18 +256,19 @@ impl Entry {
         Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry })
     }
 
-    /// Checks sizes, hashes and the origin's signature.
+    /// Checks sizes, hashes and the origin's signature. Whether changes may be left out is for
+    /// [`Dropped::excuses`](crate::forgetting::Dropped::excuses) to say.
     ///
     /// # Errors
     /// [`EntryError`] says what does not hold; the entry is then worth nothing.
     pub fn check(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
         check_sizes(&self.changes)?;
         let header = &self.header;
-        if self.changes.iter().any(|slot| slot.bytes().is_none()) {
-            return Err(EntryError::Erased);
-        }
         let len: usize = self.changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
-        if usize::from(header.change_count) != self.changes.len() || len != header.changes_len as usize {
+        let most = if self.changes.iter().any(|slot| slot.bytes().is_none()) { ENTRY_BYTES_MAX } else { len };
+        if usize::from(header.change_count) != self.changes.len()
+            || !(len..=most).contains(&(header.changes_len as usize))
+        {
             return Err(EntryError::Root);
         }
         if changes_root(&self.changes) != header.changes_root {
@@ -374,6 +379,16 @@ impl CheckedEntry {
         (0_u16..)
             .zip(&self.entry.changes)
             .map(|(index, slot)| (ChangeId::derive(&self.hash, index), index, slot.bytes()))
+    }
+
+    /// The same entry with some changes erased; hash and signature still hold.
+    pub(crate) fn without(&self, is_dropped: impl Fn(u16) -> bool) -> CheckedEntry {
+        let mut stripped = self.clone();
+        (0..)
+            .zip(&mut stripped.entry.changes)
+            .filter(|(index, _)| is_dropped(*index))
+            .for_each(|(_, slot)| slot.erase());
+        stripped
     }
 
     /// The entry, no longer known to be checked.

@@ -8,10 +8,12 @@ mod backlog;
 pub mod boot;
 mod calls;
 mod disk;
+mod erasing;
 mod following;
 mod imports;
 mod indicators;
 pub mod local;
+mod pruning;
 mod retelling;
 mod sealing;
 mod writing;
@@ -127,6 +129,8 @@ pub struct ReaderNews {
     pub noted: Vec<(RecordId, Position, Summary)>,
     /// Records that are shown no longer.
     pub hidden: Vec<RecordId>,
+    /// Records that are gone without an event.
+    pub pruned: Vec<RecordId>,
     /// Events, in order.
     pub events: Vec<StoredEvent>,
     /// What was told before the first of them may read otherwise since: a revocation took something back.
@@ -144,7 +148,7 @@ pub struct NodeCore {
     calls: Calls,
     /// Portions of files that wait for the end of the round.
     imports: BTreeMap<u64, ImportResult>,
-    /// What was found in the store for the replica.
+    /// What was found in the store for the replica, and statements for it to sign.
     recalled: Vec<Input>,
     backlog: Backlog,
     /// The last round wrote a batch: there may be more to write.
@@ -253,7 +257,11 @@ impl NodeCore {
     /// Whether all that follows from what is stored has been worked out.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        !self.has_written && self.recalled.is_empty() && !self.projector.has_work()
+        !self.has_written
+            && self.recalled.is_empty()
+            && !self.projector.has_work()
+            && !self.projector.is_forgetting()
+            && !self.backlog.pruning.is_at_work()
     }
 
     /// Digest, stamp and counts as of the last commit.

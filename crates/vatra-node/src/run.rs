@@ -205,8 +205,7 @@ impl Node {
         let (shared, clock) = (driver.shared.clone(), driver.clock);
         let (faults, faulty) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
-        let me = config.certificate.certificate();
-        let (threads, tasks) = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults, me)?;
+        let (threads, tasks) = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults, config)?;
         let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
         Ok(Node {
             shared,

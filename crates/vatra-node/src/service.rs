@@ -547,7 +547,9 @@ fn refusal(error: LocalError) -> Refusal {
         LocalError::Unknown(_) => RefusalKind::NotFound,
         LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => RefusalKind::NotOwner,
         LocalError::Ended(_) | LocalError::NoEffect | LocalError::Taken => RefusalKind::Conflict,
-        LocalError::TooManyAudiences | LocalError::NotSealed => RefusalKind::Conflict,
+        LocalError::Erased(_) | LocalError::TooManyErased | LocalError::TooManyAudiences | LocalError::NotSealed => {
+            RefusalKind::Conflict
+        }
         LocalError::NoSealingKey => RefusalKind::Unavailable,
         LocalError::KeyReused => RefusalKind::Invalid,
         LocalError::Stale(_) => RefusalKind::Stale,

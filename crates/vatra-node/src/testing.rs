@@ -41,6 +41,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         members: (0..codes.len()).map(member).collect(),
         revocations: Vec::new(),
         groups: Default::default(),
+        retention: None,
     };
     epoch.members.sort_by_key(|member| member.code);
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");

@@ -30,6 +30,7 @@ pub fn shown(incarnation: Incarnation) -> String {
 pub fn reason_of(why: IncarnationReason) -> &'static str {
     match why {
         IncarnationReason::Revealed => REVEALED,
+        IncarnationReason::Pruned => "logs of the one before are pruned",
         IncarnationReason::Unconfirmed => {
             "no peer confirmed after the start that the store lacks nothing of this node's log"
         }

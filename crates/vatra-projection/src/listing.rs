@@ -37,6 +37,7 @@ pub struct ListRow {
     pub lowest_tlp: Tlp,
     /// It is shown no longer.
     pub is_hidden: bool,
+    is_pruned: bool,
 }
 
 /// All records that have a view.
@@ -69,6 +70,14 @@ impl Listing {
                     continue;
                 }
                 let summary = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
+                if row.is_notice() && listing.get(row.record).is_none() {
+                    // Its record is gone. Feeds go on saying so of one that was erased.
+                    if event_type(row.kind).is_some_and(EventType::is_retraction) {
+                        listing.note(row.record, row.position, row.received, summary);
+                        listing.hide(&row.record);
+                    }
+                    continue;
+                }
                 listing.note(row.record, row.position, row.received, summary);
                 // What is past the end of its log, or beside a log, and cannot be read was taken back without a word.
                 let may_be_past = || match ends.get(&row.log) {
@@ -106,8 +115,18 @@ impl Listing {
     }
 
     /// All rows, hidden ones too.
-    pub fn all(&self) -> &[ListRow] {
-        &self.rows
+    pub fn all(&self) -> impl Iterator<Item = &ListRow> {
+        self.rows.iter().filter(|row| !row.is_pruned)
+    }
+
+    /// A record is pruned. Rows are moved together once most of them are.
+    pub fn remove(&mut self, record: &RecordId) {
+        let Some(place) = self.places.remove(record) else { return };
+        (self.rows[place].is_hidden, self.rows[place].is_pruned) = (true, true);
+        if self.places.len() < self.rows.len() / 4 {
+            self.rows = self.all().copied().collect();
+            self.places = self.rows.iter().enumerate().map(|(place, row)| (row.record, place)).collect();
+        }
     }
 
     /// A record was created or changed at a position. Positions come in order.
@@ -130,6 +149,7 @@ impl Listing {
                     summary,
                     added,
                     lowest_tlp: summary.tlp,
+                    is_pruned: false,
                     is_hidden,
                 });
             }

@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::forgetting::{ChangeRef, Forgotten};
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, codec};
+use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};
 use vatra_seal::SealedLog;
 use vatra_store::Snapshot;
@@ -59,6 +60,7 @@ pub struct Origins {
     revoking: RwLock<Option<Arc<Charter>>>,
     /// The sealed logs of strays, by the names under which these are stored.
     sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
+    forgotten: RwLock<Forgotten>,
 }
 
 impl Origins {
@@ -74,6 +76,27 @@ impl Origins {
         let origins = Origins::default();
         origins.add(&rows);
         Ok(origins)
+    }
+
+    /// What is erased and pruned, as of the last commit.
+    pub fn forgotten(&self) -> Forgotten {
+        self.forgotten.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn replace_forgotten(&self, forgotten: Forgotten) -> Forgotten {
+        std::mem::replace(&mut self.forgotten.write().unwrap_or_else(PoisonError::into_inner), forgotten)
+    }
+
+    /// Masks the record of a sealed change for a statement, or unmasks it: from its id a relay could guess what it was about.
+    pub fn masked_record(&self, change: &ChangeRef, mut record: RecordId) -> RecordId {
+        if let Some(key) = self.key_of(&change.log) {
+            record
+                .0
+                .iter_mut()
+                .zip(key.mask(&[&b"erased"[..], &change.id.0].concat()))
+                .for_each(|(byte, mask)| *byte ^= mask);
+        }
+        record
     }
 
     /// All sealed logs.
@@ -172,7 +195,7 @@ impl Origins {
         self.get(log).map(|info| info.descriptor.clone())
     }
 
-    fn all(&self) -> Arc<BTreeMap<LogId, Arc<OriginInfo>>> {
+    pub(crate) fn all(&self) -> Arc<BTreeMap<LogId, Arc<OriginInfo>>> {
         self.logs.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

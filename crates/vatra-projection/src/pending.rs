@@ -20,7 +20,7 @@ const PREFIX: &[u8] = b"waits/";
 /// What they began with in stores of version 0.1, which did not say for what each waits.
 const PREFIX_OLD: &[u8] = b"pending/";
 /// Pending changes of one record that are looked at when it is made anew.
-const PENDING_READ_MAX: usize = 4096;
+pub(crate) const PENDING_READ_MAX: usize = 4096;
 /// Stands in a key for the record's create, or for a repair of the record.
 const FOR_RECORD: ChangeId = ChangeId([0; 16]);
 
@@ -179,7 +179,7 @@ pub fn section_of(change: &vatra_model::Change) -> SectionId {
 }
 
 /// The place at the end of a key.
-fn parse(key: &[u8]) -> Option<ChangeLocation> {
+pub(crate) fn parse(key: &[u8]) -> Option<ChangeLocation> {
     const PLACE_BYTES: usize = 26;
     let (_, tail) = key.split_at_checked(key.len().checked_sub(PLACE_BYTES)?)?;
     let (log, rest) = tail.split_first_chunk()?;

@@ -5,6 +5,7 @@
 
 mod applying;
 mod expiring;
+mod forgetting;
 mod parts;
 mod retracting;
 mod round;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
+use vatra_model::forgetting::Forgotten;
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
@@ -29,6 +31,7 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
+use self::forgetting::{Forgetting, Step};
 use self::unsealing::{Unsealed, Unsealing};
 use crate::Result;
 use crate::crash_marker::CrashMarker;
@@ -94,6 +97,12 @@ pub struct Projected {
     pub has_put_back: bool,
     /// Records that are shown no longer.
     pub hidden: Vec<RecordId>,
+    /// Records that are gone without a word to readers.
+    pub pruned: Vec<RecordId>,
+    /// All that is erased and pruned, if the batch has new statements.
+    forgotten: Option<Forgotten>,
+    /// The step of dropping that was done, and the one that goes on from it.
+    forgetting: Option<(Step, Option<Step>)>,
     /// The first of the records that the batch made to expire later.
     next_expiry: Option<Expiry>,
     /// What is left to be taken back once the commit is durable, if that changes.
@@ -102,9 +111,9 @@ pub struct Projected {
 }
 
 impl Projected {
-    /// Whether a revocation took something back, of which not all has a place in the stream.
+    /// Whether a revocation or a statement took something back, of which not all has a place in the stream.
     pub fn takes_back(&self) -> bool {
-        self.retracting.is_some()
+        self.retracting.is_some() || !self.commit.deleted.stream.is_empty()
     }
 }
 
@@ -154,6 +163,7 @@ pub struct Projector {
     /// How far the rows of logs tell that they go.
     heights: BTreeMap<LogId, u64>,
     unsealing: Unsealing,
+    forgetting: Forgetting,
 }
 
 impl Projector {
@@ -176,6 +186,7 @@ impl Projector {
         projector.backlog = pending::load_backlog(&snapshot)?;
         projector.expiring.told_to = expiry::told_to(&snapshot)?;
         projector.apply_charter(charter, &snapshot)?;
+        projector.apply_statements(crate::rows::stored_forgotten(reader)?);
         Ok(projector)
     }
 
@@ -201,6 +212,7 @@ impl Projector {
             retracting: Retracting::default(),
             heights: BTreeMap::new(),
             unsealing: Unsealing::default(),
+            forgetting: Forgetting::default(),
         }
     }
 
@@ -281,6 +293,7 @@ impl Projector {
     /// The commit is durable.
     pub fn after_commit(&mut self, projected: &Projected) {
         self.state = projected.state;
+        self.after_forgetting(projected);
         self.unsealing.after_commit(&projected.unsealed);
         self.expiring.next = self.expiring.next.into_iter().chain(projected.next_expiry).min();
         self.heights.extend(projected.heights.iter().copied());

@@ -1,5 +1,6 @@
 //! Small rows that every commit or start renews.
 
+use vatra_model::forgetting::Forgotten;
 use vatra_model::{Hlc, Incarnation, WallMs, codec};
 use vatra_store::{MetaKey, Reader};
 
@@ -42,4 +43,17 @@ pub fn stored_state(reader: &Reader) -> Result<StateRow> {
 pub fn present_incarnation(reader: &Reader) -> Result<Option<IncarnationRow>> {
     let bytes = reader.meta(MetaKey::INCARNATION)?;
     Ok(bytes.map(|bytes| codec::decode(&bytes, "the store's incarnation")).transpose()?)
+}
+
+/// What members have erased and pruned.
+pub const FORGOTTEN: MetaKey = MetaKey::new("forgotten");
+
+/// Reads that.
+pub fn stored_forgotten(reader: &Reader) -> Result<Forgotten> {
+    Ok(Forgotten::decode(&reader.meta(FORGOTTEN)?.unwrap_or_default())?)
+}
+
+/// How many changes were dropped since the store was compacted; `u64::MAX` once one was erased.
+pub fn garbage(reader: &Reader) -> Result<u64> {
+    Ok(reader.meta(MetaKey::GARBAGE)?.map_or(Ok(0), |row| codec::decode(&row, "a count"))?)
 }

@@ -280,6 +280,7 @@ pub fn revoking(writer: u8, last: Option<&CheckedEntry>) -> Charter {
             last_valid,
         }],
         groups: Default::default(),
+        retention: None,
     };
     Charter::found(by_both(epoch)).expect("both have signed")
 }

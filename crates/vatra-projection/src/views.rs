@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use vatra_model::draft::HeldPart;
+use vatra_model::forgetting::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
@@ -264,6 +265,36 @@ impl Views {
         Ok(decoded)
     }
 
+    /// Entries have lost changes: they are read anew.
+    pub(crate) fn forget_entries(&self) {
+        lock(&self.entries).clear();
+    }
+
+    /// All changes of a record that are held, with a place in the stream or without.
+    pub fn changes_of(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
+        let mut places = std::collections::BTreeSet::from_iter(crate::pending::places(snapshot, record)?);
+        for position in all_positions(snapshot, record)? {
+            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
+            places.insert(crate::pending::ChangeLocation::of(&row));
+        }
+        places.into_iter().map(|place| Ok((self.entry(snapshot, place.log, place.seq)?, place.index))).collect()
+    }
+
+    /// The entry of a change, in its log or beside it, unless it is not held or a revocation ends the log before it.
+    pub fn valid_entry(&self, snapshot: &Snapshot, change: &ChangeRef) -> Option<Arc<DecodedEntry>> {
+        let read = |stored| {
+            self.entry(snapshot, stored, change.seq).ok().filter(|entry| entry.change_id(change.index) == change.id)
+        };
+        let stray = || {
+            let strays = snapshot.strays(change.log, PageLimits::rows(STRAYS_MAX)).ok()?.rows;
+            strays
+                .iter()
+                .filter(|stray| stray.seq == change.seq)
+                .find_map(|stray| read(stray_log(stray.log, stray.hash)))
+        };
+        read(change.log).or_else(stray).filter(|entry| !self.is_past_end(entry))
+    }
+
     fn kept(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
         let entries = lock(&self.entries);
         entries.iter().find(|kept| kept.stored == log && kept.entry.header.seq == seq).cloned()
@@ -285,7 +316,9 @@ impl Views {
                 }
             }
         }
-        Ok((events, page.last.unwrap_or(after)))
+        // The last rows may have been deleted.
+        let end = if page.is_cut { page.last.unwrap_or(after) } else { snapshot.last_position()?.max(after) };
+        Ok((events, end))
     }
 
     /// The event of a stream row, with its record's present view; `None` if there is nothing to tell: the record is not
@@ -299,8 +332,11 @@ impl Views {
             // A notice of the alert that it belongs to tells of it.
             return Ok(None);
         }
-        let decoded = self.entry(snapshot, row.log, row.seq)?;
         let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
+        if row.is_notice() && !is_retraction && !has_position(snapshot, row.record)? {
+            return Ok(None);
+        }
+        let decoded = self.entry(snapshot, row.log, row.seq)?;
         // A notice is this store's own, whatever became of the change that it refers to.
         let is_void = !is_retraction && !row.is_notice() && self.is_past_end(&decoded);
         if is_void && row.before.is_none() {
@@ -347,6 +383,21 @@ impl DecodedEntry {
         }
     }
 
+    /// One change as statements name it.
+    pub fn change_ref(&self, index: u16) -> ChangeRef {
+        ChangeRef::of(&self.entry, &self.hash, index)
+    }
+
+    /// The statement that a change is, if it is one.
+    pub fn statement(&self, index: u16) -> Option<Statement> {
+        Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?).filter(|_| !self.origin.is_sealed())
+    }
+
+    /// Whether only the hash of a change is left.
+    pub fn is_dropped(&self, index: u16) -> bool {
+        self.entry.changes.get(usize::from(index)).is_some_and(|slot| slot.bytes().is_none())
+    }
+
     /// The id of one change.
     pub fn change_id(&self, index: u16) -> ChangeId {
         ChangeId::derive(&self.hash, index)
@@ -384,7 +435,11 @@ impl DecodedEntry {
     /// When a change was made. Only one whose stamp is ahead of its arrival may say another time than its stamp.
     fn made_at(&self, row: &StreamRow) -> Result<WallMs> {
         let stamp = self.entry.header.hlc;
-        if stamp.wall() <= row.received { Ok(stamp.wall()) } else { Ok(self.change(row.change_index)?.made_at(stamp)) }
+        if stamp.wall() <= row.received || self.is_dropped(row.change_index) {
+            Ok(stamp.wall())
+        } else {
+            Ok(self.change(row.change_index)?.made_at(stamp))
+        }
     }
 
     /// The event of one of the entry's changes, or of what became of its record since.
@@ -417,6 +472,11 @@ pub fn event_kind(event_type: EventType) -> u8 {
 /// The event type of a stream row's kind.
 pub fn event_type(kind: u8) -> Option<EventType> {
     EventType::ALL.get(usize::from(kind & !StreamRow::NOTICE)).copied()
+}
+
+/// Whether anything of a record is in the stream. Nothing is before its create comes, or after that is dropped.
+pub fn has_position(snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
+    Ok(snapshot.id(record)?.is_some_and(|id| id.created > Position(0)))
 }
 
 /// The positions of all changes of a record, oldest first.

@@ -176,6 +176,8 @@ pub enum IncarnationReason {
     Revealed,
     /// Since the start no peer confirmed that its store lacks nothing of its log.
     Unconfirmed,
+    /// Logs of the present one are pruned.
+    Pruned,
     /// A part of its log is damaged, and nobody has it.
     Damaged,
 }
@@ -197,6 +199,8 @@ pub struct Batch {
     pub logs: Vec<(LogId, LogRow)>,
     /// A newer charter.
     pub charter: Option<Vec<u8>>,
+    /// All that is erased and pruned, if that has grown.
+    pub forgotten: Option<vatra_model::forgetting::Forgotten>,
     /// A new incarnation, when it began, and why.
     pub incarnation: Option<(vatra_model::Incarnation, WallMs, IncarnationReason)>,
     /// The highest stamp given or seen.

@@ -28,7 +28,7 @@ impl Replica {
     ) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
         let came_with = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
-        let entries = self.begin_logs(peer, logs, entries, effects);
+        let (entries, pruned) = self.begin_logs(peer, logs, entries, effects);
         if !self.writes.are_taken() {
             // They could not be kept; they are asked for when writing works again.
             for (peer, entry) in peer.iter().flat_map(|peer| entries.iter().map(move |entry| (*peer, entry))) {
@@ -36,6 +36,7 @@ impl Replica {
             }
             return;
         }
+        self.learn_statements(&entries, effects);
         let source = match (peer, request) {
             (None, _) => EntrySource::File,
             (Some(peer), None) => EntrySource::Pushed(peer),
@@ -43,7 +44,7 @@ impl Replica {
         };
         self.beyond_gaps.note_unsolicited(now, request, &entries);
         let asked = peer.and_then(|peer| self.peers.get(&peer)?.requests.get(request?)).map(|asked| asked.want);
-        let (mut held, mut new, mut next) = (0, 0, 0);
+        let (mut held, mut new, mut next) = (if peer.is_none() { pruned } else { 0 }, 0, 0);
         let answers = |entry: &CheckedEntry| {
             let header = entry.header();
             asked.is_some_and(|want| want.log == header.log && (want.from..want.to).contains(&header.seq.0))
@@ -84,15 +85,23 @@ impl Replica {
         }
     }
 
-    /// Begins the logs of entries, as far as they are new; the entries of those that were not turned away.
+    /// Begins the logs of entries, as far as they are new; the entries of those that were not turned away, and how many are pruned.
     fn begin_logs(
         &mut self,
         peer: Option<NodeKey>,
         logs: Vec<CheckedLog>,
-        entries: Vec<Arc<CheckedEntry>>,
+        mut entries: Vec<Arc<CheckedEntry>>,
         effects: &mut Vec<Effect>,
-    ) -> Vec<Arc<CheckedEntry>> {
+    ) -> (Vec<Arc<CheckedEntry>>, u64) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
+        // A peer that is behind does not bring a closed log back.
+        let is_pruned = |entry: &CheckedEntry| {
+            let mut of_entry = logs.iter().filter(|log| log.id == entry.header().log);
+            of_entry
+                .any(|log| self.forgotten().of(log.certificate.member).pruned.has_entry(log.id, entry.header().seq.0))
+        };
+        let pruned =
+            entries.extract_if(.., |entry| self.logs.get(&entry.header().log).is_none() && is_pruned(entry)).count();
         let with_entries: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
         let (mut rejected_logs, mut may_write_nothing) = (BTreeSet::new(), BTreeSet::new());
         // Anybody can describe a log of anybody.
@@ -118,7 +127,7 @@ impl Replica {
                 taken.push(entry);
             }
         }
-        taken
+        (taken, pruned as u64)
     }
 
     /// Offers an entry to its log and stages it if it is new.
@@ -129,7 +138,9 @@ impl Replica {
         source: EntrySource,
         effects: &mut Vec<Effect>,
     ) -> Result<Accepted, Reject> {
-        if let Some(found) = self.fetch.repair.fill(now.mono, entry) {
+        if self.logs.get(&entry.header().log).is_some_and(|state| state.dropped.excuses(entry))
+            && let Some(found) = self.fetch.repair.fill(now.mono, entry)
+        {
             found.into_iter().for_each(|entry| self.writes.stage(entry, source, Placement::Again));
             return Ok(Accepted::Mends);
         }

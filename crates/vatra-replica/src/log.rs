@@ -1,6 +1,7 @@
 //! What is held of each log: contiguous heights, entries beyond a gap, and what is staged but not yet durable.
 
 mod ending;
+mod forgetting;
 mod fork;
 mod gaps;
 mod growth;
@@ -9,9 +10,11 @@ mod revoked;
 mod room;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use vatra_model::charter::MemberRole;
+use vatra_model::forgetting::{Dropped, Forgotten};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader};
 
@@ -79,6 +82,8 @@ pub(crate) struct LogState {
     unsaved: bool,
     /// Pushes make the contiguous part longer: more of them are likely to be on their way.
     growth: Option<growth::Growth>,
+    /// What its member has erased and pruned. Entries that are gone count as held.
+    pub(crate) dropped: Arc<Dropped>,
 }
 
 /// All logs.
@@ -87,11 +92,15 @@ pub(crate) struct Logs {
     logs: BTreeMap<LogId, LogState>,
     /// Logs that may have something to be written: all others have not.
     touched: BTreeSet<LogId>,
+    forgotten: Forgotten,
+    /// No batch has the latest of that yet.
+    has_new_statements: bool,
 }
 
 impl LogState {
-    fn new(checked: CheckedLog, head: Head, unsaved: bool) -> LogState {
+    fn new(checked: CheckedLog, head: Head, unsaved: bool, forgotten: &Forgotten) -> LogState {
         LogState {
+            dropped: forgotten.of(checked.certificate.member).clone(),
             checked,
             accepted: head,
             durable: head,
@@ -154,7 +163,7 @@ impl LogState {
     /// Whether the entry is on disk.
     pub(crate) fn holds_durably(&self, seq: u64) -> bool {
         let is_beyond = self.ahead.get(&seq).is_some_and(|ahead| ahead.durable);
-        seq < self.durable.height || is_beyond || self.closing.contains(&seq)
+        (seq < self.durable.height || is_beyond || self.closing.contains(&seq)) && !self.is_pruned(seq)
     }
 
     /// The fork place, or that at which a revocation ends the log: nothing from there on belongs to it any more. Without
@@ -210,7 +219,7 @@ impl Logs {
     /// Takes a log as the disk has it. A fork that was proved since and is not on disk yet stays known.
     pub(crate) fn restore(&mut self, checked: CheckedLog, head: Head, ahead: Vec<AheadRow>, fork: Option<Fork>) {
         let known = self.logs.remove(&checked.id).and_then(|known| known.fork);
-        let mut state = LogState::new(checked, head, false);
+        let mut state = LogState::new(checked, head, false, &self.forgotten);
         for row in ahead {
             state.ahead.insert(row.seq, Ahead { hash: row.hash, prev: row.prev, durable: true });
         }
@@ -354,7 +363,7 @@ impl Logs {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
             let (fork, ended) = (state.fork.take(), state.ended);
-            *state = LogState::new(state.checked.clone(), Head::EMPTY, true);
+            *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.forgotten);
             (state.fork, state.ended) = (fork, ended);
             state.end_at_fork();
             if let Some(fork) = &mut state.fork {

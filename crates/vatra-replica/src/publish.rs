@@ -253,9 +253,8 @@ impl Replica {
         *log == self.own_log() || self.logs.get(log).is_some_and(is_written_here)
     }
 
-    /// Where this node's own logs end can no longer be told from the store: they are left, as at a start, before anything
-    /// is signed under a place that is taken.
-    pub fn leave_own_logs(&mut self, effects: &mut Vec<Effect>) {
-        self.begin_incarnation(IncarnationReason::Damaged, effects);
+    /// Leaves this node's own logs, as at a start, and goes on in new ones.
+    pub fn leave_own_logs(&mut self, why: IncarnationReason, effects: &mut Vec<Effect>) {
+        self.begin_incarnation(why, effects);
     }
 }

@@ -306,6 +306,19 @@ impl Replica {
         heights
     }
 
+    /// The median of what the clocks of other nodes showed when they were last heard.
+    #[must_use]
+    pub fn clock_of_others(&self) -> Option<WallMs> {
+        let heard = self
+            .gossip
+            .beacons()
+            .iter()
+            .map(|(_, heard)| heard.pulse.as_ref().map_or(heard.beacon.clock, |(pulse, _)| pulse.clock));
+        let mut clocks = Vec::from_iter(heard);
+        clocks.sort_unstable();
+        clocks.get(clocks.len() / 2).copied()
+    }
+
     /// The hash of what each node said last that it holds.
     #[must_use]
     pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, [u8; 32]> {

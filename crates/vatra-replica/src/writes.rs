@@ -139,11 +139,15 @@ impl Replica {
         if !self.writes.are_taken() {
             return self.writes.outbox.refuse_all(effects);
         }
+        let of_others = self.writes.staged.len();
         let tokens = self.sign_outbox(now, effects);
+        let own = Vec::from_iter(self.writes.staged.iter().skip(of_others).map(|staged| staged.entry.clone()));
+        self.learn_statements(&own, effects);
+        let forgotten = self.logs.take_forgotten();
         let (logs, forks) = self.logs.unsaved();
         let writes = &mut self.writes;
         let charter = writes.charter.take();
-        let is_empty = logs.is_empty() && forks.is_empty() && writes.staged.is_empty();
+        let is_empty = logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && forgotten.is_none();
         if is_empty && charter.is_none() && writes.incarnation.is_none() {
             return;
         }
@@ -154,10 +158,11 @@ impl Replica {
         let (strays, mended) = (placed(Placement::Beside).collect(), placed(Placement::Again).collect());
         let identity = &self.identity;
         let incarnation = writes.incarnation.take().map(|why| (identity.incarnation(), identity.opened(), why));
-        let (source, entries) = staged.into_iter().map(|staged| (staged.source, staged.entry)).unzip();
+        let (source, entries) =
+            staged.into_iter().map(|staged| (staged.source, self.logs.stripped(staged.entry))).unzip();
         writes.last_batch += 1;
         let (id, hlc) = (writes.last_batch, identity.latest_stamp());
-        let batch = Arc::new(Batch { id, entries, strays, mended, forks, logs, charter, incarnation, hlc });
+        let batch = Arc::new(Batch { id, entries, strays, mended, forks, logs, charter, forgotten, incarnation, hlc });
         effects.push(Effect::Persist(batch.clone()));
         writes.in_flight = Some(InFlight { batch, source, tokens });
     }
@@ -197,6 +202,9 @@ impl Replica {
         let mut fetcher = self.fetcher();
         for (log, row) in &done.batch.logs {
             fetcher.note_progress(*log, row.head.height, effects);
+        }
+        if done.batch.forgotten.is_some() {
+            self.statements_saved(now);
         }
         self.fetch.plan_again();
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use thiserror::Error;
-use vatra_model::{LogId, Position, RecordId};
+use vatra_model::{LogId, Position, RecordId, Seq};
 
 use crate::damage::{CHECKSUM_BYTES, checksum};
 use crate::engine::{Batch, EngineError, ReadOnlyReason};
@@ -40,6 +40,21 @@ pub struct Commit {
     pub index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// What the nodes of the site agreed on, put or (with `None`) deleted.
     pub site: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// What is erased or pruned.
+    pub deleted: Deleted,
+}
+
+/// Rows that a commit deletes; see also [`IdRow::DELETED`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deleted {
+    /// Entries.
+    pub entries: Vec<(LogId, Seq)>,
+    /// Rows of logs.
+    pub logs: Vec<LogId>,
+    /// Rows of the stream; their positions are not used again.
+    pub stream: Vec<Position>,
+    /// Positions in the history of a record.
+    pub history: Vec<(RecordId, Position)>,
 }
 
 /// A commit was refused. Nothing of it is shown or will be.
@@ -109,6 +124,10 @@ impl Commit {
             + self.meta.len()
             + self.index.len()
             + self.site.len()
+            + self.deleted.entries.len()
+            + self.deleted.logs.len()
+            + self.deleted.stream.len()
+            + self.deleted.history.len()
     }
 
     /// The batch of checked rows but for the id rows, if positions and sizes are right.
@@ -148,6 +167,19 @@ impl Commit {
                     None => rows.0.delete(space, key),
                 }
             }
+        }
+        let Deleted { entries, logs, stream, history } = &self.deleted;
+        entries.iter().for_each(|(log, seq)| rows.0.delete(Space::Entries, &entry_key(*log, *seq)));
+        logs.iter().for_each(|log| rows.0.delete(Space::Logs, &log.0));
+        stream.iter().for_each(|position| rows.0.delete(Space::Stream, &position_key(*position)));
+        history.iter().for_each(|(record, position)| rows.0.delete(Space::History, &history_key(*record, *position)));
+        self.ids
+            .iter()
+            .filter(|(_, id)| *id == IdRow::DELETED)
+            .for_each(|(record, _)| rows.0.delete(Space::Documents, &record.0));
+        if !stream.is_empty() {
+            let end = Position(expected.0 - 1 + self.stream.len() as u64);
+            rows.put(Space::Meta, MetaKey::THINNED_TO.as_bytes(), &position_key(end));
         }
         within("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
         Ok(rows.0)

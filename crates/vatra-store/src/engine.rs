@@ -56,6 +56,15 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Bytes this engine takes on disk; 0 where there is no disk.
     fn disk_bytes(&self) -> u64;
+
+    /// Rewrites the engine's files without the bytes of rows that were deleted or replaced, while commits and reads go on. It
+    /// takes as long as a copy. Only redb can; the others do nothing.
+    ///
+    /// # Errors
+    /// See [`EngineError`]; the rows are as they were.
+    fn compact(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// A consistent view of one moment of an engine.

@@ -18,6 +18,8 @@ use crate::engine::ReadOnlyReason;
 pub const FENCE_STEP: u64 = 1024;
 
 const TITLE: &str = "vatra fence 1";
+/// The file beside the fence that says what was erased and pruned.
+const ERASURES_FILE: &str = "erasures";
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// What the fence says.
@@ -76,13 +78,17 @@ enum FenceStorage {
 
 /// A fence in memory, for simulation; it outlives crashes. Clones are the same fence.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryFence(Arc<Mutex<Option<FenceMark>>>);
+pub struct MemoryFence(Arc<Mutex<Option<FenceMark>>>, Arc<Mutex<Vec<u8>>>);
 
 impl MemoryFence {
     /// Another fence that says the same.
     #[must_use]
     pub fn copy(&self) -> MemoryFence {
-        MemoryFence(Arc::new(Mutex::new(*self.0.lock().unwrap_or_else(PoisonError::into_inner))))
+        let erasures = self.1.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        MemoryFence(
+            Arc::new(Mutex::new(*self.0.lock().unwrap_or_else(PoisonError::into_inner))),
+            Arc::new(Mutex::new(erasures)),
+        )
     }
 }
 
@@ -145,6 +151,37 @@ impl Fence {
             _ => Seq(0),
         };
         self.write(FenceMark { incarnation, promised, starts })
+    }
+
+    /// What [`Fence::keep_erasures`] was last given; nothing if that is not there or damaged. The store has it too.
+    #[must_use]
+    pub fn erasures(&self) -> Vec<u8> {
+        let bytes = match &self.place {
+            FenceStorage::File(path) => std::fs::read(path.with_file_name(ERASURES_FILE)).unwrap_or_default(),
+            FenceStorage::Memory(fence) => fence.1.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        };
+        let whole = bytes.split_last_chunk().filter(|(body, sum)| xxh3_64(body).to_be_bytes() == **sum);
+        whole.map(|(body, _)| body.to_vec()).unwrap_or_default()
+    }
+
+    /// Keeps the list of what was erased outside the store, durably, for an old store that is put back.
+    ///
+    /// # Errors
+    /// [`FenceError`]: the list is as it was.
+    pub fn keep_erasures(&mut self, list: &[u8]) -> Result<(), FenceError> {
+        let bytes = [list, &xxh3_64(list).to_be_bytes()].concat();
+        match &self.place {
+            FenceStorage::File(path) => {
+                let path = path.with_file_name(ERASURES_FILE);
+                durable_file::replace(&path, &bytes).map_err(|source| FenceError {
+                    path,
+                    action: "written",
+                    source,
+                })?;
+            }
+            FenceStorage::Memory(fence) => *fence.1.lock().unwrap_or_else(PoisonError::into_inner) = bytes,
+        }
+        Ok(())
     }
 
     fn write(&mut self, mark: FenceMark) -> Result<(), FenceError> {

@@ -215,6 +215,7 @@ pub(crate) struct Check<'a> {
     snapshot: &'a Snapshot,
     inspector: &'a mut dyn Inspector,
     pub(crate) report: FsckReport,
+    thinned_to: Position,
     /// The key before.
     previous: Option<Vec<u8>>,
     done: u64,
@@ -225,7 +226,17 @@ pub(crate) struct Check<'a> {
 
 impl<'a> Check<'a> {
     pub(crate) fn new(snapshot: &'a Snapshot, inspector: &'a mut dyn Inspector) -> Check<'a> {
-        Check { snapshot, inspector, report: FsckReport::default(), previous: None, done: 0, total: 0, entry: None }
+        let thinned_to = snapshot.thinned_to().unwrap_or_default();
+        Check {
+            snapshot,
+            inspector,
+            thinned_to,
+            report: FsckReport::default(),
+            previous: None,
+            done: 0,
+            total: 0,
+            entry: None,
+        }
     }
 
     /// Goes on after a key.
@@ -280,7 +291,7 @@ impl<'a> Check<'a> {
 
     fn contiguous(&mut self, key: &[u8]) {
         let Some(position) = parse_position_key(key) else { return };
-        let last = self.previous.as_deref().and_then(parse_position_key).unwrap_or(Position(0));
+        let last = self.previous.as_deref().and_then(parse_position_key).unwrap_or_default().max(self.thinned_to);
         if position.0 > last.0 + 1 {
             let gap = Why::Gap { first: Position(last.0 + 1), last: Position(position.0 - 1) };
             self.report.add(Space::Stream, key, gap);
@@ -339,6 +350,10 @@ impl<'a> Check<'a> {
         if id.latest == Position(0) && id.created == Position(0) {
             return Ok(());
         }
+        if id.created <= self.thinned_to && self.snapshot.id(record).is_ok_and(|present| present != Some(id)) {
+            // A later row has taken its place.
+            return Ok(());
+        }
         if id.created > id.latest {
             return Err(Why::Disagrees("says that the record was changed before it was created"));
         }
@@ -348,6 +363,10 @@ impl<'a> Check<'a> {
 
     /// A stream row points at an entry, and its record points back.
     fn stream(&mut self, row: &StreamRow) -> Result<(), Why> {
+        if row.is_notice() && row.position <= self.thinned_to {
+            // It may have outlasted its record.
+            return Ok(());
+        }
         let id = self.known(row.record)?;
         if row.position < id.created || (row.position > id.latest && !row.is_notice()) {
             return Err(Why::Disagrees("lies outside what its record's id row says"));

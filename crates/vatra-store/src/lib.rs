@@ -24,7 +24,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 
-pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, GROUP_CHANGES};
+pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES};
 pub use damage::{Damage, DamageKind};
 pub use directory::{FORMAT_VERSION, OpenError, StoreLock};
 pub use durable_file::replace as replace_file;

@@ -60,7 +60,7 @@ pub(crate) fn with_recent(
         settled.rows.into_iter().map(|(record, id)| (record, Some(id))).collect();
     keys.extend(settled.damaged.iter().filter_map(|damage| Some((RecordId::from_slice(&damage.key)?, None))));
     let recent = recent.take_while(|(record, _)| end.is_none_or(|end| *record <= end)).take(limit + 1);
-    keys.extend(recent.map(|(record, id)| (record, Some(id))));
+    keys.extend(recent.map(|(record, id)| (record, Some(id).filter(|id| *id != IdRow::DELETED))));
     let is_cut = settled.is_cut || keys.len() > limit;
     let mut page = Page { rows: Vec::new(), damaged: settled.damaged, last: None, is_cut };
     for (record, id) in keys.into_iter().take(limit) {

@@ -135,6 +135,19 @@ impl Reader {
         self.shared.engine.disk_bytes()
     }
 
+    /// See [`Engine::compact`].
+    ///
+    /// # Errors
+    /// The disk has no room for the copy, or fails; the store is as it was.
+    pub fn compact(&self) -> Result<(), EngineError> {
+        self.shared.engine.compact()
+    }
+
+    /// The caller has found rows that do not follow from the entries; see [`Reader::is_damaged_beyond_entries`].
+    pub fn note_wrong_rows(&self) {
+        self.shared.damage.note_wrong();
+    }
+
     /// Whether the store takes writes.
     #[must_use]
     pub fn health(&self) -> Health {

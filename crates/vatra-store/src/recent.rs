@@ -154,7 +154,11 @@ impl RecentIds {
         let mut to = from;
         while to < BUCKETS && moved < wanted {
             for (record, id) in self.bucket(to) {
-                put(batch, Space::Ids, &record.0, &id.encode());
+                if *id == IdRow::DELETED {
+                    batch.delete(Space::Ids, &record.0);
+                } else {
+                    put(batch, Space::Ids, &record.0, &id.encode());
+                }
             }
             moved += self.empty(to);
             to += 1;

@@ -31,7 +31,7 @@ pub struct StrayRow {
 /// Which change was stored at a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamRow {
-    /// The position, counted from 1 without gaps.
+    /// The position, counted from 1.
     pub position: Position,
     /// The log of the change's entry.
     pub log: LogId,
@@ -78,6 +78,8 @@ impl IdRow {
     /// The bit of `flags[0]` that says that the record has a document row. It is the only one that survives
     /// [`crate::Store::rebuild_ids`].
     pub const HAS_DOCUMENT: u8 = 1;
+    /// In a commit: deletes the record's id row and its document.
+    pub const DELETED: IdRow = IdRow { created: Position(0), latest: Position(0), flags: [0xff; 8] };
 }
 
 /// The name of a single value of the store as a whole.
@@ -93,6 +95,11 @@ impl MetaKey {
     pub const DIGEST: MetaKey = MetaKey("digest");
     /// The charter in force.
     pub const CHARTER: MetaKey = MetaKey("charter");
+
+    /// Why [`crate::Reader::compact`] may be due, in the caller's encoding. Compacting removes it.
+    pub const GARBAGE: MetaKey = MetaKey("garbage");
+    /// The end of the stream when rows of it were last deleted: up to there it may have gaps.
+    pub(crate) const THINNED_TO: MetaKey = MetaKey("thinned to");
 
     /// A key of the caller's own.
     #[must_use]

@@ -49,7 +49,8 @@ impl KnownDamage {
     /// Between two neighbouring rows of a log some places have none. Whether there should be any is for others to say.
     fn note_gap(&self, log: LogId, from: Seq, to: Seq) {
         let mut known = self.lock();
-        let room = DAMAGED_ROWS_MAX.saturating_sub(known.untold.len()).min(GAP_MAX);
+        // Pruning leaves many gaps, which must not crowd out real damage.
+        let room = (DAMAGED_ROWS_MAX / 2).saturating_sub(known.untold.len()).min(GAP_MAX);
         known.untold.extend((from.0..to.0).rev().map(|seq| (log, Seq(seq))).take(room));
     }
 
@@ -65,7 +66,7 @@ impl KnownDamage {
     }
 
     /// Rows were found that do not agree with those that they refer to.
-    fn note_wrong(&self) {
+    pub(crate) fn note_wrong(&self) {
         self.lock().is_beyond_entries = true;
     }
 

@@ -36,7 +36,7 @@ pub struct Counts {
     pub logs: u64,
     /// Entries past forks.
     pub strays: u64,
-    /// Records of which something is in the stream.
+    /// Records of which something is or was in the stream.
     pub records: u64,
     /// Records that were edited.
     pub documents: u64,
@@ -129,7 +129,7 @@ impl Snapshot {
     /// See [`ReadError`].
     pub fn id(&self, record: RecordId) -> Result<Option<IdRow>, ReadError> {
         if let Some(id) = self.recent.id(record) {
-            return Ok(Some(id));
+            return Ok(Some(id).filter(|id| *id != IdRow::DELETED));
         }
         let Some(value) = self.value(Space::Ids, &record.0)? else { return Ok(None) };
         self.decoded(Space::Ids, &record.0, IdRow::decode(&value)).map(Some)

@@ -3,7 +3,7 @@
 //! Nothing here talks to a running node. Secrets are written once, to new files with mode 0600; what
 //! is handed to others is text that a person can read before trusting it.
 
-mod charter_changes;
+pub(crate) mod charter_changes;
 mod charter_draft;
 mod charter_file;
 mod lab;

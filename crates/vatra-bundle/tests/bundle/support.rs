@@ -59,6 +59,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         members,
         revocations: vec![],
         groups: Default::default(),
+        retention: None,
     }
 }
 

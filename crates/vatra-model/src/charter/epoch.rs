@@ -83,6 +83,18 @@ pub struct CharterEpoch {
     pub revocations: Vec<Revocation>,
     /// Sets of members that writers can name as `@name`.
     pub groups: BTreeMap<String, Audience>,
+    /// When old alerts are pruned; never if `None`.
+    pub retention: Option<Retention>,
+}
+
+/// How long a federation keeps alerts that have ended or expired.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retention {
+    /// The time after an alert's end and its last change.
+    pub seconds: u32,
+    /// Members that pruning does not wait for.
+    pub waived: Vec<MemberCode>,
 }
 
 /// An epoch with its signed bytes and the signatures collected so far.
@@ -138,6 +150,13 @@ impl CharterEpoch {
             return rule(format!("revocations must be sorted by key and member, at most {REVOCATIONS_MAX}"));
         }
         self.check_groups().or_else(rule)?;
+        if let Some(Retention { seconds, waived }) = &self.retention
+            && (*seconds == 0
+                || !waived.is_sorted_by(|a, b| a < b)
+                || waived.iter().any(|code| self.member(*code).is_none()))
+        {
+            return rule("retention needs a time, and waives members of this epoch, sorted and each once".into());
+        }
         self.revocations.iter().try_for_each(|revocation| revocation.check().or_else(rule))
     }
 
@@ -175,7 +194,8 @@ impl CharterEpoch {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(5 + u64::from(!self.groups.is_empty()))?
+            let has_groups = !self.groups.is_empty() || self.retention.is_some();
+            e.array(5 + u64::from(has_groups) + u64::from(self.retention.is_some()))?
                 .u64(self.epoch)?
                 .bytes(&self.previous)?
                 .str(&self.federation)?;
@@ -189,12 +209,18 @@ impl CharterEpoch {
             }
             e.array(self.revocations.len() as u64)?;
             self.revocations.iter().try_for_each(|revocation| revocation.encode(&mut e))?;
-            if !self.groups.is_empty() {
+            if has_groups {
                 e.array(self.groups.len() as u64)?;
             }
             for (name, group) in &self.groups {
                 e.array(2)?.str(name)?.array(group.members().len() as u64)?;
                 for code in group.members() {
+                    e.str(code.as_str())?;
+                }
+            }
+            if let Some(Retention { seconds, waived }) = &self.retention {
+                e.array(2)?.u32(*seconds)?.array(waived.len() as u64)?;
+                for code in waived {
                     e.str(code.as_str())?;
                 }
             }
@@ -206,7 +232,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        let items = cbor::array(&mut d, "epoch", 6)?;
+        let items = cbor::array(&mut d, "epoch", 7)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -220,13 +246,14 @@ impl CharterEpoch {
         }
         let groups = match items {
             5 => BTreeMap::new(),
-            6 => decode_groups(&mut d)?,
+            6 | 7 => decode_groups(&mut d)?,
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
+        let retention = (items == 7).then(|| decode_retention(&mut d)).transpose()?;
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, groups };
+        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, groups, retention };
         epoch.check()?;
         Ok(epoch)
     }
@@ -252,6 +279,14 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
         }
     }
     Ok(groups)
+}
+
+fn decode_retention(d: &mut Decoder<'_>) -> Result<Retention, CharterError> {
+    exactly(d, "retention", 2)?;
+    let seconds = d.u32().map_err(|_| CharterError::Malformed { what: "retention" })?;
+    let waived =
+        (0..cbor::array(d, "waived members", MEMBERS_MAX)?).map(|_| decode_code(d)).collect::<Result<_, _>>()?;
+    Ok(Retention { seconds, waived })
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {

@@ -32,6 +32,7 @@ fn founding() -> CharterEpoch {
         ],
         revocations: vec![],
         groups: Default::default(),
+        retention: None,
     }
 }
 

@@ -3,6 +3,7 @@
 //! How far each log goes is fixed when the plan is made. Entries below that never change, so no snapshot is kept
 //! open while a slow caller takes the file.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Write};
 
 use anyhow::Context;
@@ -172,9 +173,21 @@ impl Bundles {
         let mut packer = Packer::new();
         let proofs: Vec<ForkProof> = plan.logs.iter().filter_map(|log| log.fork.clone()).collect();
         writer.add_fork_proofs(&proofs)?;
+        // Statements go first: without them an importer refuses the entries that lack changes.
+        let (views, mut first) = (&self.shared.views, BTreeSet::new());
+        for by in views.origins.forgotten().iter().flat_map(|(_, dropped)| dropped.statements()) {
+            let log = plan.logs.iter().find(|log| log.id == by.log && by.seq.0 >= log.from);
+            if let (Some(log), Some(found)) = (log, views.valid_entry(&reader.snapshot()?, by))
+                && first.insert(found.entry.signature)
+            {
+                writer.add(found.entry.clone(), &log.descriptor)?;
+            }
+        }
         for classes in PASSES {
             for log in &plan.logs {
-                let mut add = |entry: Entry| writer.add(entry, &log.descriptor);
+                let mut add = |entry: Entry| {
+                    if first.contains(&entry.signature) { Ok(()) } else { writer.add(entry, &log.descriptor) }
+                };
                 write_log(reader, &mut packer, log, classes, &mut add)?;
                 if log.fork.is_some() {
                     write_strays(reader, &mut packer, log, classes, &mut add)?;

@@ -11,6 +11,8 @@ use vatra_projection::pending::ChangeLocation;
 use vatra_projection::quarantine;
 use vatra_replica::{Batch, Now};
 
+use super::erasing::Erasing;
+use super::pruning::Pruning;
 use super::{NodeCore, Output, ReaderNews};
 
 /// Time after a failure before what was left for later is tried again.
@@ -24,11 +26,19 @@ pub(super) struct Backlog {
     pub(super) must_leave_log: bool,
     /// Up to where events that are due were told again; `None` while none is known to be due.
     pub(super) retold_to: Option<Position>,
+    pub(super) erasing: Erasing,
+    pub(super) pruning: Pruning,
 }
 
 impl Default for Backlog {
     fn default() -> Backlog {
-        Backlog { rests_until: None, must_leave_log: false, retold_to: Some(Position(0)) }
+        Backlog {
+            rests_until: None,
+            must_leave_log: false,
+            retold_to: Some(Position(0)),
+            erasing: Erasing::default(),
+            pruning: Pruning::default(),
+        }
     }
 }
 
@@ -41,7 +51,10 @@ impl NodeCore {
         if !self.is_writable() || self.backlog.rests_until.is_some_and(|until| until > now.mono) {
             return;
         }
-        let steps: [(&str, Step); 4] = [
+        let steps: [(&str, Step); 7] = [
+            ("what is erased or pruned", NodeCore::continue_forgetting),
+            ("this member's part in erasures", NodeCore::follow_erasures),
+            ("the search for alerts to prune", NodeCore::continue_pruning),
             ("entries that another version held back", NodeCore::retry_quarantined),
             ("changes that waited", NodeCore::continue_projection),
             ("events that are told again", NodeCore::tell_events_again),
@@ -64,7 +77,12 @@ impl NodeCore {
         let expiry = self.projector.notices_due_at(now.wall);
         let expiry = expiry.map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
         let has_work = self.projector.has_work() || self.backlog.retold_to.is_some();
-        let due = expiry.into_iter().chain(has_work.then_some(now.mono)).min()?;
+        let due = expiry
+            .into_iter()
+            .chain(has_work.then_some(now.mono))
+            .chain(self.forgetting_due())
+            .chain(self.pruning_due())
+            .min()?;
         Some(self.backlog.rests_until.map_or(due, |until| due.max(until)))
     }
 

@@ -157,6 +157,7 @@ impl NodeCore {
         let mut core =
             NodeCore::new(me, replica, projector, NodeDisk::new((store, fence), unnoted, now.wall, wait), metrics);
         core.use_sealing(config.sealing)?;
+        core.restore_erasures(now)?;
         Ok((core, store_id))
     }
 }

@@ -43,6 +43,8 @@ struct Publication {
     kept: Vec<String>,
     /// They are of the record's parts, or of what it supersedes: the answer is about the record, and waits for them.
     is_secondary: bool,
+    /// The answer, if they are statements: these get no position.
+    receipt: Option<Receipt>,
 }
 
 impl Calls {
@@ -81,6 +83,8 @@ pub(super) enum Outcome {
     Writes(Writes),
     /// It was so already, but some of its parts were not stored.
     Parts(Receipt, Writes),
+    /// Statements are written.
+    Statements(Receipt, Vec<Vec<u8>>),
     /// It was so already.
     Nothing(Receipt),
 }
@@ -158,7 +162,12 @@ impl NodeCore {
                 kept: publication.kept,
                 without_key: self.without_key(&log, (!stored.is_new).then_some(stored.record)),
             })),
-            None => Some(Err(LocalError::NoEffect)),
+            None => Some(
+                publication
+                    .receipt
+                    .map(|receipt| Receipt { log, seq: first, changed: true, ..receipt })
+                    .ok_or(LocalError::NoEffect),
+            ),
         };
         self.calls.one_less(publication.call, publication.index, result);
     }
@@ -205,6 +214,20 @@ impl NodeCore {
                 let published = self.ask_to_sign(now, (call, index), record, writes, effects);
                 published.map(|()| self.calls.answer(call, index, Ok(receipt)))
             }
+            Ok(Outcome::Statements(receipt, changes)) => {
+                self.calls.touched.insert(record);
+                self.calls.next_token += 1;
+                let (token, receipt) = (self.calls.next_token, Some(receipt));
+                self.calls
+                    .publications
+                    .insert(token, Publication { call, index, kept: Vec::new(), is_secondary: false, receipt });
+                self.replica.handle(
+                    now,
+                    Input::Publish { token, readers: None, class: Class::Priority, changes },
+                    effects,
+                );
+                Ok(())
+            }
             Ok(Outcome::Nothing(receipt)) => {
                 self.calls.answer(call, index, Ok(receipt));
                 Ok(())
@@ -247,10 +270,21 @@ impl NodeCore {
             }
             self.calls.next_token += 1;
             let token = self.calls.next_token;
-            self.calls.publications.insert(token, Publication { call, index, kept, is_secondary });
+            self.calls.publications.insert(token, Publication { call, index, kept, is_secondary, receipt: None });
             self.replica.handle(now, Input::Publish { token, readers, class, changes }, effects);
         }
         Ok(())
+    }
+
+    /// Has statements signed in the next round. Nobody waits for them: if they are refused, they are found to be due again.
+    pub(super) fn sign_later(&mut self, changes: Vec<Vec<u8>>) {
+        // Tokens of callers begin at 1.
+        self.recalled.extend((!changes.is_empty()).then_some(Input::Publish {
+            token: 0,
+            readers: None,
+            class: Class::Priority,
+            changes,
+        }));
     }
 
     /// A change as bytes. Stamps never go back: after the clock ran ahead and was set right, the change says itself when
@@ -283,6 +317,9 @@ impl NodeCore {
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let terms = &self.calls.pending.get(&call).ok_or(LocalError::Unknown(record))?.terms;
         if let LocalOp::Create { .. } | LocalOp::Follow { .. } = op {
+            if self.backlog.erasing.own.contains(&record) {
+                return Err(LocalError::Erased(record));
+            }
             let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
             let view =
                 if id.is_some() { self.projector.views.view(snapshot, record).map_err(unreadable)? } else { None };
@@ -303,6 +340,9 @@ impl NodeCore {
         let shown = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = shown else { return Err(LocalError::Unknown(record)) };
         terms.check(&view)?;
+        if let LocalOp::Erase { reason, .. } = &op {
+            return self.erase(snapshot, &view, reason);
+        }
         if let (LocalOp::Readdress { order, .. }, Some(alert)) = (&op, view.as_alert()) {
             return self.readdress(now, snapshot, (&loaded, alert), order.clone());
         }

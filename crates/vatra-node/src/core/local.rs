@@ -72,6 +72,8 @@ pub enum LocalOp {
     Number { record: RecordId, serial: String },
     /// A new alert for other readers takes the place of this one.
     Readdress { record: RecordId, order: Readdress },
+    /// The record's contents are dropped everywhere.
+    Erase { record: RecordId, reason: String },
 }
 
 /// What an operation writes.
@@ -142,6 +144,14 @@ pub enum LocalError {
         /// Who asked.
         member: MemberCode,
     },
+    /// This member has erased the record.
+    #[error("record {0} was erased and cannot be made again")]
+    Erased(RecordId),
+    /// Each node remembers each erased change until it is pruned.
+    #[error(
+        "this member has erased as many changes as nodes remember; they are forgotten after the charter's retention"
+    )]
+    TooManyErased,
     /// The alert has ended.
     #[error("the alert is {0} and takes no more changes; publish a new one that supersedes it")]
     Ended(AlertStatus),
@@ -207,6 +217,7 @@ impl LocalOp {
             | LocalOp::Respond { record, .. }
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
+            | LocalOp::Erase { record, .. }
             | LocalOp::Number { record, .. } => *record,
         }
     }
@@ -224,7 +235,7 @@ impl LocalOp {
         match self {
             LocalOp::Create { class, .. } | LocalOp::Follow { class, .. } => class.is_urgent(),
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
-            LocalOp::PatchContact { .. } | LocalOp::Number { .. } => false,
+            LocalOp::PatchContact { .. } | LocalOp::Number { .. } | LocalOp::Erase { .. } => false,
         }
     }
 

@@ -90,7 +90,7 @@ fn nothing_is_signed_past_the_fence() {
 fn a_life_that_begins_while_the_node_runs_goes_on_after_a_stop_without_a_write() {
     let mut desk = Desk::new();
     desk.round(vec![draft("one")]).expect("an answer");
-    desk.core.replica.leave_own_logs(&mut Vec::new());
+    desk.core.replica.leave_own_logs(vatra_replica::IncarnationReason::Damaged, &mut Vec::new());
     desk.round(Vec::new());
     let (incarnation, now) = (desk.core.replica.incarnation(), desk.now());
     let Desk { core, dir, .. } = desk;

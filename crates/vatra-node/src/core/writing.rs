@@ -5,7 +5,7 @@ use vatra_model::{EntryHash, LogId, Position, Seq};
 use vatra_projection::projector::{Positions, Projected};
 use vatra_projection::rows::IncarnationRow;
 use vatra_projection::strays::{headers, signed_header, stray_bytes};
-use vatra_replica::{Batch, Effect, Input, Now};
+use vatra_replica::{Batch, Effect, IncarnationReason, Input, Now};
 use vatra_store::Health;
 
 use super::boot::restore_logs;
@@ -40,6 +40,9 @@ impl NodeCore {
                     let boot = self.projector.incarnation.boot;
                     self.disk.begin_incarnation(IncarnationRow { number, opened, boot }, now.wall);
                 }
+                if batch.forgotten.is_some() {
+                    self.statements_stored(now);
+                }
                 self.outputs.push(Output::Stored(batch));
             }
             self.tell_replica(now, input, &mut follow_up);
@@ -53,11 +56,14 @@ impl NodeCore {
     /// The replica hears what became of its batch.
     fn tell_replica(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         let must_leave_log = matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_leave_log;
+        if matches!(&input, Input::PersistFailed { .. }) {
+            self.replica.restore_forgotten(self.views().origins.forgotten(), effects);
+        }
         self.replica.handle(now, input, effects);
         if must_leave_log {
             self.backlog.must_leave_log = false;
             tracing::error!("rows of this node's own logs are damaged: it goes on in new ones");
-            self.replica.leave_own_logs(effects);
+            self.replica.leave_own_logs(IncarnationReason::Damaged, effects);
         }
     }
 
@@ -144,9 +150,9 @@ impl NodeCore {
         if projected.takes_back() {
             self.projector.views.forget_items();
         }
-        let Projected { noted, hidden, events, state, positions, .. } = projected;
+        let Projected { noted, hidden, pruned, events, state, positions, .. } = projected;
         let is_rewritten = events.iter().any(|event| event.event_type.is_retraction());
-        self.outputs.push(Output::Readers(ReaderNews { noted, hidden, events, is_rewritten, state }));
+        self.outputs.push(Output::Readers(ReaderNews { noted, hidden, pruned, events, is_rewritten, state }));
         positions
     }
 

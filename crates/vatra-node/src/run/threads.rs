@@ -8,7 +8,6 @@ use anyhow::Context;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vatra_mesh::{Mesh, MeshEvents};
-use vatra_model::certificate::NodeCertificate;
 
 use crate::health::metrics::Metrics;
 use crate::site::tell_of_claims;
@@ -52,8 +51,9 @@ pub(super) fn start_threads(
     origin_rate: &OriginRate,
     driver: Driver,
     faults: &watch::Sender<Option<&'static str>>,
-    me: &NodeCertificate,
+    config: &crate::config::NodeConfig,
 ) -> anyhow::Result<(Vec<JoinHandle<()>>, JoinSet<()>)> {
+    let me = config.certificate.certificate();
     let ingest = || {
         let (mailbox, trust) = (shared.mailbox.clone(), shared.trust.clone());
         Ingest::new(mailbox, trust, shared.links.clone(), shared.metrics.clone(), origin_rate.clone())
@@ -95,6 +95,10 @@ pub(super) fn start_threads(
     ];
     let (scrub, stored) = (shared.scrub.clone(), reader.clone());
     threads.push(spawn(alarm("vatra-scrub", false), move || scrub.run(&stored))?);
+    if reader.engine() == vatra_store::EngineKind::Redb {
+        let (scrub, stored, dir) = (shared.scrub.clone(), reader.clone(), config.store.path.clone());
+        threads.push(spawn(alarm("vatra-compact", false), move || scrub.keep_compact(&stored, &dir))?);
+    }
     for _ in 0..ANSWER_THREADS {
         let (answerer, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
         threads.push(spawn(alarm("vatra-answer", false), move || answerer.run_answers(&serve_queue, &reader))?);

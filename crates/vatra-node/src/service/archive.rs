@@ -34,7 +34,7 @@ impl Archive for Inner {
         let order = |listed: &Listed| if newest_first { !listed.added.0 } else { listed.added.0 };
         let (mut found, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-        for row in listing.all().iter().filter(|row| row.summary.record_kind == kind && row.lowest_tlp <= clearance) {
+        for row in listing.all().filter(|row| row.summary.record_kind == kind && row.lowest_tlp <= clearance) {
             let listed = Listed {
                 record: row.record,
                 added: row.added,
@@ -87,7 +87,18 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
         .into_iter()
         .map(|position| snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone")));
     let rows = rows.collect::<anyhow::Result<Vec<StreamRow>>>()?;
-    let Some(first) = rows.first() else { return Ok(None) };
+    let Some(first) = rows.first() else {
+        let history = History {
+            created: listed.added,
+            modified: listed.added,
+            revisions: vec![WallMs(listed.added.0.div_ceil(1_000) * 1_000)],
+            ..History::default()
+        };
+        return Ok(Some(Published {
+            view: tombstone(listed, clearance, AlertStatus::Cancelled, "Erased by its owner")?,
+            history,
+        }));
+    };
     let issued = view.as_ref().and_then(View::as_alert).map_or(first.received, |alert| alert.issued_at);
     let mut history = History {
         created: issued.min(first.received),

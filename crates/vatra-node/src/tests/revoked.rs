@@ -26,6 +26,7 @@ fn revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> Charter {
         members: vec![member],
         revocations,
         groups: Default::default(),
+        retention: None,
     };
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
     signed.sign(&root);

@@ -132,6 +132,7 @@ impl DriverHandle {
             listing.note(record, position, at, summary);
         }
         news.hidden.iter().for_each(|record| listing.hide(record));
+        news.pruned.iter().for_each(|record| listing.remove(record));
         drop(listing);
         let last = news.events.last().map(|event| event.position);
         self.recent.add(news.events);

@@ -4,9 +4,11 @@
 //! start. What is found is counted in the status, and the driver has damaged entries fetched again. All else follows from
 //! entries: if any of that is damaged, the node makes its store anew.
 
+use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
 /// Rows and bytes that are looked at in one go.
@@ -17,6 +19,11 @@ const REST_TIMES: u32 = 4;
 const EVERY: Duration = Duration::from_secs(6 * 3600);
 /// Time from the start to the first look.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
+
+/// Time between two looks whether the store is to be compacted.
+const COMPACT_EVERY: Duration = Duration::from_secs(5);
+/// After compacting it rests so many times as long as that took, however much is erased meanwhile.
+const COMPACT_REST_TIMES: u32 = 20;
 
 /// Tells the thread that looks to end.
 #[derive(Debug, Default)]
@@ -35,6 +42,34 @@ impl Scrub {
             let Some((rows, damaged)) = self.pass(reader) else { return };
             tracing::debug!(rows, damaged, took = ?started.elapsed(), "looked through the store");
             self.rest(EVERY);
+        }
+    }
+
+    /// Compacts the store in a directory after an erasure, and when a fifth of it was pruned; until closed.
+    pub(crate) fn keep_compact(&self, reader: &Reader, dir: &Path) {
+        let (mut rest, mut before) = (COMPACT_EVERY, 0);
+        while !self.rest(rest) {
+            let dropped = garbage(reader).unwrap_or(0);
+            // Not in the middle of pruning.
+            let is_due =
+                dropped > 0 && dropped == before && reader.counts().is_ok_and(|counts| dropped > counts.changes / 4);
+            (rest, before) = (COMPACT_EVERY, dropped);
+            if !is_due {
+                continue;
+            }
+            let (started, bytes) = (Instant::now(), reader.disk_bytes());
+            let compacted = crate::upkeep::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
+            rest += started.elapsed() * COMPACT_REST_TIMES;
+            match compacted {
+                Ok(()) => tracing::info!(before = bytes, after = reader.disk_bytes(), "the store was compacted"),
+                Err(error) => {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "the store was not compacted: free pages keep what was erased"
+                    );
+                    rest += Duration::from_secs(600);
+                }
+            }
         }
     }
 

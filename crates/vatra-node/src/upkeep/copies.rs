@@ -22,8 +22,8 @@ use vatra_projection::rows::present_incarnation;
 use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, hand_over, inherit_owner};
 
 use self::files::{FileSum, beside, copy_store, exchange, leave, named, remove_dir, sync, sync_parent};
-pub(crate) use self::repair::earlier_repair;
 pub use self::repair::{Owner, Repaired, rebuild, repair};
+pub(crate) use self::repair::{check_space, earlier_repair};
 use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, read_file};
 use crate::core::boot::{self, restore_logs};
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
+use vatra_model::forgetting::{Dropped, Forgotten};
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
 use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
@@ -49,6 +50,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     origins.apply_charter(&charter);
     let mut inspector = NodeInspector {
         origins: origins.clone(),
+        forgotten: vatra_projection::rows::stored_forgotten(&reader).unwrap_or_default(),
         charter,
         packer: Packer::new(),
         logs: BTreeMap::new(),
@@ -77,6 +79,7 @@ pub(crate) fn is_damaged_beyond_entries(config: &NodeConfig) -> bool {
 }
 
 struct LogUnderCheck {
+    dropped: Arc<Dropped>,
     public: Public,
     head: Head,
     /// The hash of `head` is that of its height: the log is not cut short by a fork.
@@ -86,6 +89,7 @@ struct LogUnderCheck {
 }
 
 struct NodeInspector<P> {
+    forgotten: Forgotten,
     origins: Arc<Origins>,
     charter: Charter,
     packer: Packer,
@@ -105,6 +109,9 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
         let of = if self.logs.contains_key(&log) { log } else { entry.header.log };
         let known = self.logs.get(&of).ok_or("its log has no readable row")?;
         let entry = entry.check(&known.public).map_err(|error| error.to_string())?;
+        if !known.dropped.excuses(&entry) {
+            return Err(vatra_model::EntryError::Erased.to_string());
+        }
         if of != log && !is_name_of(log, of, entry.hash()) {
             return Err("it is stored under a name that is neither its log's nor its own".into());
         }
@@ -113,7 +120,7 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
 
     fn check_heads(&mut self) {
         for (log, state) in &self.logs {
-            if state.seen.height < state.head.height {
+            if state.dropped.pruned.next_kept(*log, state.seen.height) < state.head.height {
                 let missing = state.head.height - state.seen.height;
                 self.wider.push(format!(
                     "log {log} should have {} entries without a gap, but the chain ends after {} ({missing} are \
@@ -162,7 +169,16 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             head.height = head.height.min(fork.place);
         }
         let is_whole = head == row.head;
-        self.logs.insert(log, LogUnderCheck { public, head, is_whole, seen: Head::EMPTY });
+        self.logs.insert(
+            log,
+            LogUnderCheck {
+                dropped: self.forgotten.of(certificate.member).clone(),
+                public,
+                head,
+                is_whole,
+                seen: Head::EMPTY,
+            },
+        );
         Ok(())
     }
 
@@ -178,8 +194,8 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             return Ok(());
         }
         let state = self.logs.get_mut(&row.log).ok_or("its log has no readable row")?;
-        if header.seq.0 == state.seen.height {
-            if header.prev != state.seen.head {
+        if header.seq.0 == state.dropped.pruned.next_kept(row.log, state.seen.height) {
+            if header.seq.0 == state.seen.height && header.prev != state.seen.head {
                 return Err("it does not follow the entry before it".into());
             }
             state.seen = Head { height: header.seq.0 + 1, head: entry.hash() };

@@ -16,6 +16,9 @@ use crate::quarantine::Reason;
 impl Projector {
     pub(super) fn project_change(&mut self, round: &mut Round<'_>, place: usize, index: u16) -> Result<()> {
         let decoded = round.entries[place].clone();
+        if decoded.is_dropped(index) || decoded.statement(index).is_some() {
+            return Ok(());
+        }
         let Ok(change) = decoded.change(index) else {
             // The entry is kept and relayed; the change has no effect, here as everywhere.
             let reason = if decoded.origin.is_sealed() { Reason::Unreadable } else { Reason::Malformed };

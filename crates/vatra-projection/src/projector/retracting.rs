@@ -364,7 +364,7 @@ fn summary_of(row: &StreamRow) -> Result<Summary> {
     Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")
 }
 
-fn retraction_of(summary: &Summary) -> EventType {
+pub(super) fn retraction_of(summary: &Summary) -> EventType {
     if summary.record_kind == RecordKind::Contact { EventType::ContactRetracted } else { EventType::AlertRetracted }
 }
 

@@ -88,6 +88,7 @@ impl Projector {
         if let Some(charter) = &round.batch.charter {
             out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
         }
+        out.commit.meta.extend(out.forgotten.as_ref().map(|forgotten| (crate::rows::FORGOTTEN, forgotten.encode())));
         if let Some((incarnation, opened, why)) = round.batch.incarnation {
             let row = IncarnationRow { number: incarnation, opened, boot: self.incarnation.boot };
             out.commit.meta.push((MetaKey::INCARNATION, codec::encode(&row)));

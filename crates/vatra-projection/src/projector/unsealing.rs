@@ -103,7 +103,7 @@ impl Projector {
         if seq == Seq(0) && entry.origin.node == round.me {
             self.find_key(round, entry);
         }
-        let key = [&prefix(log)[..], &seq.0.to_be_bytes(), &entry.stored.0].concat();
+        let key = closed_key(log, seq, entry.stored);
         let never_had_turn = is_put_back
             && match round.snapshot.index(&key) {
                 Err(ReadError::Damaged(_)) => true,
@@ -209,4 +209,9 @@ fn prefix(log: LogId) -> Vec<u8> {
 fn parse(key: &[u8]) -> Option<(Seq, LogId)> {
     let (rest, stored) = key.split_last_chunk()?;
     Some((Seq(u64::from_be_bytes(*rest.last_chunk()?)), LogId(*stored)))
+}
+
+/// The key of the row of an entry that has not had its turn.
+pub(super) fn closed_key(log: LogId, seq: Seq, stored: LogId) -> Vec<u8> {
+    [&prefix(log)[..], &seq.0.to_be_bytes(), &stored.0].concat()
 }

@@ -49,6 +49,8 @@ pub(crate) struct Repair {
 struct DamagedEntry {
     /// The hash of what belongs here, once it is known.
     expected: Option<EntryHash>,
+    /// The entry that named that hash is pruned: whatever its origin signed for the place will do.
+    is_unchained: bool,
     /// What came for it before that was known.
     candidate: Option<Arc<CheckedEntry>>,
     /// Who has said that it does not hold it, since the last time that all were asked; whether its height told
@@ -148,6 +150,7 @@ impl Repair {
         let damaged = self.damaged_entries.get_mut(&(header.log, header.seq.0))?;
         match damaged.expected {
             Some(expected) if expected == entry.hash() => {}
+            None if damaged.is_unchained => {}
             None if damaged.request.is_some() => {
                 damaged.candidate = Some(entry.clone());
                 return Some(Vec::new());
@@ -232,7 +235,7 @@ impl Fetcher<'_> {
     ) {
         let Some(below) = from.checked_sub(1) else { return };
         let Some(damaged) = self.fetch.repair.damaged_entries.get_mut(&(log, below)) else { return };
-        if damaged.expected.is_some() {
+        if damaged.expected.is_some() || damaged.is_unchained {
             return;
         }
         match headers.first().and_then(|signed| signed.header().ok()) {
@@ -298,7 +301,8 @@ impl Fetcher<'_> {
             self.fetch.repair.damaged_entries[&(log, top)].expected.or_else(|| self.expected_by_log(&log, top));
         let damaged = self.fetch.repair.damaged_entries.get_mut(&(log, top)).expect("one of the holes");
         damaged.expected = expected;
-        if expected.is_none() {
+        damaged.is_unchained = self.logs.get(&log).is_some_and(|state| state.is_pruned(top.saturating_add(1)));
+        if expected.is_none() && !damaged.is_unchained {
             effects.push(Effect::Recall { log, from: top.saturating_add(1), count_max: 1, stray: None });
             return false;
         }

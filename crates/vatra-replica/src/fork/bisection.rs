@@ -25,16 +25,12 @@ pub(crate) struct ForkBisection {
     low: u64,
     /// Here they differ.
     high: u64,
+    /// The place that is being compared.
+    probed: u64,
     since: MonoMs,
     theirs: Option<SignedHeader>,
     /// Both headers at `high`, once they are known.
     found: Option<(SignedHeader, SignedHeader)>,
-}
-
-impl ForkBisection {
-    fn middle(&self) -> u64 {
-        self.low + (self.high - self.low) / 2
-    }
 }
 
 fn bisections_of(bisections: &ForkBisections, log: LogId) -> impl Iterator<Item = (&(LogId, NodeKey), &ForkBisection)> {
@@ -49,7 +45,7 @@ impl Forks {
 
     /// The peers whose header at a place of a log is to be compared with ours.
     pub(super) fn compared_with(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
-        let at_place = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.middle() == seq;
+        let at_place = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;
         bisections_of(&self.bisections, log).filter(at_place).map(|((_, peer), _)| *peer).collect()
     }
 
@@ -74,7 +70,7 @@ impl ForkExchange<'_> {
         {
             return;
         }
-        let bisection = ForkBisection { low: 0, high, since: now.mono, theirs: None, found: None };
+        let bisection = ForkBisection { low: 0, high, probed: 0, since: now.mono, theirs: None, found: None };
         self.forks.bisections.insert((log, peer), bisection);
         self.probe((log, peer), effects);
     }
@@ -82,7 +78,12 @@ impl ForkExchange<'_> {
     fn probe(&mut self, (log, peer): (LogId, NodeKey), effects: &mut Vec<Effect>) {
         let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else { return };
         bisection.theirs = None;
-        let seq = bisection.middle();
+        let (low, high) = (bisection.low, bisection.high);
+        // Nobody has the header of a pruned entry.
+        let kept =
+            [low + (high - low) / 2, low].map(|seq| self.logs.get(&log).map_or(seq, |state| state.next_kept(seq)));
+        let seq = kept.into_iter().find(|seq| *seq < high).unwrap_or(high);
+        (bisection.low, bisection.probed) = (kept[1].min(high), seq);
         effects.push(Effect::Send { peer, message: Message::Probe { log, seq } });
     }
 
@@ -93,7 +94,7 @@ impl ForkExchange<'_> {
         (log, seq): (LogId, u64),
         header: Option<SignedHeader>,
     ) -> Result<(), Reject> {
-        let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)).filter(|bisection| bisection.middle() == seq)
+        let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)).filter(|bisection| bisection.probed == seq)
         else {
             return Ok(());
         };

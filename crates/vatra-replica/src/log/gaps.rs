@@ -8,6 +8,10 @@ impl LogState {
         let from = from.max(self.accepted.height).min(to);
         let after_held = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
         let next_held = move |from| self.ahead.range(from..).next().map_or(to, |(seq, _)| to.min(*seq));
-        std::iter::once(from).chain(after_held).map(move |from| (from, next_held(from))).filter(|(from, to)| from < to)
+        std::iter::once(from)
+            .chain(after_held)
+            .map(move |from| (from, next_held(from)))
+            .filter(|(from, to)| from < to)
+            .flat_map(|gap| self.dropped.pruned.kept(self.checked.id, gap))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
-use vatra_model::{CheckedEntry, EntryHash, ForkProof, Head, LogId, MemberCode};
+use vatra_model::{CheckedEntry, EntryError, EntryHash, ForkProof, Head, LogId, MemberCode};
 
 use super::{Ahead, AheadRow, Fork, LogState, Logs};
 use crate::input::Reject;
@@ -42,7 +42,10 @@ impl Logs {
         if is_observers || !state.covers(seq, entry.hash()) {
             return Err(Reject::NotEntitled { log, seq });
         }
-        let (height, count) = (state.accepted.height, state.ahead.len());
+        if !state.dropped.excuses(entry) {
+            return Err(Reject::Entry { log, seq, source: EntryError::Erased });
+        }
+        let (height, count) = (state.next_kept(state.accepted.height), state.ahead.len());
         // Looked at now and then, as it takes a look at all logs.
         if seq > height && count >= AHEAD_FREE_MAX && count % AHEAD_LOOK_EVERY == 0 && !state.ahead.contains_key(&seq) {
             let member = state.member();
@@ -103,6 +106,9 @@ impl LogState {
         {
             return fork.offer(entry);
         }
+        if self.is_pruned(seq) {
+            return Ok(Accepted::Duplicate);
+        }
         if self.is_taken(seq) {
             return Ok(Accepted::Doubtful);
         }
@@ -117,8 +123,8 @@ impl LogState {
         if let Some(held) = self.ahead.get(&seq) {
             return Ok(if held.hash == hash { Accepted::Duplicate } else { Accepted::Doubtful });
         }
-        if seq == self.accepted.height {
-            if header.prev != self.accepted.head {
+        if seq == self.next_kept(self.accepted.height) {
+            if !self.follows(seq, header.prev) {
                 return Ok(Accepted::Doubtful);
             }
             self.append(seq, hash);
@@ -143,6 +149,11 @@ impl LogState {
         Some((fork.place, Some(fork.stranger(trunk)?)))
     }
 
+    /// Whether the next entry goes on from the contiguous part. After pruned ones its signature alone vouches for it.
+    fn follows(&self, seq: u64, prev: EntryHash) -> bool {
+        prev == self.accepted.head || seq.checked_sub(1).is_some_and(|before| self.is_pruned(before))
+    }
+
     fn append(&mut self, seq: u64, hash: EntryHash) {
         self.accepted = Head { height: seq + 1, head: hash };
         self.recent.push_back((seq, hash));
@@ -154,14 +165,15 @@ impl LogState {
     /// Moves entries from beyond the gap into the contiguous part as far as they chain, up to the fork.
     pub(super) fn close_gap(&mut self) {
         let end = self.end();
-        while self.accepted.height < end
-            && let Some(next) = self.ahead.get(&self.accepted.height)
+        while let seq = self.next_kept(self.accepted.height)
+            && seq < end
+            && let Some(next) = self.ahead.get(&seq)
         {
-            if next.prev != self.accepted.head {
-                self.broken = Some(self.accepted.height);
+            if !self.follows(seq, next.prev) {
+                self.broken = Some(seq);
                 return;
             }
-            let (seq, hash, is_durable) = (self.accepted.height, next.hash, next.durable);
+            let (hash, is_durable) = (next.hash, next.durable);
             self.append(seq, hash);
             self.ahead.remove(&seq);
             if is_durable {

@@ -87,7 +87,7 @@ impl Replica {
     }
 
     /// What peers said of a log past a place does not count any more.
-    fn forget_past(&mut self, log: &LogId, place: u64) {
+    pub(super) fn forget_past(&mut self, log: &LogId, place: u64) {
         self.fetch.log_changed(*log);
         for (_, peer) in self.peers.iter_mut() {
             peer.heights.lower(log, place);

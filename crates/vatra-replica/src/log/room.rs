@@ -40,7 +40,7 @@ impl Logs {
             self.logs.retain(|_, state| !state.is_void_for_good());
         }
         self.touched.insert(checked.id);
-        self.logs.insert(checked.id, LogState::new(checked, Head::EMPTY, true));
+        self.logs.insert(checked.id, LogState::new(checked, Head::EMPTY, true, &self.forgotten));
         Ok(())
     }
 

@@ -65,7 +65,7 @@ fn chain(count: u64, words: &str) -> Vec<CheckedEntry> {
 }
 
 fn empty() -> LogState {
-    LogState::new(checked_log(), Head::EMPTY, true)
+    LogState::new(checked_log(), Head::EMPTY, true, &Forgotten::default())
 }
 
 fn offered(state: &mut LogState, chain: &[CheckedEntry], seqs: &[usize]) {

@@ -24,6 +24,12 @@ impl Peers {
         }
     }
 
+    /// The heights of the last frontier that each linked peer told.
+    pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
+        let heard = self.greeted().filter_map(|(key, _)| Some((*key, &self.memory.get(key)?.heard.as_ref()?.frontier)));
+        heard.map(|(key, frontier)| (key, frontier.0.iter().map(|(log, head)| (*log, head.height)).collect())).collect()
+    }
+
     /// Both hold the same.
     pub(super) fn agree(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
         let snapshot = self.memory.snapshot(frontier);

@@ -23,6 +23,8 @@ pub(crate) struct Outgoing {
     shown_at: Option<MonoMs>,
     /// When it was last asked for its frontier.
     pub(super) frontier_asked: Option<MonoMs>,
+    /// Entries with statements that went ahead of answers.
+    pub(crate) statements: BTreeSet<(LogId, u64)>,
 }
 
 impl Outgoing {

@@ -2,7 +2,7 @@
 
 use vatra_model::NodeKey;
 use vatra_model::limits::ENTRY_BYTES_MAX;
-use vatra_model::wire::{Message, Want};
+use vatra_model::wire::{Message, Want, WantClasses};
 
 use super::{BUDGET_MAX, BUDGET_MIN};
 use crate::input::{Effect, Event, Now, Reject};
@@ -12,7 +12,29 @@ use crate::replica::Replica;
 /// A peer that asked within this time counts as one that shares our answers, in milliseconds.
 const ASKING_MS: u64 = 10_000;
 
+/// Statements that go ahead of one answer.
+const STATEMENTS_AHEAD_MAX: usize = 4;
+
 impl Replica {
+    /// Gives a peer the statements without which it would refuse what it asks for, once on each link.
+    fn serve_statements(&mut self, key: NodeKey, want: &Want, effects: &mut Vec<Effect>) {
+        let (Some(state), Some(peer)) = (self.logs.get(&want.log), self.peers.get_mut(&key)) else { return };
+        let needed = state.dropped.needed_for(want.log, want.from, want.to).map(|by| (by.log, by.seq.0));
+        let lacks =
+            |(log, seq): &(_, u64)| peer.heights.of(log) <= *seq && peer.outgoing.statements.insert((*log, *seq));
+        for (log, from) in needed.filter(lacks).take(STATEMENTS_AHEAD_MAX) {
+            let want = Want {
+                request: u32::MAX,
+                log,
+                from,
+                to: from.saturating_add(1),
+                classes: WantClasses::Urgent,
+                budget: BUDGET_MAX,
+            };
+            effects.push(Effect::Serve { peer: key, want });
+        }
+    }
+
     /// Owes a peer what it wants, as far as it is durable here and the peer's share of our answers goes. Past
     /// that it is told at once that there is more, and asks again later.
     pub(super) fn serve(
@@ -34,7 +56,10 @@ impl Replica {
         let memory = &mut self.peers.memory;
         let asking = memory.asking(now.mono, ASKING_MS);
         match memory.allowance(peer, now.mono).admit_answer(now.mono, worth, asking) {
-            Ok(()) => effects.push(Effect::Serve { peer, want }),
+            Ok(()) => {
+                self.serve_statements(peer, &want, effects);
+                effects.push(Effect::Serve { peer, want });
+            }
             Err(reject) => {
                 let message = Message::Done { request: want.request, more: true };
                 effects.push(Effect::Send { peer, message });

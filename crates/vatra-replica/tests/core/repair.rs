@@ -213,7 +213,7 @@ fn a_log_whose_end_cannot_be_told_is_left_before_anything_more_is_signed() {
     node.publish(Class::Routine, 1);
     node.writes_fail = false;
     let mut effects = Vec::new();
-    node.replica.leave_own_logs(&mut effects);
+    node.replica.leave_own_logs(vatra_replica::IncarnationReason::Damaged, &mut effects);
     assert!(
         events(&effects)
             .iter()

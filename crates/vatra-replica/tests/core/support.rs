@@ -95,6 +95,7 @@ pub(crate) fn charter(members: u8) -> Charter {
         members: (0..members).map(|index| listed(index, MemberRole::Member)).collect(),
         revocations: vec![],
         groups: Default::default(),
+        retention: None,
     };
     Charter::found(signed(epoch, members)).expect("all have signed")
 }
@@ -128,6 +129,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         members: (0..3).map(|index| listed(index, role(index))).collect(),
         revocations: vec![],
         groups: Default::default(),
+        retention: None,
     };
     let before = Charter::found(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);

@@ -49,6 +49,8 @@ struct Inner {
     writer: Mutex<Writer>,
     /// The file that the engine takes in, or that waits for its turn. Held while the engine takes rows in.
     merging: Mutex<JournalFile>,
+    /// Held by whoever has the files change places, so that nobody waits for `merging` with `writer` in hand.
+    turn: Mutex<()>,
     recent: Mutex<Recent>,
     /// Shut after a failure of a file, as the engine's own is after one of it.
     gate: Gate,
@@ -103,6 +105,7 @@ impl JournaledEngine {
             merging: Mutex::new(merging),
             recent: Mutex::new(Recent { rows, generation: 0 }),
             gate: Gate::default(),
+            turn: Mutex::default(),
             signal: Mutex::default(),
             signalled: Condvar::new(),
         });
@@ -205,6 +208,7 @@ impl Inner {
             }
             *signal = Signal::default();
             drop(signal);
+            let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(error) = self.merge_one_file() {
                 tracing::error!(%error, "the engine cannot take in the store's journal");
             }
@@ -262,6 +266,16 @@ impl Engine for JournaledEngine {
                 return Ok(Box::new(MemtableSnapshot { below, rows: recent.rows.clone() }));
             }
         }
+    }
+
+    fn compact(&self) -> Result<(), EngineError> {
+        let turn = self.inner.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        for _ in NAMES {
+            self.inner.merge_one_file()?;
+            self.inner.merging().wipe().map_err(from_io)?;
+        }
+        drop(turn);
+        self.inner.below.compact()
     }
 
     fn health(&self) -> Health {

@@ -9,6 +9,7 @@
 //! a commit writes anew whatever it refers to, but for what an earlier flush has made durable, and opening for
 //! writing first writes the header that was read and waits until it is durable.
 
+mod compaction;
 mod handle;
 mod overlay;
 
@@ -41,8 +42,9 @@ pub(crate) struct RedbEngine {
     shared: Arc<RedbFile>,
     path: Option<PathBuf>,
     gate: Gate,
-    /// Held by the one commit at work.
-    writer: Mutex<()>,
+    /// Held by the one commit at work. While the file is compacted, it has the commits that the copy lacks.
+    writer: Mutex<Option<Vec<Batch>>>,
+    cache_bytes: usize,
 }
 
 type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
@@ -71,7 +73,8 @@ impl RedbEngine {
                 Access::Read => database.create_with_backend(Overlay::new(FileBackend::new(File::open(&file)?)?)?),
             }
         };
-        RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))
+        compaction::remove_copy(path);
+        Ok(RedbEngine { cache_bytes, ..RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))? })
     }
 
     /// Opens a database by any means; tests bring a disk that fails.
@@ -88,7 +91,7 @@ impl RedbEngine {
             tracing::error!(%error, "the store was opened for reading only; it takes writes when its disk does");
             Ok(shared)
         })?;
-        Ok(RedbEngine { shared: Arc::new(shared), path, gate, writer: Mutex::default() })
+        Ok(RedbEngine { shared: Arc::new(shared), path, gate, writer: Mutex::default(), cache_bytes: 0 })
     }
 
     /// One try; on failure the handle is dead afterwards.
@@ -107,9 +110,10 @@ impl RedbEngine {
 
 impl Engine for RedbEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         self.gate.admit().map_err(EngineError::ReadOnly)?;
         let Err(error) = self.attempt(batch) else {
+            compaction::note_commit(&mut writer, batch);
             if self.gate.open() {
                 tracing::info!("the store takes writes again");
             }
@@ -134,12 +138,17 @@ impl Engine for RedbEngine {
                 tables: Default::default(),
                 shared: Arc::clone(&self.shared),
                 generation: handle.generation,
+                _reader: handle.readers.clone(),
             })),
             Err(error) => {
                 self.shared.mark_dead(handle.generation);
                 Err(error)
             }
         }
+    }
+
+    fn compact(&self) -> Result<(), EngineError> {
+        self.path.as_deref().map_or(Ok(()), |path| self.rewrite(path))
     }
 
     fn health(&self) -> Health {
@@ -168,6 +177,7 @@ struct RedbSnapshot {
     tables: [OnceLock<Table>; Space::COUNT],
     shared: Arc<RedbFile>,
     generation: u64,
+    _reader: Arc<()>,
 }
 
 impl RedbSnapshot {

@@ -33,13 +33,22 @@ impl Snapshot {
             }
             if beyond.len() < PAGE_DAMAGED_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        let mut last = whole;
+        let mut last = whole.max(self.thinned_to()?);
         for position in beyond.into_iter().rev() {
             if position.0 == last.0 + 1 {
                 last = position;
             }
         }
         Ok(last)
+    }
+
+    /// Up to where rows may have been deleted.
+    pub(crate) fn thinned_to(&self) -> Result<Position, ReadError> {
+        match self.meta(crate::MetaKey::THINNED_TO) {
+            // It is noted, and the store is made anew.
+            Err(ReadError::Damaged(_)) => Ok(Position(0)),
+            row => Ok(row?.as_deref().and_then(parse_position_key).unwrap_or_default()),
+        }
     }
 
     /// The change stored at a position.

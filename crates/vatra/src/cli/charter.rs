@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_model::charter::{CharterMember, MemberRole, Revocation};
+use vatra_model::charter::{CharterMember, MemberRole, Retention, Revocation};
 use vatra_model::{Audience, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::keys::write_new;
 use vatra_node::config::read_charter;
@@ -17,6 +17,7 @@ use super::exit::{Exit, usage};
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
+use crate::founding::charter_changes::retention;
 use crate::founding::{
     CharterDraft, MemberKeys, PublicMember, charter_of, fingerprint_of, install_charter, is_draft, is_request,
     note_signature, revoked,
@@ -43,6 +44,16 @@ pub(crate) enum CharterCommand {
         /// Its members; without any the group is removed.
         #[arg(value_name = "MEMBER", value_delimiter = ',')]
         members: Vec<MemberCode>,
+    },
+    /// Say in a draft after what time ended and expired alerts are pruned.
+    Retention {
+        /// Draft file.
+        draft: PathBuf,
+        /// The time, as 400d; without one they are kept for ever.
+        time: Option<humantime::Duration>,
+        /// Members that are gone: pruning does not wait until they hold an alert.
+        #[arg(long, value_name = "MEMBER", value_delimiter = ',', requires = "time")]
+        waive: Vec<MemberCode>,
     },
     /// Revoke a node's key in a draft; a running node says how far its logs stay valid.
     Revoke(revoke::RevokeArgs),
@@ -135,6 +146,15 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
             let mut draft = CharterDraft::read(&path)?;
             let members = (!members.is_empty()).then(|| Audience::try_from(members)).transpose()?;
             draft.set_group(name.trim_start_matches('@'), members)?;
+            draft.replace(&path)?;
+            print_draft(&draft, out)
+        }
+        CharterCommand::Retention { draft: path, time, mut waive } => {
+            let mut draft = CharterDraft::read(&path)?;
+            waive.sort_unstable();
+            draft.set_retention(
+                time.map(|time| Retention { seconds: time.as_secs().try_into().unwrap_or(u32::MAX), waived: waive }),
+            )?;
             draft.replace(&path)?;
             print_draft(&draft, out)
         }
@@ -272,7 +292,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
             "members": members_json(&current.members), "revoked": revoked_json(&charter.revocations()),
-            "groups": current.groups,
+            "groups": current.groups, "retention": current.retention,
         }))?;
         return Ok(Exit::Done);
     }
@@ -281,6 +301,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     for (name, members) in &current.groups {
         out.line(&format!("group @{name}: {members}"))?;
     }
+    out.line(&retention(current))?;
     print_members(&current.members, out)?;
     print_revoked(&charter.revocations(), out)?;
     Ok(Exit::Done)

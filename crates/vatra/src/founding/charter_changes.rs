@@ -36,6 +36,7 @@ pub(crate) fn changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Ve
             .filter(|name| !after.groups.contains_key(*name))
             .map(|name| format!("the group @{name} ends")),
     );
+    changes.extend((before.retention != after.retention).then(|| retention(after)));
     changes.extend(after.revocations.iter().map(revoked));
     changes
 }
@@ -78,4 +79,15 @@ pub(crate) fn revoked(revocation: &Revocation) -> String {
     };
     let by = revocation.only_of.map_or_else(String::new, |member| format!(" by {member} itself"));
     format!("{whose} is revoked{by}: {valid}")
+}
+
+/// How long old alerts are kept.
+pub(crate) fn retention(epoch: &CharterEpoch) -> String {
+    let Some(retention) = &epoch.retention else { return "ended and expired alerts are kept for ever".to_owned() };
+    let time = match retention.seconds {
+        seconds if seconds % 86_400 == 0 => format!("{}d", seconds / 86_400),
+        seconds => humantime::format_duration(std::time::Duration::from_secs(seconds.into())).to_string(),
+    };
+    let waived = String::from_iter(retention.waived.iter().map(|member| format!("; nobody waits for {member}")));
+    format!("ended and expired alerts are deleted everywhere after {time}{waived}")
 }

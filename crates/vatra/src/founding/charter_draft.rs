@@ -11,7 +11,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, REVOCATIONS_MAX, Revocation, SignedEpoch,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, REVOCATIONS_MAX, Retention, Revocation,
+    SignedEpoch,
 };
 use vatra_model::{Audience, EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
 use vatra_node::config::keys::write_new;
@@ -32,6 +33,7 @@ pub(crate) struct CharterDraft {
     /// New ones, by key and member; what earlier epochs revoked stays so.
     revocations: Vec<Revocation>,
     groups: BTreeMap<String, Audience>,
+    retention: Option<Retention>,
     /// Present once somebody has signed; its epoch equals the plain fields.
     signed: Option<SignedEpoch>,
 }
@@ -62,6 +64,7 @@ struct DraftFile {
     signed: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     groups: BTreeMap<String, Audience>,
+    retention: Option<Retention>,
     #[serde(default, rename = "member")]
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
@@ -117,6 +120,7 @@ impl CharterDraft {
             members: Vec::new(),
             revocations: Vec::new(),
             groups: BTreeMap::new(),
+            retention: None,
             signed: None,
         }
     }
@@ -128,6 +132,7 @@ impl CharterDraft {
             federation: current.federation.clone(),
             members: current.members.clone(),
             groups: current.groups.clone(),
+            retention: current.retention.clone(),
             revocations: previous.own_for_epoch(),
             previous: Some(previous),
             signed: None,
@@ -164,6 +169,7 @@ impl CharterDraft {
         let count = self.members.len();
         self.members.retain(|member| member.code != code);
         anyhow::ensure!(self.members.len() < count, "{code} is not in the draft");
+        self.retention.iter_mut().for_each(|retention| retention.waived.retain(|waived| *waived != code));
         let others = |group: Audience| {
             Audience::try_from(Vec::from_iter(group.members().iter().copied().filter(|other| *other != code)))
         };
@@ -183,6 +189,13 @@ impl CharterDraft {
                 anyhow::ensure!(self.groups.remove(name).is_some(), "the draft has no group {name}; name its members")
             }
         }
+        Ok(self.epoch().check()?)
+    }
+
+    /// Says when old alerts are pruned.
+    pub(crate) fn set_retention(&mut self, retention: Option<Retention>) -> anyhow::Result<()> {
+        self.refuse_signed()?;
+        self.retention = retention;
         Ok(self.epoch().check()?)
     }
 
@@ -335,6 +348,7 @@ impl CharterDraft {
             members: self.members.clone(),
             revocations: self.revocations.clone(),
             groups: self.groups.clone(),
+            retention: self.retention.clone(),
         }
     }
 
@@ -353,6 +367,7 @@ impl CharterDraft {
             members: members?,
             revocations,
             groups: file.groups,
+            retention: file.retention,
             signed,
         };
         let number = draft.epoch_number();
@@ -374,6 +389,7 @@ impl CharterDraft {
     fn to_text(&self) -> anyhow::Result<String> {
         let file = DraftFile {
             groups: self.groups.clone(),
+            retention: self.retention.clone(),
             federation: self.federation.clone(),
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),

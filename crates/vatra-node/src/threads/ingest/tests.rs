@@ -29,6 +29,7 @@ fn ingest() -> Ingest {
         members: vec![member],
         revocations: Vec::new(),
         groups: Default::default(),
+        retention: None,
     };
     let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
     signed.sign(&root);

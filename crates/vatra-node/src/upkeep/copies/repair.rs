@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
+use vatra_model::forgetting::Forgotten;
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
@@ -20,7 +21,7 @@ use vatra_projection::incarnations::{self, Order};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_projection::packing::unpack_entry;
 use vatra_projection::projector::Projector;
-use vatra_projection::rows::{IncarnationRow, present_incarnation, stored_state};
+use vatra_projection::rows::{IncarnationRow, present_incarnation, stored_forgotten, stored_state};
 use vatra_projection::strays;
 use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
 use vatra_seal::SealingKeys;
@@ -101,6 +102,11 @@ pub(super) fn check_room(store: &Path, bytes: u64) -> anyhow::Result<()> {
          (node.toml, store.path)",
         store.display()
     );
+    check_space(beside, bytes)
+}
+
+/// Whether a copy of so many bytes leaves the node room to write.
+pub(crate) fn check_space(beside: &Path, bytes: u64) -> anyhow::Result<()> {
     let (free, needed) = (space_of(beside).unwrap_or(u64::MAX), bytes.saturating_add(SPARED_BYTES));
     ensure!(free >= needed, "{} has {free} bytes left, and another store takes {needed}: free some", beside.display());
     Ok(())
@@ -178,6 +184,7 @@ struct Survey {
     keys: SealingKeys,
     logs: BTreeMap<LogId, KnownLog>,
     forks: Vec<CheckedFork>,
+    forgotten: Forgotten,
     /// In the order in which this node stored them.
     found: Vec<Found>,
     /// Entries that cannot be read.
@@ -212,16 +219,38 @@ fn survey(store: &Store, owner: Owner<'_>, now: WallMs) -> anyhow::Result<Survey
     }
     let times = times_of_receipt(&snapshot, store.next_position());
     let mut found = Vec::new();
+    // If that row is damaged, the statements in the logs say the same.
+    let mut forgotten = stored_forgotten(old).unwrap_or_default();
     let mut lost = 0;
     for (log, known) in &mut logs {
-        lost += look_through(old, *log, known, &times, now, &mut packer, &mut found)?;
+        let (member, end) = (
+            known.checked.certificate.member,
+            charter.end_of(known.checked.certificate.member, &known.checked.certificate.key, log),
+        );
+        let is_open = known.checked.descriptor.audience == AudienceId::FEDERATION;
+        lost += look_through(old, *log, known, &times, now, &mut packer, &mut |place, entry| {
+            if is_open && end.is_none_or(|end| end.covers(place.seq, entry.hash())) {
+                forgotten.learn(member, entry);
+            }
+            found.push(place);
+        })?;
     }
     // Of a log that nothing tells of any more, no entry can be checked.
     lost = lost.max(stored.saturating_sub(found.len() as u64));
     ensure!(!found.is_empty() || lost == 0, "none of the {lost} entries can be read; the store is as it was");
     found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
     let me = owner.certificate.certificate().key;
-    Ok(Survey { charter, incarnation, me, keys: owner.keys, logs, forks: forks.into_values().collect(), found, lost })
+    Ok(Survey {
+        charter,
+        incarnation,
+        me,
+        keys: owner.keys,
+        logs,
+        forks: forks.into_values().collect(),
+        forgotten,
+        found,
+        lost,
+    })
 }
 
 /// Fills a new store with what was found in the old one.
@@ -243,6 +272,7 @@ fn fill(
         logs: logs.iter().map(|(log, known)| (*log, row(known))).collect(),
         forks: survey.forks.clone(),
         charter: Some(charter.encode()),
+        forgotten: Some(survey.forgotten.clone()),
         hlc: stored_state(old).unwrap_or_default().hlc,
         ..Batch::default()
     };
@@ -260,7 +290,9 @@ fn fill(
             if entry.stored != entry.log {
                 batch.strays.insert(checked.hash());
             }
-            batch.entries.push(Arc::new(checked));
+            batch
+                .entries
+                .push(survey.forgotten.of(logs[&entry.log].checked.certificate.member).strip(Arc::new(checked)));
         }
         projector.write(store, &batch, survey.me, received)?;
         progress(total - later.len() as u64, total);
@@ -363,7 +395,7 @@ fn look_through(
     times: &BTreeMap<(LogId, Seq), (WallMs, Position)>,
     now: WallMs,
     packer: &mut Packer,
-    found: &mut Vec<Found>,
+    found: &mut dyn FnMut(Found, &CheckedEntry),
 ) -> anyhow::Result<u64> {
     let mut lost = 0;
     let mut take = |stored: LogId, seq: Seq, bytes: &[u8]| -> Option<CheckedEntry> {
@@ -375,7 +407,7 @@ fn look_through(
         // One without a place in the stream came no earlier than it was made.
         let unlisted = (header.hlc.wall().min(now), Position(u64::MAX));
         let (received, position) = times.get(&(stored, seq)).copied().unwrap_or(unlisted);
-        found.push(Found { received, position, log, stored, seq });
+        found(Found { received, position, log, stored, seq }, &entry);
         Some(entry)
     };
     let mut from = Seq(0);

@@ -106,6 +106,17 @@ impl JournalFile {
         Ok(())
     }
 
+    /// Overwrites what earlier turns have left in a cleared file.
+    pub(super) fn wipe(&mut self) -> io::Result<()> {
+        if !self.is_clear() {
+            return Err(io::Error::other("the journal has commits that the engine lacks"));
+        }
+        // After a failure it is opened anew.
+        self.file = None;
+        self.file = Some(prepare(&self.path, 0)?);
+        Ok(())
+    }
+
     /// Takes everything out of the file, durably.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         if self.len == 0 {

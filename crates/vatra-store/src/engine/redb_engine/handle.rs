@@ -1,7 +1,7 @@
 //! The present handle of the database file: which one readers have, and when another takes its place.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use redb::{Database, ReadableDatabase};
 
@@ -39,6 +39,8 @@ pub(super) struct Handle {
     access: Access,
     /// Raised at each opening, from 1.
     pub(super) generation: u64,
+    /// Each snapshot holds a clone.
+    pub(super) readers: Arc<()>,
 }
 
 impl RedbFile {
@@ -46,7 +48,8 @@ impl RedbFile {
     pub(super) fn open(open: Opener, access: Access) -> Result<RedbFile, (Opener, EngineError)> {
         match open_database(&open, access) {
             Ok(database) => {
-                let handle = RwLock::new(Handle { database: Some(database), access, generation: 1 });
+                let handle =
+                    RwLock::new(Handle { database: Some(database), access, generation: 1, readers: Arc::default() });
                 Ok(RedbFile { open, handle, dead_generation: AtomicU64::new(0), owed: Mutex::default() })
             }
             Err(error) => Err((open, error)),
@@ -99,6 +102,23 @@ impl RedbFile {
     pub(super) fn fail(&self, handle: &Handle, inverse: Option<Batch>) {
         *self.owed() = inverse;
         self.mark_dead(handle.generation);
+    }
+
+    /// Puts a copy of the file in its place. Gives the old handle, whose snapshots work until it is dropped.
+    pub(super) fn replace(
+        &self,
+        copy: Database,
+        rename: impl FnOnce() -> Result<(), EngineError>,
+    ) -> Result<Handle, EngineError> {
+        let mut handle = self.write();
+        rename()?;
+        let next = Handle {
+            database: Some(copy),
+            access: Access::Write,
+            generation: handle.generation + 1,
+            readers: Arc::default(),
+        };
+        Ok(std::mem::replace(&mut handle, next))
     }
 
     pub(super) fn mark_dead(&self, generation: u64) {
@@ -169,7 +189,7 @@ fn open_database(open: &Opener, access: Access) -> Result<Database, EngineError>
 }
 
 /// So that later reads never meet a missing table.
-fn create_missing_tables(database: &Database) -> Result<(), EngineError> {
+pub(super) fn create_missing_tables(database: &Database) -> Result<(), EngineError> {
     let transaction = database.begin_read().map_err(classify)?;
     let tables_present = transaction.list_tables().map_err(classify)?.count();
     drop(transaction);

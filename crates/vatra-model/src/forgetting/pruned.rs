@@ -1,0 +1,135 @@
+//! Ranges of pruned places.
+
+use std::collections::BTreeMap;
+
+use crate::{LogId, Seq};
+
+/// Each entry has so many points: one for each change that it could hold, and the last for its header.
+const POINTS: u64 = 512;
+
+/// Sorted ranges of points, `512 * seq + index`, that do not touch. An entry is gone when all its points are pruned.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct Pruned(BTreeMap<(LogId, u64), u64>);
+
+fn point(seq: u64, index: u64) -> u64 {
+    seq.saturating_mul(POINTS).saturating_add(index)
+}
+
+impl Pruned {
+    /// Log, first point, and the point after the last.
+    pub fn ranges(&self) -> impl ExactSizeIterator<Item = (LogId, u64, u64)> {
+        self.0.iter().map(|((log, from), to)| (*log, *from, *to))
+    }
+
+    /// The ranges of one log that end after the beginning of an entry.
+    pub fn ranges_from(&self, log: LogId, seq: u64) -> impl Iterator<Item = (u64, u64)> {
+        let first = self.around(log, point(seq, 0)).map_or(point(seq, 0), |(from, _)| from);
+        self.0.range((log, first)..=(log, u64::MAX)).map(|((_, from), to)| (*from, *to))
+    }
+
+    fn around(&self, log: LogId, point: u64) -> Option<(u64, u64)> {
+        self.0
+            .range((log, 0)..=(log, point))
+            .next_back()
+            .map(|((_, from), to)| (*from, *to))
+            .filter(|(_, to)| point < *to)
+    }
+
+    /// Adds all ranges of another.
+    pub fn merge(&mut self, other: &Pruned) {
+        other.ranges().for_each(|range| self.insert(range));
+    }
+
+    /// Adds a range.
+    pub fn insert(&mut self, (log, mut from, mut to): (LogId, u64, u64)) {
+        if from >= to {
+            return;
+        }
+        while let Some((&key, &end)) = self.0.range((log, 0)..=(log, to)).next_back().filter(|(_, end)| **end >= from) {
+            (from, to) = (from.min(key.1), to.max(end));
+            self.0.remove(&key);
+        }
+        self.0.insert((log, from), to);
+    }
+
+    /// Prunes one change of an entry that has `count` of them.
+    pub fn add_change(&mut self, log: LogId, seq: Seq, index: u16, count: u16) {
+        let end = if index + 1 == count { POINTS - 1 } else { u64::from(index) + 1 };
+        self.insert((log, point(seq.0, index.into()), point(seq.0, end)));
+    }
+
+    /// Prunes the header of an entry, if none of its changes is left.
+    pub fn add_header(&mut self, log: LogId, seq: Seq) {
+        if self.has_changes(log, seq.0, seq.0) {
+            self.insert((log, point(seq.0, 0), point(seq.0, POINTS)));
+        }
+    }
+
+    /// Whether nothing is left from one entry to another but the header of the last.
+    #[must_use]
+    pub fn has_changes(&self, log: LogId, first: u64, last: u64) -> bool {
+        self.around(log, point(first, 0)).is_some_and(|(_, to)| to >= point(last, POINTS - 1))
+    }
+
+    /// Whether a change is pruned.
+    #[must_use]
+    pub fn has_change(&self, log: LogId, seq: Seq, index: u16) -> bool {
+        self.around(log, point(seq.0, index.into())).is_some()
+    }
+
+    /// Whether an entry is gone.
+    #[must_use]
+    pub fn has_entry(&self, log: LogId, seq: u64) -> bool {
+        self.next_kept(log, seq) > seq
+    }
+
+    /// The first entry from a place on that is not gone.
+    #[must_use]
+    pub fn next_kept(&self, log: LogId, seq: u64) -> u64 {
+        self.around(log, point(seq, 0)).map_or(seq, |(_, to)| to / POINTS)
+    }
+
+    /// The first entry from a place on of which anything is pruned.
+    #[must_use]
+    pub fn next_touched(&self, log: LogId, seq: u64) -> Option<u64> {
+        self.ranges_from(log, seq).next().map(|(from, _)| seq.max(from / POINTS))
+    }
+
+    /// The runs of entries within `from..to` that are not gone.
+    #[must_use]
+    pub fn kept(&self, log: LogId, (mut from, to): (u64, u64)) -> Vec<(u64, u64)> {
+        let mut kept = Vec::new();
+        let gone = self.ranges_from(log, from).map(|(from, to)| (from.div_ceil(POINTS), to / POINTS));
+        for (begin, end) in
+            gone.take_while(|(begin, _)| *begin < to).filter(|(begin, end)| begin < end).chain([(to, to)])
+        {
+            kept.extend((from < begin).then_some((from, begin)));
+            from = end;
+        }
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn ranges_add_up_like_sets_in_any_order(ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12), from in 0..12_u64) {
+            let log = LogId([1; 16]);
+            let ranges = Vec::from_iter(ranges.into_iter().map(|(from, length)| (log, 128 * from, 128 * (from + length))));
+            let (mut forth, mut back) = (Pruned::default(), Pruned::default());
+            ranges.iter().for_each(|range| forth.insert(*range));
+            ranges.iter().rev().for_each(|range| back.insert(*range));
+            prop_assert_eq!(&forth, &back);
+            let has = |seq, index| ranges.iter().any(|(_, from, to)| (*from..*to).contains(&point(seq, index)));
+            let kept = Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));
+            prop_assert_eq!(forth.next_kept(log, from), kept[0]);
+            prop_assert_eq!(Vec::from_iter(forth.kept(log, (from, 13)).into_iter().flat_map(|(from, to)| from..to)), kept);
+            prop_assert_eq!(forth.next_touched(log, from), (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index))));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Compaction while the store is in use. redb's own needs the database to itself, and leaves old bytes in free pages. So a
+//! snapshot is copied into a new file, which gets the commits since then and takes the place of the old one.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use redb::Database;
+use redb::backends::FileBackend;
+
+use super::handle::{Handle, create_missing_tables};
+use super::{RedbEngine, classify, write};
+use crate::durable_file::sync_parent;
+use crate::engine::fault::{from_io, guarded};
+use crate::engine::{Batch, Direction, Engine, EngineError, KeyRange, ReadOnlyReason};
+use crate::{MetaKey, Space, inherit_owner};
+
+const EXTENSION: &str = "compacting";
+/// Bytes that are copied with one flush. The flush of an alert may have to wait for it.
+const PORTION_BYTES: usize = 512 << 10;
+/// Bytes of commits that wait for the copy; with more, it is given up.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+/// Time that readers of the old file get to finish.
+const READERS_MAX: Duration = Duration::from_secs(30);
+
+pub(super) fn remove_copy(path: &Path) {
+    // Mostly there is none.
+    let _ = fs::remove_file(path.with_extension(EXTENSION));
+}
+
+pub(super) fn note_commit(waiting: &mut Option<Vec<Batch>>, batch: &Batch) {
+    waiting.take_if(|batches| batches.iter().map(Batch::byte_len).sum::<usize>() > WAITING_BYTES_MAX);
+    waiting.iter_mut().for_each(|batches| batches.push(batch.clone()));
+}
+
+impl RedbEngine {
+    pub(super) fn rewrite(&self, path: &Path) -> Result<(), EngineError> {
+        let old = guarded("the whole file", || self.copy_and_replace(path));
+        *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        remove_copy(path);
+        let (old, since) = (old?, Instant::now());
+        while Arc::strong_count(&old.readers) > 1 && since.elapsed() < READERS_MAX {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(())
+    }
+
+    fn copy_and_replace(&self, path: &Path) -> Result<Handle, EngineError> {
+        let (new, writer) =
+            (path.with_extension(EXTENSION), || self.writer.lock().unwrap_or_else(PoisonError::into_inner));
+        let file = fs::File::create_new(&new).map_err(from_io)?;
+        fs::metadata(path)
+            .and_then(|old| file.set_permissions(old.permissions()))
+            .and_then(|()| inherit_owner(&new))
+            .map_err(from_io)?;
+        let copy = Database::builder()
+            .set_cache_size(self.cache_bytes)
+            .create_with_backend(FileBackend::new(file).map_err(classify)?)
+            .map_err(classify)?;
+        create_missing_tables(&copy)?;
+        let add = |batch: &Batch| write(&copy, batch).map_err(|failed| failed.error);
+
+        // A commit between these two lines is written twice, to the same end.
+        *writer() = Some(Vec::new());
+        let snapshot = self.snapshot()?;
+        let (mut batch, mut added) = (Batch::new(), Ok(()));
+        for space in Space::ALL {
+            snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
+                if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
+                    batch.put(space, key, value);
+                }
+                if batch.byte_len() >= PORTION_BYTES && added.is_ok() {
+                    added = add(&std::mem::take(&mut batch));
+                }
+                if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        added.and_then(|()| add(&batch))?;
+
+        // Most of what came meanwhile is added while commits go on, and only the rest while they wait.
+        let too_busy = || EngineError::Io(io::Error::other("too much was written while the store was copied"));
+        let most = writer().as_mut().map(std::mem::take).ok_or_else(too_busy)?;
+        most.iter().try_for_each(add)?;
+        let mut writer = writer();
+        writer.take().ok_or_else(too_busy)?.iter().try_for_each(add)?;
+        let old = self.shared.replace(copy, || fs::rename(&new, path).map_err(from_io))?;
+        if let Err(error) = sync_parent(path) {
+            // A power cut could bring the old file back, without what is written from now on.
+            self.gate.shut(ReadOnlyReason::Damaged);
+            return Err(from_io(error));
+        }
+        Ok(old)
+    }
+}
