@@ -45,7 +45,7 @@ SEEDS_COMPARED := 25
 # features that tests want of them, and builds nothing twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
 
-.PHONY: help setup demo test chaos sim sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
+.PHONY: bench-forgetting help setup demo test chaos sim sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
 
 help: ## Show this list.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -120,6 +120,10 @@ sim: setup ## Simulate meshes and faults: kept failures, the scenario library, S
 	$(CARGO) build $(SIMULATOR)
 	@$(if $(SIM_SCENARIOS),$(OUT)/debug/vatra-chaos run --skip-unable --jobs $$(nproc) $(SIM_SCENARIOS))
 	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
+
+bench-forgetting: setup ## Measure pruning: flash alerts meanwhile, the disk, ten simulated years.
+	$(CARGO) build --release --locked -p vatra -p chaos-tests --bins --example forgetting_cost
+	VATRA_BIN=$(OUT)/release/vatra $(OUT)/release/examples/forgetting_cost
 
 chaos: setup ## Run the scenario library on real processes, into chaos-out/; PREVIOUS=BINARY for upgrades.
 	$(CARGO) build --release --locked -p vatra -p chaos-tests

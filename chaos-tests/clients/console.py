@@ -227,6 +227,24 @@ def a_page_elsewhere_neither_reads_nor_writes(ua):
     server.shutdown()
 
 
+def an_exercise_stands_apart(ua, lt):
+    ua.call("POST", "/exercises", {"name": "lantern", "members": ["LT"], "until": "2100-01-01T00:00:00Z"})
+    lt.go("#/mesh")
+    lt.until("the exercise", lambda: lt.run("return import('/js/state.js').then(state => state.exercises().length)"))
+    lt.go("#/publish")
+    lt.find("[name=title]").send_keys("Played blackout")
+    for choice in ("[name=exercise][value=LANTERN]", "[name=severity][value=extreme]", "[name=tlp][value=green]"):
+        lt.run("document.querySelector(arguments[0]).click()", choice)
+    lt.find(".several label", "energy").click()
+    lt.find("button.send", "Publish EXERCISE").click()
+    lt.find(".alert .exercise-band", "Nothing on this page is real")
+    lt.check_access("alert of an exercise")
+    ua.go("#/board")
+    ua.until("its row", lambda: ua.press("n") or "EXERCISE Played" in ua.run("return document.body.textContent"))
+    assert not ua.run("return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')")
+    assert not ua.run("return import('/js/state.js').then(state => state.waitingForUs().some(alert => alert.exercise))")
+
+
 def every_view_is_accessible(ua):
     for theme in ("dark", "light"):
         ua.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
@@ -247,6 +265,7 @@ try:
     quiet_hours_spare_all_but_flash_alerts(ua, lt)
     more_tabs_than_connections_leave_room_for_alerts(ua, lt)
     a_restricted_alert_names_its_readers(ua, lt)
+    an_exercise_stands_apart(ua, lt)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
         # Answers of 4xx are logged by the browser itself; the page's own faults and breaches of its policy are not wanted.

@@ -388,3 +388,27 @@ pub fn text(value: &Value, field: &str) -> String {
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+impl Lab {
+    /// All members sign an epoch that `vatra charter COMMAND DRAFT ARGUMENTS` has changed; it spreads from the first node.
+    pub fn amend_charter(&self, command: &str, arguments: &[&str]) -> anyhow::Result<()> {
+        let epoch = self.client(0).status()?["charter_epoch"].take();
+        let draft = self.dir().join(format!("draft-after-{epoch}")).display().to_string();
+        self.cli(0).run(["charter", "new", "--out", &draft])?.expect_code(0)?;
+        self.vatra(["charter", command, &draft].iter().chain(arguments))?.expect_code(0)?;
+        for member in
+            std::collections::BTreeSet::from_iter(self.nodes().iter().map(|node| node.member().to_lowercase()))
+        {
+            self.vatra([
+                "charter",
+                "sign",
+                &draft,
+                "--member",
+                &self.dir().join("lab/members").join(member).display().to_string(),
+            ])?
+            .expect_code(0)?;
+        }
+        self.cli(0).run(["charter", "verify", &draft])?.expect_code(0)?;
+        self.wait_until(30, "new epoch", || Ok(self.client(0).status()?["charter_epoch"] != epoch)).map(drop)
+    }
+}

@@ -11,6 +11,7 @@ pub mod chance;
 pub mod delays;
 pub mod disk;
 pub mod federation;
+pub mod forgetful;
 pub mod hostile;
 pub mod network;
 pub mod node;

@@ -26,7 +26,7 @@ use crate::sim::records::Views;
 use crate::sim::world::{Event, Setup};
 
 /// What the simulated wall clocks show at the start of a run.
-const WALL_START_MS: u64 = 1_764_000_000_000;
+pub(super) const WALL_START_MS: u64 = 1_764_000_000_000;
 
 /// One node.
 pub struct Node {
@@ -162,17 +162,8 @@ impl Node {
         if setup.is_planted(Bug::StampsGoBack) {
             forget_stamps(&mut store);
         }
-        let config = CoreConfig {
-            secret: Secret::from_seed(&self.site.secret).with_scheme(setup.scheme()),
-            certificate: self.site.certificate.clone(),
-            charter: self.site.charter.clone(),
-            certificates,
-            software: "simulated".into(),
-            sealing: Sealing { keys: self.site.sealing_keys(), hold: Vec::new() },
-            seed: chance::bytes(seed, &format!("{name} core")),
-            crash_marker: CrashMarker::default(),
-            metrics: Arc::new(Metrics::register(&mut Registry::default())),
-        };
+        let mut config = core_config(&self.site, certificates, chance::bytes(seed, &format!("{name} core")));
+        config.secret = config.secret.with_scheme(setup.scheme());
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
         let incarnation = core.incarnation();
@@ -373,4 +364,19 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
         }
     }
     groups
+}
+
+/// What a site's node starts with.
+pub(super) fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
+    CoreConfig {
+        secret: Secret::from_seed(&site.secret),
+        certificate: site.certificate.clone(),
+        charter: site.charter.clone(),
+        certificates,
+        software: "simulated".into(),
+        sealing: Sealing { keys: site.sealing_keys(), hold: Vec::new() },
+        seed,
+        crash_marker: CrashMarker::default(),
+        metrics: Arc::new(Metrics::register(&mut Registry::default())),
+    }
 }

@@ -31,14 +31,7 @@ pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
 
 /// All members sign an epoch with a group of UA and LT.
 pub(crate) fn add_group(lab: &Lab, name: &str) -> anyhow::Result<()> {
-    let draft = lab.dir().join("draft").display().to_string();
-    lab.cli(UA).run(["charter", "new", "--out", &draft])?.expect_code(0)?;
-    lab.vatra(["charter", "group", &draft, name, "UA,LT"])?.expect_code(0)?;
-    for member in ["ua", "pl", "lt"] {
-        lab.vatra(["charter", "sign", &draft, "--member", &keys_of(lab, member)])?.expect_code(0)?;
-    }
-    lab.cli(UA).run(["charter", "verify", &draft])?.expect_code(0)?;
-    lab.wait_until(SECONDS_MAX, "new epoch", || Ok(lab.client(UA).status()?["charter_epoch"] == 2)).map(drop)
+    lab.amend_charter("group", &[name, "UA,LT"])
 }
 
 fn line() -> anyhow::Result<Lab> {

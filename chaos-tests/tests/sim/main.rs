@@ -3,6 +3,7 @@
 mod catch_up;
 mod checks;
 mod faults;
+mod forgetting;
 mod forks;
 mod hostile;
 mod library;

@@ -59,7 +59,7 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
     Ok(created(&receipt, "/api/v1/alerts"))
 }
 
-async fn create_one<S: Service>(
+pub(crate) async fn create_one<S: Service>(
     service: &S,
     caller: &Caller,
     alert: NewAlert,

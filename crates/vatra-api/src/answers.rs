@@ -186,7 +186,7 @@ enum EventData {
     Reset { to: CursorText, reason: String },
 }
 
-fn event_types() -> Vec<&'static str> {
+fn event_types() -> Vec<String> {
     let types = vatra_stream::EventType::ALL.map(vatra_stream::EventType::as_str).into_iter();
     let of_stream = [
         "vatra.checkpoint",
@@ -196,5 +196,6 @@ fn event_types() -> Vec<&'static str> {
         "vatra.reach.changed",
         "vatra.claims.changed",
     ];
-    types.chain(vatra_stream::EventType::LEFT).chain(of_stream).collect()
+    let types = types.chain(vatra_stream::EventType::LEFT);
+    types.clone().chain(of_stream).map(str::to_owned).chain(types.map(vatra_stream::EventType::in_exercise)).collect()
 }

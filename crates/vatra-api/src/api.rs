@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use vatra_model::schema::words::Tlp;
 use vatra_stream::Hub;
 
+use crate::audit::Audited;
 use crate::auth::{Authenticator, Caller, Rate, Role, Token};
 use crate::health::LatestReadiness;
 use crate::limits::{BULK_LARGE_GROUPS_IN_FLIGHT, SMALL_ANSWER_BYTES};
@@ -34,8 +35,8 @@ use crate::server::Connection;
 use crate::service::Service;
 use crate::shares::{Pool, Share};
 use crate::{
-    Steering, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, feeds, health, inbox,
-    indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
+    Steering, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, erasures, exercises, feeds,
+    health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
 };
 
 /// What may be set about the API.
@@ -275,11 +276,25 @@ impl<S: Service> Api<S> {
         shared.origins.check(request.headers(), is_encrypted)?;
         let caller = match route.access {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
-            Access::Role(role) => shared.admit_caller(request.headers(), connection, role).await?,
+            Access::Role(_) => shared.admit_caller(request.headers(), connection).await?,
         };
         let params = params.map_err(|_| Problem::bad_request("the path is not UTF-8"))?;
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut call = Call { api: self, caller: caller.clone(), params, request, body: None };
+        let call = Call { api: self, caller, params, request, body: None };
+        let audited = Audited::begin(&shared.service, route, call.request.method(), &call.caller, &call.params);
+        let mut answer = Api::carry_out(&shared, route, call).await;
+        audited.end(&mut answer).await;
+        answer
+    }
+
+    async fn carry_out(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
+        let caller = call.caller.clone();
+        if let Access::Role(role) = route.access
+            && let Err(problem) = caller.check_role(role)
+        {
+            shared.metrics.refused_callers.inc();
+            return Err(problem);
+        }
         let _place = match route.operation.pace() {
             Pace::Probe => None,
             Pace::Plain => {
@@ -309,13 +324,8 @@ impl<S: Service> Api<S> {
 
 impl<S> ApiState<S> {
     /// The caller of a request that needs a role. Callers without a valid token are slowed down.
-    async fn admit_caller(
-        &self,
-        headers: &HeaderMap,
-        connection: Option<Connection>,
-        role: Role,
-    ) -> Result<Caller, Problem> {
-        let caller = match self.authenticator.admit(headers, role) {
+    async fn admit_caller(&self, headers: &HeaderMap, connection: Option<Connection>) -> Result<Caller, Problem> {
+        let caller = match self.authenticator.admit(headers) {
             Ok(caller) => caller,
             Err(problem) => {
                 self.metrics.refused_callers.inc();
@@ -391,6 +401,11 @@ impl<S: Service> Call<S> {
             Operation::ReadSubmission => inbox::read(self).await,
             Operation::ReleaseSubmission => inbox::release(self).await,
             Operation::RejectSubmission => inbox::reject(self).await,
+            Operation::Erase => erasures::erase(self).await,
+            Operation::ReadErasure => erasures::read(self).await,
+            Operation::ListExercises => exercises::list(self).await,
+            Operation::StartExercise => exercises::start(self).await,
+            Operation::ControlExercise => exercises::control(self).await,
             Operation::Taxii => taxii::serve(self).await,
             Operation::Feed => feeds::serve(self).await,
             Operation::ReadStatus => health::status(self).await,

@@ -28,6 +28,8 @@ pub trait Archive: Send + Sync {
 pub struct Selection<'a> {
     /// Alerts or contacts.
     pub kind: RecordKind,
+    /// Those of exercises instead of the real ones.
+    pub of_exercises: bool,
     /// What the reader may see.
     pub clearance: Tlp,
     /// Any further condition.

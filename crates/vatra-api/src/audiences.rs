@@ -13,6 +13,7 @@ use vatra_model::{Audience, MemberCode};
 
 use crate::alerts::{check_reason, if_match};
 use crate::api::{Call, to_json_response};
+use crate::audit::with_detail;
 use crate::problem::Problem;
 use crate::refusal::{Refusal, RefusalKind};
 use crate::service::{Receipt, Service};
@@ -101,7 +102,8 @@ pub(crate) async fn readdress<S: Service>(mut call: Call<S>) -> Result<Response,
     let order: ReaddressOrder = json::read(&call.json_body().await?, &[])?;
     order.reason.as_deref().map_or(Ok(()), check_reason)?;
     let done = call.service().readdress_alert(&call.caller, id, order, if_match).await?;
-    Ok(to_json_response(if done.receipt.created { StatusCode::CREATED } else { StatusCode::OK }, &done))
+    let status = if done.receipt.created { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(with_detail(to_json_response(status, &done), format!("replaced by {}", done.receipt.id)))
 }
 
 /// A patch that names an audience is well formed, but a record keeps its audience for ever.

@@ -113,6 +113,13 @@ impl Caller {
         &self.name
     }
 
+    pub(crate) fn check_role(&self, needed: Role) -> Result<(), Problem> {
+        if self.role >= needed {
+            return Ok(());
+        }
+        Err(Problem::forbidden(format!("this needs the role {needed}, the token {:?} has {}", self.name, self.role)))
+    }
+
     /// Its name, to be kept.
     pub(crate) fn shared_name(&self) -> Arc<str> {
         Arc::clone(&self.name)
@@ -239,14 +246,9 @@ impl Authenticator {
         strangers.allowance.spend(STRANGERS).map_or(STRANGER_PAUSE, |()| Duration::ZERO)
     }
 
-    /// Admits a request to something that needs a role.
-    pub(crate) fn admit(&self, headers: &HeaderMap, needed: Role) -> Result<Caller, Problem> {
+    /// The caller of a request, if its token is known and within its rate.
+    pub(crate) fn admit(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let entry = self.entry(bearer(headers)?).ok_or_else(|| Problem::unauthorized("the token is not known here"))?;
-        if entry.caller.role < needed {
-            let detail =
-                format!("this needs the role {needed}, the token {:?} has {}", entry.caller.name, entry.caller.role);
-            return Err(Problem::forbidden(detail));
-        }
         entry.spend(self.rate)?;
         Ok(entry.caller.clone())
     }
@@ -355,24 +357,28 @@ mod tests {
     #[test]
     fn only_known_tokens_of_sufficient_role_are_admitted() {
         let authenticator = authenticator(100);
-        let status = |value: &str, role| authenticator.admit(&headers(value), role).map_err(|p| p.status().as_u16());
+        let status = |value: &str, role| {
+            authenticator
+                .admit(&headers(value))
+                .and_then(|caller| caller.check_role(role).map(|()| caller))
+                .map_err(|p| p.status().as_u16())
+        };
         assert_eq!(status("Bearer r", Role::Subscriber).unwrap().name(), "reader");
         assert_eq!(status("bearer b", Role::Admin).unwrap().name(), "boss");
         assert_eq!(status("Bearer r", Role::Contributor).unwrap_err(), 403);
         for bad in ["Bearer x", "Bearer ", "Bearer", "Basic r", "r", "Bearer r r"] {
             assert_eq!(status(bad, Role::Subscriber).unwrap_err(), 401, "{bad:?}");
         }
-        assert_eq!(authenticator.admit(&HeaderMap::new(), Role::Subscriber).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.admit(&HeaderMap::new()).unwrap_err().status().as_u16(), 401);
         let mut twice = headers("Bearer r");
         twice.append(AUTHORIZATION, "Bearer b".parse().unwrap());
-        assert_eq!(authenticator.admit(&twice, Role::Subscriber).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.admit(&twice).unwrap_err().status().as_u16(), 401);
     }
 
     #[test]
     fn a_token_that_is_used_up_hurts_no_other() {
         let authenticator = authenticator(2);
-        let status =
-            |value: &str| authenticator.admit(&headers(value), Role::Subscriber).map_err(|p| p.status().as_u16());
+        let status = |value: &str| authenticator.admit(&headers(value)).map_err(|p| p.status().as_u16());
         assert!(status("Bearer r").is_ok() && status("Bearer r").is_ok());
         assert_eq!(status("Bearer r").unwrap_err(), 429);
         assert!(status("Bearer b").is_ok());
@@ -389,13 +395,13 @@ mod tests {
     #[test]
     fn nobody_is_known_without_tokens() {
         let authenticator = Authenticator::new(&[], Rate { per_second: 1, burst: 1 });
-        assert_eq!(authenticator.admit(&headers("Bearer r"), Role::Subscriber).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.admit(&headers("Bearer r")).unwrap_err().status().as_u16(), 401);
     }
 
     #[test]
     fn who_is_no_longer_known_as_before_is_dismissed() {
         let authenticator = authenticator(2);
-        let admit = |value: &str| authenticator.admit(&headers(value), Role::Subscriber);
+        let admit = |value: &str| authenticator.admit(&headers(value));
         let (reader, boss) = (admit("Bearer r").unwrap(), admit("Bearer b").unwrap());
         let is_dismissed = |caller: &Caller| caller.clone().dismissed().now_or_never().is_some();
         let weaker = Token { clearance: Tlp::Clear, ..token("reader", "r", Role::Subscriber) };

@@ -79,13 +79,13 @@ impl File {
     }
 
     /// What one record adds to the file.
-    fn piece(self, published: &Published, publisher: &Publisher) -> Option<String> {
+    fn piece(self, published: &Published, publisher: &Publisher, folder: &str) -> Option<String> {
         let alert = published.alert(publisher);
         Some(match self {
             File::MispManifest => format!(",\"{}\":{}", record_uuid(published.view.id()), misp::manifest_entry(alert?)),
             File::MispHashes => misp::hashes(alert?),
             File::MispEvent(_) => misp::event(alert?).to_string(),
-            File::CapFeed(_) => cap::entry(alert?, "/feeds/cap"),
+            File::CapFeed(_) => cap::entry(alert?, folder),
             File::CapMessage(_) => cap::message(alert?),
             File::CsafIndex => csaf::path(alert?) + "\n",
             File::CsafChanges => csaf::change(alert?),
@@ -106,7 +106,12 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         Problem::not_found("no feed has this file")
             .with_remedy("begin at /feeds/ and misp/manifest.json, cap.atom, csaf/changes.csv or roster.vcf")
     };
-    let file = File::at(call.path_parameter("rest")).ok_or_else(missing)?;
+    let path = call.path_parameter("rest");
+    let (of_exercises, folder, path) = match path.strip_prefix("exercise/") {
+        Some(path) => (true, "/feeds/exercise/cap", path),
+        None => (false, "/feeds/cap", path),
+    };
+    let file = File::at(path).ok_or_else(missing)?;
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed("GET"));
     }
@@ -121,11 +126,15 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     let turn = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let archive = call.service().archive();
     let records = blocking(archive.clone(), move |archive| {
-        Ok(archive.select(&Selection { kind, clearance, fits: &fits, newest_first: true, limit }))
+        Ok(archive.select(&Selection { kind, of_exercises, clearance, fits: &fits, newest_first: true, limit }))
     })
     .await?;
 
-    let (publisher, newest) = (Arc::new(archive.publisher()), records.first().map_or(WallMs(0), |listed| listed.added));
+    let mut publisher = archive.publisher();
+    if of_exercises {
+        publisher.sender.insert_str(0, "exercise.");
+    }
+    let (publisher, newest) = (Arc::new(publisher), records.first().map_or(WallMs(0), |listed| listed.added));
     let version = Sha256::digest(format!("{publisher:?} {clearance} {newest} {}", records.len()));
     let etag = format!("\"{}\"", hex::encode(&version[..8]));
     let is_known = call
@@ -146,7 +155,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             let piece = |listed| {
                 Ok(archive
                     .read(listed, clearance)?
-                    .and_then(|published| file.piece(&published, &publisher))
+                    .and_then(|published| file.piece(&published, &publisher, folder))
                     .unwrap_or_default())
             };
             records.iter().map(piece).collect::<Result<String, Problem>>()
@@ -157,7 +166,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             Some(read(records).await?).filter(|text| !text.is_empty()).ok_or_else(missing)?.into()
         }
         File::CapFeed(_) => {
-            let next = records.get(limit - 1).map(|last| format!("/feeds/cap.{}.atom", last.added.0));
+            let next = records.get(limit - 1).map(|last| format!("{folder}.{}.atom", last.added.0));
             cap::feed(&publisher, newest, next.as_deref(), &read(records).await?).into()
         }
         // These name every record, so they are never held whole.

@@ -14,6 +14,7 @@ mod alerts;
 mod answers;
 mod archive;
 mod audiences;
+mod audit;
 mod bulk;
 mod bundles;
 mod claims;
@@ -21,6 +22,8 @@ mod console;
 mod contacts;
 mod desk;
 mod doctor;
+mod erasures;
+mod exercises;
 mod feeds;
 mod health;
 mod inbox;
@@ -52,6 +55,7 @@ mod shares;
 pub use api::{Api, ApiConfig};
 pub use archive::{Archive, Listed, Published, Selection};
 pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressOrder, Readdressed};
+pub use audit::Act;
 pub use auth::{Caller, Role, Token};
 pub use bundles::{
     BundleDownload, BundleIntake, BundleMaker, BundleOrder, BundlePiece, BundleProgress, BundleReason, BundleStage,
@@ -63,6 +67,8 @@ pub use desk::{
     NamedMember, OnCall, WrittenValue,
 };
 pub use doctor::{Diagnosis, Finding, Gravity, RunState};
+pub use erasures::{Erasure, ErasureReceipt};
+pub use exercises::{Control, ExerciseStatus};
 pub use indicators::{IndicatorCursor, Indicators, IndicatorsQuery, ParseIndicatorCursorError};
 pub use logs::{LogEntry, LogHead, LogsQuery};
 pub use members::{
@@ -77,8 +83,8 @@ pub use reload::Reloaded;
 pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};
 pub use service::{
-    Closing, CutOrder, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, Known,
-    ListQuery, NewAlert, NewContact, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
+    Administration, Closing, CutOrder, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX,
+    IfMatch, Known, ListQuery, NewAlert, NewContact, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
 };
 pub use status::{
     Behind, CutStatus, FrontierStatus, LinkState, LinkStatus, SiteGroup, SiteMember, Status, StoreState, StoreStatus,

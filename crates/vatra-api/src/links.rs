@@ -12,6 +12,7 @@ use vatra_model::schema::texts::Line;
 use crate::alerts::check_reason;
 use crate::answers::Healed;
 use crate::api::{Call, to_json_response};
+use crate::audit::with_detail;
 use crate::limits::{CUT_MEMBERS_MAX, CUT_SECONDS_MAX};
 use crate::problem::Problem;
 use crate::service::{CutOrder, CutTarget, Service};
@@ -53,7 +54,10 @@ pub(crate) async fn cut<S: Service>(mut call: Call<S>) -> Result<Response, Probl
     };
     let answer = CutBody { members, seconds: order.seconds.into(), reason: order.reason.clone() };
     call.service().cut_links(&call.caller, order).await?;
-    Ok(to_json_response(StatusCode::OK, &answer))
+    Ok(with_detail(
+        to_json_response(StatusCode::OK, &answer),
+        format!("{} for {} s: {}", answer.members, answer.seconds, answer.reason),
+    ))
 }
 
 pub(crate) async fn heal<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {

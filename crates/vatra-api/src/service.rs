@@ -26,13 +26,31 @@ use crate::members::Reach;
 use crate::refusal::Refusal;
 use crate::reload::Reloaded;
 use crate::status::Status;
-use crate::{Archive, Subscriptions};
+use crate::{Act, Archive, Erasure, ExerciseStatus, Subscriptions};
 
 /// Longest idempotency key.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
+/// Erasures, exercises and the audit log.
+pub trait Administration {
+    /// Erases a record of this member; returns when the statement is on the disk.
+    fn erase(&self, caller: &Caller, id: RecordId, reason: String) -> impl Future<Output = Result<(), Refusal>> + Send;
+
+    /// How far that has come; not found if the record is not erased.
+    fn erasure(&self, id: RecordId) -> impl Future<Output = Result<Erasure, Refusal>> + Send;
+
+    /// The exercises that a reader may know of, the latest first.
+    fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, Refusal>> + Send;
+
+    /// Has an act written to the audit log soon; never waits.
+    fn audit(&self, act: Act);
+
+    /// Waits, for a bounded time, until the acts so far are on the disk.
+    fn flush_audit(&self) -> impl Future<Output = ()> + Send;
+}
+
 /// A node as its callers see it. Writes return when they are on the disk.
-pub trait Service: Subscriptions + Send + Sync + 'static {
+pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
     /// Takes new alerts, committed together where possible; one answer for each, in order. [`NewAlert::known`] says
     /// what becomes of one whose external id or nonce is known already.
     fn create_alerts(

@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use vatra_formats::export::named_uuid;
+use vatra_model::exercise::TITLE_PREFIX;
 
 use self::objects::{Contents, Resource};
 use self::query::Query;
@@ -20,6 +21,7 @@ const TAXII: &str = "application/taxii+json;version=2.1";
 const STIX: &str = "application/stix+json;version=2.1";
 
 struct Collection {
+    of_exercises: bool,
     alias: String,
     title: String,
     /// `None` for the inbox.
@@ -29,7 +31,7 @@ struct Collection {
 impl Collection {
     /// The same at every node.
     fn id(&self) -> String {
-        named_uuid(&[b"ops", self.alias.as_bytes()]).to_string()
+        named_uuid(&[if self.of_exercises { b"exercise" } else { b"ops" }, self.alias.as_bytes()]).to_string()
     }
 
     fn resource(&self) -> Value {
@@ -40,9 +42,15 @@ impl Collection {
     }
 }
 
-async fn collections(service: &impl Service) -> Result<Vec<Collection>, Problem> {
-    let collection =
-        |alias: &str, title: &str, contents| Collection { alias: alias.to_owned(), title: title.to_owned(), contents };
+async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collection>, Problem> {
+    let of_exercises = root == "exercise";
+    let prefix = if of_exercises { TITLE_PREFIX } else { "" };
+    let collection = |alias: &str, title: &str, contents| Collection {
+        of_exercises,
+        alias: alias.to_owned(),
+        title: format!("{prefix}{title}"),
+        contents,
+    };
     let mut all = vec![
         collection("alerts", "Alerts", Some(Contents::Alerts(None))),
         collection("responses", "Answers of members", Some(Contents::Responses)),
@@ -59,6 +67,10 @@ async fn collections(service: &impl Service) -> Result<Vec<Collection>, Problem>
             Some(Contents::Alerts(Some(members))),
         )
     }));
+    all.retain(|known| {
+        !of_exercises
+            || matches!(known.contents, Some(Contents::Alerts(None) | Contents::Responses | Contents::Sightings))
+    });
     all.sort_by_cached_key(Collection::id);
     Ok(all)
 }
@@ -114,14 +126,12 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         }
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),
-        // A node holds no records of exercises.
-        ["api", "exercise", "collections"] => json!({}),
         ["api", "ops", "status", id] => inbox::status(&call.api, &call.caller, id).await?,
-        ["api", "ops", "collections"] => {
-            json!({"collections": Vec::from_iter(collections(call.service()).await?.iter().map(Collection::resource))})
+        ["api", root @ ("ops" | "exercise"), "collections"] => {
+            json!({"collections": Vec::from_iter(collections(call.service(), root).await?.iter().map(Collection::resource))})
         }
-        ["api", "ops", "collections", name, rest @ ..] => {
-            let found = collections(call.service())
+        ["api", root @ ("ops" | "exercise"), "collections", name, rest @ ..] => {
+            let found = collections(call.service(), root)
                 .await?
                 .into_iter()
                 .find(|known| known.alias == *name || known.id() == *name);
@@ -157,7 +167,7 @@ async fn within<S: Service>(mut call: Call<S>, collection: Collection, path: &[&
             let query = Query::read(call.parameters()?, id, call.api.shared.hub.store_id())?;
             let clearance = call.caller.clearance();
             blocking(call.service().archive(), move |archive| {
-                turn.while_held(objects::page(archive, &contents, clearance, &query, resource))
+                turn.while_held(objects::page(archive, &contents, collection.of_exercises, clearance, &query, resource))
             })
             .await
         }

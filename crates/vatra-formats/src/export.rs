@@ -92,7 +92,10 @@ impl Publication<'_> {
 
     /// Whether sensors and block lists may act on an indicator; `None` where nobody has said.
     fn is_for_detection(&self, indicator: &Indicator) -> Option<bool> {
-        if self.has_ended() || self.alert.handling.contains(&Handling::NoAutomatedAction) {
+        if self.has_ended()
+            || self.alert.exercise.is_some()
+            || self.alert.handling.contains(&Handling::NoAutomatedAction)
+        {
             Some(false)
         } else {
             indicator.to_ids
@@ -203,5 +206,10 @@ fn classification(alert: &AlertView) -> impl Iterator<Item = String> {
     let is_own = |code: &str| {
         ["tlp:", "pap:", "vatra:", "severity:"].iter().any(|prefix| code.to_lowercase().starts_with(prefix))
     };
-    alert.classification.iter().filter(move |code| !is_own(code)).cloned()
+    alert
+        .classification
+        .iter()
+        .filter(move |code| !is_own(code))
+        .cloned()
+        .chain(alert.exercise.iter().map(|exercise| format!("exercise:{}", exercise.name)))
 }

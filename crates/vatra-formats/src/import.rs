@@ -22,7 +22,7 @@
 //!   because such catalogues and events are about software and networks.
 //! - **Length.** Titles are cut with an ellipsis (the body then begins with the whole), bodies with a
 //!   `[cut]` mark; whatever else is left out is counted in the body's last lines or in [`Importer::left_out`].
-//! - **Exercises** are refused: this version cannot keep them apart from real alerts.
+//! - **Exercises** are refused: an import makes real alerts.
 
 mod csaf;
 mod detect;

@@ -9,7 +9,8 @@ use thiserror::Error;
 
 use crate::charter::CharterEpoch;
 use crate::draft::DraftError;
-use crate::ids::{MemberCode, digest16};
+use crate::exercise::Exercise;
+use crate::ids::{MemberCode, Realm, digest16};
 use crate::limits::MEMBERS_MAX;
 use crate::schema::check::{self, Checked};
 use crate::schema::words::Tlp;
@@ -22,10 +23,11 @@ pub const FEDERATION: &str = "@federation";
 const FIELD: &str = "audience";
 const NAME_READERS: &str = "name members, a group of the charter, or @all";
 
-/// The members that may read a sealed record: 1 to 64 codes, sorted, each once.
+/// The members that may read a sealed record: 1 to 64 codes, sorted, each once. In an exercise the same members are
+/// another audience.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<MemberCode>", into = "Vec<MemberCode>")]
-pub struct Audience(Arc<[MemberCode]>);
+pub struct Audience(Arc<[MemberCode]>, Option<Arc<Exercise>>);
 
 /// A list of codes is no audience.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -76,6 +78,24 @@ impl Audience {
         }
     }
 
+    /// The same members in an exercise, or outside any.
+    #[must_use]
+    pub fn within(self, exercise: Option<Exercise>) -> Audience {
+        Audience(self.0, exercise.map(Arc::new))
+    }
+
+    /// Its exercise.
+    #[must_use]
+    pub fn exercise(&self) -> Option<&Exercise> {
+        self.1.as_deref()
+    }
+
+    /// The realm of its logs.
+    #[must_use]
+    pub fn realm(&self) -> Realm {
+        self.exercise().map_or(Realm::OPS, |exercise| exercise.id)
+    }
+
     /// Its members, sorted.
     #[must_use]
     pub fn members(&self) -> &[MemberCode] {
@@ -98,7 +118,10 @@ impl Audience {
     #[must_use]
     pub fn name(&self) -> [u8; 16] {
         let codes: Vec<u8> = self.0.iter().flat_map(MemberCode::padded).collect();
-        digest16("vatra audience v1", &[&codes])
+        match &self.1 {
+            None => digest16("vatra audience v1", &[&codes]),
+            Some(exercise) => digest16("vatra exercise audience v1", &[&exercise.id.0, &codes]),
+        }
     }
 }
 
@@ -118,7 +141,7 @@ impl TryFrom<Vec<MemberCode>> for Audience {
     fn try_from(mut members: Vec<MemberCode>) -> Result<Audience, AudienceError> {
         members.sort_unstable();
         members.dedup();
-        if (1..=MEMBERS_MAX).contains(&members.len()) { Ok(Audience(members.into())) } else { Err(AudienceError) }
+        if (1..=MEMBERS_MAX).contains(&members.len()) { Ok(Audience(members.into(), None)) } else { Err(AudienceError) }
     }
 }
 

@@ -8,6 +8,7 @@ use crate::change::ChangeError;
 use crate::ids::{AudienceId, Incarnation, LogId, MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
+use crate::wire::LogDescriptor;
 
 /// Longest encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;
@@ -103,6 +104,12 @@ impl NodeCertificate {
     #[must_use]
     pub fn log(&self, incarnation: Incarnation, audience: &AudienceId) -> LogId {
         LogId::derive(self.member, &self.key, incarnation, audience)
+    }
+
+    /// The log of this node that a descriptor tells of.
+    #[must_use]
+    pub fn described_log(&self, descriptor: &LogDescriptor) -> LogId {
+        descriptor.realm.log(self.log(descriptor.incarnation, &descriptor.audience))
     }
 
     fn encode_body(&self) -> Vec<u8> {

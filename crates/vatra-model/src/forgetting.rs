@@ -181,8 +181,9 @@ impl Forgotten {
         self.0.is_empty()
     }
 
-    /// Takes in the statements of an entry that a member has written; `true` if one was news.
-    pub fn learn(&mut self, member: MemberCode, entry: &CheckedEntry) -> bool {
+    /// Takes in the statements of an entry that a member has written; `true` if one was news. A new statement takes the
+    /// place of an earlier one about the same change, which may be lost; one that `is_held` already does not.
+    pub fn learn(&mut self, member: MemberCode, entry: &CheckedEntry, is_held: bool) -> bool {
         let mut said = Dropped::default();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
             let Some(statement) = slot.bytes().and_then(Statement::decode) else { continue };
@@ -197,6 +198,7 @@ impl Forgotten {
                 }
             }
         }
+        said.erased.retain(|change, _| !is_held || !self.of(member).has(change));
         said != Dropped::default() && self.add(member, &said)
     }
 

@@ -180,6 +180,16 @@ impl AudienceId {
 }
 
 impl Realm {
+    /// The id that a log has in this realm. No id stands for logs of two realms.
+    #[must_use]
+    pub fn log(self, in_operations: LogId) -> LogId {
+        if self == Realm::OPS {
+            in_operations
+        } else {
+            LogId(digest16("vatra exercise log v1", &[&self.0, &in_operations.0]))
+        }
+    }
+
     /// Operations: alerts that are meant.
     pub const OPS: Realm = Realm(*b"ops\0\0\0\0\0");
 }

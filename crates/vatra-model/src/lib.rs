@@ -24,6 +24,7 @@ pub mod schema;
 pub mod draft;
 pub mod view;
 
+pub mod exercise;
 pub mod forgetting;
 pub mod fork;
 pub mod frontier;

@@ -190,6 +190,7 @@ const RESPONSE: &[(&str, Rule)] = &[
     ("impact", NEWEST),
     ("modified_at", NEWEST),
     ("note", NEWEST),
+    ("received_at", LOWEST),
     ("seen_at", LATEST),
     ("sightings", GROW_ONLY),
 ];

@@ -236,6 +236,10 @@ impl NodeCore {
         self.backlog_deadline(now).map_or(due, |backlog| due.min(backlog)).max(now.mono)
     }
 
+    pub(crate) fn member(&self) -> vatra_model::MemberCode {
+        self.me.member
+    }
+
     /// The replica, to be asked.
     #[must_use]
     pub fn replica(&self) -> &Replica {

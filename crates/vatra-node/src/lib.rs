@@ -1,6 +1,7 @@
 //! A node. Its `core` decides and writes, `threads` carry what comes in and goes out, a `service` answers the API.
 //! [`upkeep`] works on the store of a stopped node, [`health`] judges a node by what is known of it.
 
+pub mod audit;
 mod bundles;
 pub mod config;
 pub mod core;

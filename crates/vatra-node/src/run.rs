@@ -18,12 +18,14 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
+use vatra_api::Act;
 use vatra_mesh::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 use vatra_projection::crash_marker::{self};
 use vatra_projection::listing::Listing;
 use vatra_stream::StoreId;
 
 use self::logging::{LogControl, LogFormat};
+use crate::audit::AuditWriter;
 use crate::config::NodeConfig;
 use crate::core::NodeCore;
 use crate::core::boot::crash_marker_path;
@@ -141,6 +143,7 @@ async fn serve(
         took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
         "serving"
     );
+    node.shared.audit.note(Act::done("node".into(), "start", vec![version.to_owned()]));
     notify(&[NotifyState::Ready]);
     repairs.end_start();
     let watchdog = tokio::spawn(keep_watchdog(node.shared.clone()));
@@ -161,6 +164,8 @@ async fn serve(
         node.shared.mailbox.close();
     }
     api.stop().await;
+    node.shared.audit.note(Act::done("node".into(), "stop", Vec::new()));
+    node.shared.audit.flush().await;
     node.stop().await;
     if ended.is_ok() {
         tracing::info!("stopped");
@@ -261,6 +266,7 @@ impl Node {
             metrics,
             quarantine: core.quarantine().clone(),
             scrub: Arc::new(Scrub::default()),
+            audit: AuditWriter::start(config.dir.clone())?,
             durable: watch::Sender::new(end),
             node_changes: watch::Sender::default(),
             state: watch::Sender::new(core.state()),

@@ -1,5 +1,6 @@
 //! The node as the API sees it: writes go to the driver, reads to snapshots of the store.
 
+mod administration;
 mod archive;
 mod audiences;
 mod bundles;
@@ -206,8 +207,11 @@ impl Service for NodeService {
         let mut answers: Vec<Option<Result<Receipt, Refusal>>> = vec![None; alerts.len()];
         let mut ops = Vec::with_capacity(alerts.len());
         let mut places = Vec::with_capacity(alerts.len());
+        let mut exercises = None;
         for (place, mut alert) in alerts.into_iter().enumerate() {
-            let allowed = check_clearance(caller, Some(&alert.draft.tlp))
+            let joined = self.join_exercise(caller, &mut alert.draft, &mut exercises).await;
+            let allowed = joined
+                .and_then(|_| check_clearance(caller, Some(&alert.draft.tlp)))
                 .and_then(|()| self.resolve(caller, &mut alert.draft.audience));
             match allowed.and_then(|_| create_op(self.inner.member, alert)) {
                 Ok(op) => {
@@ -217,7 +221,7 @@ impl Service for NodeService {
                 Err(refused) => answers[place] = Some(Err(refused)),
             }
         }
-        for (place, answer) in places.into_iter().zip(self.call(ops, terms(caller, if_match)).await) {
+        for (place, answer) in places.into_iter().zip(self.publish(caller, ops, terms(caller, if_match)).await) {
             answers[place] = Some(answer);
         }
         answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(stopping()))).collect()
@@ -249,6 +253,7 @@ impl Service for NodeService {
         if_match: IfMatch,
     ) -> Result<Receipt, Refusal> {
         check_clearance(caller, patch.tlp.as_new())?;
+        self.check_control(caller, id).await?;
         self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
     }
 
@@ -275,6 +280,7 @@ impl Service for NodeService {
             patch.timeline = SetPatch::Change { add: vec![entry], remove: Vec::new() };
         }
         patch.check()?;
+        self.check_control(caller, id).await?;
         self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
     }
 
@@ -567,7 +573,7 @@ fn refusal(error: LocalError) -> Refusal {
             .with_field("audience")
             .with_remedy("use one of `vatra audience list`, write at another node, or run `vatra node rotate-key`"),
         LocalError::NotSealed => refusal.with_field("tlp").with_remedy("readdress it to those who may read on"),
-        LocalError::Taken => refusal.with_field("external_id"),
+        LocalError::Taken | LocalError::Erased(_) => refusal.with_field("external_id"),
         LocalError::KeyReused => refusal.with_field("Idempotency-Key").with_remedy("use a new key for new content"),
         LocalError::Stale(_) => {
             refusal.with_field("If-Match").with_remedy("look at it again, then repeat with its ETag")

@@ -15,3 +15,4 @@ pub use self::rekey::note_whole;
 pub use self::stopped::{StoppedStore, has_lost_store, look, not_admitted};
 
 pub(crate) use self::copies::{check_space, remove_snapshots, write_snapshot};
+pub(crate) use self::rekey::is_whole;

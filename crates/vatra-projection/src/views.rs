@@ -270,9 +270,23 @@ impl Views {
         lock(&self.entries).clear();
     }
 
+    /// Of more waiting changes than are read at once, some keys outlast their entries, or even their log.
+    pub(crate) fn is_pruned(&self, place: &crate::pending::ChangeLocation) -> bool {
+        let (forgotten, origin) = (self.origins.forgotten(), self.origins.get(&place.log));
+        let has_pruned = |(member, dropped): (_, &vatra_model::forgetting::Dropped)| {
+            dropped.pruned.has_change(place.log, place.seq, place.index)
+                && match &origin {
+                    Some(origin) => origin.member == member,
+                    None => matches!(self.reader.entry(place.log, place.seq), Ok(None)),
+                }
+        };
+        forgotten.iter().any(has_pruned)
+    }
+
     /// All changes of a record that are held, with a place in the stream or without.
     pub fn changes_of(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
         let mut places = std::collections::BTreeSet::from_iter(crate::pending::places(snapshot, record)?);
+        places.retain(|place| !self.is_pruned(place));
         for position in all_positions(snapshot, record)? {
             let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
             places.insert(crate::pending::ChangeLocation::of(&row));

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thiserror::Error;
 use vatra_model::change::{Change, Create, Edit, Naming, RecordKind};
+use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::words::AlertStatus;
 use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RecordId, SectionId};
@@ -53,7 +54,9 @@ impl Record {
         match &self.identity {
             None => w.u8(0),
             Some(identity) => {
-                w.u8(1 + u8::from(identity.audience.is_some()));
+                let exercise = identity.audience.as_ref().and_then(Audience::exercise);
+                w.u8(1 + u8::from(identity.audience.is_some()) + u8::from(exercise.is_some()));
+                exercise.iter().for_each(|exercise| w.text(&exercise.name));
                 if let Some(audience) = &identity.audience {
                     write_members(&mut w, audience.members());
                 }
@@ -87,8 +90,11 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
     let identity = match r.u8()? {
         0 => None,
         1 => Some(read_identity(&mut r)?),
-        2 => {
-            let audience = Audience::try_from(read_members(&mut r)?).map_err(|_| damaged("the audience"))?;
+        form @ (2 | 3) => {
+            let exercise =
+                if form == 3 { Some(Exercise::named(r.text()?).map_err(|_| damaged("the exercise"))?) } else { None };
+            let audience =
+                Audience::try_from(read_members(&mut r)?).map_err(|_| damaged("the audience"))?.within(exercise);
             Some(Identity { audience: Some(audience), ..read_identity(&mut r)? })
         }
         _ => return Err(damaged("the identity")),

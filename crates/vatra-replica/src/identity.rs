@@ -7,7 +7,7 @@ use vatra_model::charter::Charter;
 use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
 use vatra_model::{
     AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
-    NodeKey, Realm, Secret, Seq, WallMs,
+    NodeKey, Secret, Seq, WallMs,
 };
 use vatra_seal::{Readers, SealedLog};
 
@@ -91,7 +91,7 @@ impl Identity {
     pub(crate) fn own_log(&self, audience: AudienceId) -> LogId {
         match audience {
             AudienceId::FEDERATION => self.own_log,
-            other => self.certificate.certificate().log(self.incarnation, &other),
+            other => self.sealer.realm_of(other).log(self.certificate.certificate().log(self.incarnation, &other)),
         }
     }
 
@@ -134,7 +134,7 @@ impl Identity {
             certificate: self.certificate.encode().as_slice().into(),
             incarnation: self.incarnation,
             audience,
-            realm: Realm::OPS,
+            realm: self.sealer.realm_of(audience),
         }
     }
 
@@ -142,12 +142,20 @@ impl Identity {
     pub(crate) fn sign(
         &mut self,
         now: Now,
-        (log, seq, prev): (LogId, Seq, EntryHash),
+        (audience, seq, prev): (AudienceId, Seq, EntryHash),
         class: Class,
         changes: Vec<Vec<u8>>,
     ) -> CheckedEntry {
         self.hlc = self.hlc.tick(now.wall);
-        let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc: self.hlc, class, expires_hours: 0 };
+        let draft = EntryDraft {
+            realm: self.sealer.realm_of(audience),
+            log: self.own_log(audience),
+            seq,
+            prev,
+            hlc: self.hlc,
+            class,
+            expires_hours: 0,
+        };
         Entry::sign(&draft, changes, &self.secret).expect("groups stay within the entry limits")
     }
 

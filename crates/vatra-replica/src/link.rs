@@ -124,7 +124,7 @@ impl ReceivedDescriptors {
 
     fn hear(&mut self, trust: &Trust, descriptor: LogDescriptor, received: &mut Received) -> Result<(), Reject> {
         let certificate = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
-        let id = certificate.certificate().log(descriptor.incarnation, &descriptor.audience);
+        let id = certificate.certificate().described_log(&descriptor);
         let known = self.logs.contains_key(&id) || self.doubtful.contains_key(&id);
         if !known && self.logs.len() + self.doubtful.len() >= LOGS_MAX {
             return Err(Reject::Full { what: "logs of a link", limit: LOGS_MAX });

@@ -190,11 +190,11 @@ impl LogState {
     /// Whether the trunk is whole and durable; its last hash then.
     pub(crate) fn whole_trunk(&self) -> Option<EntryHash> {
         let fork = self.fork.as_ref().filter(|fork| fork.is_scanned && fork.is_saved)?;
-        (self.durable.height == fork.place).then_some(self.durable.head)
+        (self.durable.height == fork.place && !self.ends_in_pruned()).then_some(self.durable.head)
     }
 
     fn renew_fork_head(&mut self) {
-        let (log, trunk) = (self.checked.id, self.durable.head);
+        let (log, trunk) = (self.checked.id, if self.ends_in_pruned() { EntryHash::ZERO } else { self.durable.head });
         if let Some(fork) = self.fork.as_mut().filter(|fork| fork.is_scanned && fork.is_saved) {
             fork.renew_head(log, trunk);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vatra_model::change::{LogOpen, PreviousLog};
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{Audience, AudienceId, Change, Class, LogId, MemberCode, MonoMs, NodeKey, Seq};
+use vatra_model::{Audience, AudienceId, Change, Class, LogId, MemberCode, MonoMs, NodeKey, Realm, Seq};
 use vatra_seal::{PLAIN_BYTES_MAX, Readers, SealedLog};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
@@ -19,6 +19,14 @@ use crate::writes::{EntrySource, Placement};
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Bytes of changes of one `flash` entry that has more than one.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
+
+/// Logs of exercises that a node's key has at most, until they are pruned: the rest of its room is for real audiences.
+const EXERCISE_LOGS_MAX: usize = 16;
+
+/// An exercise travels behind all that is urgent, however grave it plays.
+fn lane(class: Class, readers: &Readers) -> Class {
+    if readers.audience().exercise().is_some() { Class::Bulk } else { class }
+}
 
 /// Local changes that wait to be signed.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +95,7 @@ impl Replica {
         if changes.is_empty() {
             return effects.push(Effect::Published { token, log: self.own_log(), places: Vec::new() });
         }
+        let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
         self.writes.outbox.waiting.push(Waiting { token, class, readers, changes });
     }
 
@@ -100,7 +109,22 @@ impl Replica {
     /// Whether these readers have a log of this node, `me`, or there is room for one. Each new key of a reader takes another.
     #[must_use]
     pub fn has_room_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
-        self.identity.sealer.has_log(readers) || self.logs.room().has_reserve(me)
+        self.identity.sealer.has_log(readers)
+            || (self.logs.room().has_reserve(me)
+                && (readers.audience().exercise().is_none() || self.exercise_logs() < EXERCISE_LOGS_MAX))
+    }
+
+    /// Whether the node may write to an exercise without a person's word. Anybody can invite it to any number of them.
+    #[must_use]
+    pub fn has_room_to_spare(&self, audience: &Audience) -> bool {
+        self.writes_to(audience) || self.exercise_logs() < EXERCISE_LOGS_MAX / 2
+    }
+
+    fn exercise_logs(&self) -> usize {
+        let left = self.logs.iter().filter(|(log, state)| {
+            state.owner() == self.identity.owner() && state.checked.descriptor.realm != Realm::OPS && !self.is_own(log)
+        });
+        left.count() + self.own_audiences().iter().filter(|audience| audience.exercise().is_some()).count()
     }
 
     /// The audiences that this node has written to in its present incarnation, or is about to.
@@ -188,7 +212,7 @@ impl Replica {
     fn sign_entry(&mut self, now: Now, class: Class, audience: AudienceId, changes: Vec<Vec<u8>>) -> Seq {
         let log = self.identity.own_log(audience);
         let (seq, prev) = self.logs.next(&log);
-        let entry = self.identity.sign(now, (log, seq, prev), class, changes);
+        let entry = self.identity.sign(now, (audience, seq, prev), class, changes);
         let offered = self.logs.offer(&entry);
         assert_eq!(offered, Ok(Accepted::New), "our own next entry fits our own log");
         self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
@@ -227,7 +251,7 @@ impl Replica {
             sealing: sealed.map(SealedLog::sealing),
         };
         // No sealed alert can be read before entry 0 is there, however urgent it is.
-        let class = if sealed.is_some() { Class::Flash } else { Class::Priority };
+        let class = sealed.map_or(Class::Priority, |log| lane(Class::Flash, log.readers()));
         self.sign_entry(now, class, audience, vec![Change::Open(open).encode()]);
         true
     }

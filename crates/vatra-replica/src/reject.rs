@@ -33,8 +33,8 @@ pub enum Reject {
         #[source]
         source: EntryError,
     },
-    /// A log of a realm or audience that this version does not keep.
-    #[error("log {0} is not of the operational realm and the whole federation")]
+    /// A log of an exercise in clear.
+    #[error("log {0} is of an exercise and not sealed")]
     ForeignLog(LogId),
     /// An observer, or a revoked node past its last valid entry, wrote.
     #[error("entry {seq} of log {log} was written without the right to")]

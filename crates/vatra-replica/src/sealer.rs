@@ -31,8 +31,9 @@ impl Sealer {
         if !self.logs.contains_key(readers) {
             self.drawn += 1;
             let key = LogKey::draw(&self.seed, self.drawn);
-            let id = id_of(&key.audience_id(readers));
-            self.resume(Arc::new(SealedLog::new(key, Realm::OPS, id, readers.clone())));
+            let realm = readers.audience().realm();
+            let id = realm.log(id_of(&key.audience_id(readers)));
+            self.resume(Arc::new(SealedLog::new(key, realm, id, readers.clone())));
         }
         let (audience, log) = self.logs[readers].clone();
         for change in changes {
@@ -43,6 +44,13 @@ impl Sealer {
 
     pub(crate) fn resume(&mut self, log: Arc<SealedLog>) {
         self.logs.insert(log.readers().clone(), (log.audience_id(), log));
+    }
+
+    pub(crate) fn realm_of(&self, audience: AudienceId) -> Realm {
+        self.logs
+            .iter()
+            .find(|(_, (id, _))| *id == audience)
+            .map_or(Realm::OPS, |(readers, _)| readers.audience().realm())
     }
 
     pub(crate) fn has_log(&self, readers: &Readers) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter, MemberRole};
 use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
-use vatra_model::{ForkProof, Injected, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
+use vatra_model::{AudienceId, ForkProof, Injected, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
 
 use crate::input::Reject;
 use crate::log::CheckedFork;
@@ -218,8 +218,8 @@ impl Trust {
                 (role, self.public(&certificate.key).map_err(malformed)?)
             }
         };
-        let id = certificate.log(descriptor.incarnation, &descriptor.audience);
-        if descriptor.realm != Realm::OPS {
+        let id = certificate.described_log(&descriptor);
+        if descriptor.realm != Realm::OPS && descriptor.audience == AudienceId::FEDERATION {
             return Err(Reject::ForeignLog(id));
         }
         Ok(CheckedLog { id, descriptor, certificate, role, public })

@@ -96,7 +96,10 @@ impl SealedLog {
         };
         let key = wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NotOurs)?;
         let head = Cipher::derive(&salt(realm, id), &key.0, CHANGE_KEY).open_padded(head).ok();
-        let readers = head.and_then(|head| Readers::decode(&head)).ok_or(UnwrapError::SealedOtherwise)?;
+        let readers = head
+            .and_then(|head| Readers::decode(&head))
+            .filter(|readers| readers.audience().realm() == realm)
+            .ok_or(UnwrapError::SealedOtherwise)?;
         Ok(SealedLog::new(key, realm, id, readers))
     }
 

@@ -1,6 +1,7 @@
 //! The readers of a sealed log: an audience, with the key to which each member's wrap goes.
 
 use vatra_model::charter::Charter;
+use vatra_model::exercise::Exercise;
 use vatra_model::{Audience, MemberCode};
 
 use crate::keys;
@@ -67,6 +68,7 @@ impl Readers {
             .iter()
             .zip(&self.keys)
             .flat_map(|(member, key)| [&member.padded()[..], key].concat())
+            .chain(self.audience.exercise().into_iter().flat_map(|exercise| exercise.name.bytes()))
             .collect()
     }
 
@@ -75,8 +77,12 @@ impl Readers {
             let (code, key) = bytes.split_last_chunk::<32>()?;
             Some((std::str::from_utf8(code).ok()?.trim_end_matches('\0').parse::<MemberCode>().ok()?, *key))
         };
-        let (members, keys): (Vec<_>, Vec<_>) = bytes.chunks(READER_BYTES).map(reader).collect::<Option<_>>()?;
+        // The name of an exercise follows the readers, and is shorter than one of them.
+        let readers = bytes.chunks_exact(READER_BYTES);
+        let exercise = std::str::from_utf8(readers.remainder()).ok().and_then(|name| Exercise::named(name).ok());
+        let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
         // Only what is sorted and whole is written the same again.
-        Some(Readers { audience: members.try_into().ok()?, keys }).filter(|readers| readers.encode() == bytes)
+        Some(Readers { audience: Audience::try_from(members).ok()?.within(exercise), keys })
+            .filter(|readers| readers.encode() == bytes)
     }
 }

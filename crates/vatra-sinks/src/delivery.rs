@@ -141,8 +141,19 @@ impl Sink {
             if redeliver_at <= Instant::now() {
                 let dead = Vec::from_iter(progress.borrow().report.dead_letters.keys().copied());
                 for record in dead {
-                    let message = subscription.once_more(record).await?.and_then(|event| self.message(&event));
-                    self.send(message.as_slice(), progress).await?;
+                    match subscription.once_more(record).await? {
+                        None if subscription.is_gone(record) => {
+                            progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)))
+                        }
+                        event => {
+                            self.send(
+                                event.and_then(|event| self.message(&event)).into_iter().collect(),
+                                &subscription,
+                                progress,
+                            )
+                            .await?
+                        }
+                    }
                 }
                 redeliver_at = Instant::now() + REDELIVER_EVERY;
             }
@@ -158,7 +169,7 @@ impl Sink {
             let batch = Vec::from_iter(
                 events.filter(|message| message.is_news || !matches!(self.transport, Transport::Email(_))),
             );
-            self.send(&batch, progress).await?;
+            self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
         }
     }
@@ -175,14 +186,23 @@ impl Sink {
     }
 
     /// Returns when the receiver has the messages, or has refused one often enough. Only syslog gets more than one.
-    async fn send(&mut self, batch: &[Message], progress: &watch::Sender<Progress>) -> Result<(), Ended> {
-        let Some(first) = batch.first() else { return Ok(()) };
+    async fn send(
+        &mut self,
+        mut batch: Vec<Message>,
+        subscription: &Subscription,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<(), Ended> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         let (mut pause, mut refusals) = (PAUSE_MIN, 0);
         loop {
+            batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
+            let Some(first) = batch.first() else { break };
             let sent = async {
                 match &mut self.transport {
                     Transport::Webhook(webhook) => webhook.send(first).await,
-                    Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, batch).await,
+                    Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, &batch).await,
                     Transport::Nats(nats) => nats.send(first).await,
                     Transport::Email(email) => email.send(first).await,
                 }

@@ -106,6 +106,7 @@ fn letter(message: &Message) -> (String, String) {
         ("left", _) => "no longer followed".to_owned(),
         (other, _) => other.to_owned(),
     };
+    let what = if message.is_exercise() { format!("exercise {what}") } else { what };
     let title = message.field("title").or(message.field("name")).unwrap_or("read it at the node");
     let subject = format!("{label} {} {} {}: {title}", what.to_uppercase(), field("owner"), field("code"));
     let mut text = vec![subject.trim().to_owned()];

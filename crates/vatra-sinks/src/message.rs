@@ -1,14 +1,18 @@
 //! An event as a sink sends it.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// What is told of a record that is not sent whole: enough to fetch it, and to know how soon.
-const THIN_FIELDS: [&str; 9] = ["record", "id", "code", "serial", "owner", "tlp", "severity", "status", "modified_at"];
+const THIN_FIELDS: [&str; 10] =
+    ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "modified_at"];
 
 pub(crate) struct Message {
     pub(crate) record: RecordId,
+    pub(crate) encoded: Arc<EncodedEvent>,
     /// A CloudEvent.
     pub(crate) event: Value,
     /// Whether a person should hear of it: the record is new, graver, or over.
@@ -17,7 +21,7 @@ pub(crate) struct Message {
 
 impl Message {
     /// A record that is larger than `bytes_max` is only named, and so is a sealed one unless `whole` says otherwise.
-    pub(crate) fn of(encoded: &EncodedEvent, whole: bool, bytes_max: usize) -> Option<Message> {
+    pub(crate) fn of(encoded: &Arc<EncodedEvent>, whole: bool, bytes_max: usize) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
         let data = event["data"].as_object_mut()?;
         let is_secret = data.contains_key("audience") && !whole;
@@ -32,6 +36,7 @@ impl Message {
         event["partitionkey"] = event["subject"].clone();
         let is_edit = matches!(event["type"].as_str()?.rsplit('.').next(), Some("updated" | "responded"));
         Some(Message {
+            encoded: encoded.clone(),
             record: event["subject"].as_str()?.parse().ok()?,
             is_news: !is_edit || encoded.is_news(),
             event,
@@ -45,6 +50,10 @@ impl Message {
     /// The type without `vatra.`, such as `alert.created`.
     pub(crate) fn kind(&self) -> &str {
         self.attribute("type").trim_start_matches("vatra.")
+    }
+
+    pub(crate) fn is_exercise(&self) -> bool {
+        self.kind().starts_with("exercise.")
     }
 
     /// A text of the record.

@@ -30,13 +30,15 @@ pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) 
 
 fn frame(node: &str, message: &Message) -> String {
     // Never 0: that is written to every terminal.
-    let severity = match message.field("severity").filter(|_| message.field("status") == Some("active")) {
-        Some("extreme") => 1,
-        Some("severe") => 2,
-        Some("moderate") => 4,
-        Some(_) => 5,
-        None => 6,
-    };
+    let severity =
+        match message.field("severity").filter(|_| message.field("status") == Some("active") && !message.is_exercise())
+        {
+            Some("extreme") => 1,
+            Some("severe") => 2,
+            Some("moderate") => 4,
+            Some(_) => 5,
+            None => 6,
+        };
     let (priority, time) = (FACILITY * 8 + severity, message.attribute("recordedtime"));
     let line = format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), message.event);
     format!("{} {line}", line.len())

@@ -1,5 +1,6 @@
 //! Events and their one encoding, CloudEvents 1.0 in JSON, framed so that SSE and NDJSON share the bytes.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io::Write as _;
 use std::ops::Range;
@@ -79,6 +80,12 @@ impl EventType {
         }
     }
 
+    /// What a `type` is for a record of an exercise, such as `vatra.exercise.alert.created`.
+    #[must_use]
+    pub fn in_exercise(name: &str) -> String {
+        name.replacen('.', ".exercise.", 1)
+    }
+
     /// Whether it takes back what was told of a change. Its id is then that of the change and `.retracted`.
     #[must_use]
     pub fn is_retraction(self) -> bool {
@@ -147,6 +154,8 @@ enum Telling {
 #[derive(Clone, Debug)]
 pub struct EncodedEvent {
     position: Position,
+    /// The record whose contents it has.
+    shows: Option<RecordId>,
     summary: Option<Summary>,
     frame: Bytes,
     json_from: usize,
@@ -199,6 +208,10 @@ impl EncodedEvent {
             Some(_) => ("contact", EventType::LEFT[1]),
             None => ("alert", EventType::LEFT[0]),
         };
+        // A consumer that goes by the type does not take an exercise for real, whatever its filter lets through.
+        let is_exercise = event.earlier.iter().chain([&event.summary]).flatten().any(|summary| summary.is_exercise);
+        let [cause, left] =
+            [cause, left].map(|name| if is_exercise { Cow::Owned(EventType::in_exercise(name)) } else { name.into() });
         match telling {
             Telling::Plain => write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\"")),
             Telling::Left => {
@@ -226,6 +239,7 @@ impl EncodedEvent {
         EncodedEvent {
             position: event.position,
             summary: event.summary,
+            shows: event.summary.map(|_| event.record),
             frame: frame.into(),
             json_from,
             view,
@@ -263,6 +277,10 @@ impl EncodedEvent {
         let Leaving { event, store, left, hidden } = self.leaving.as_deref()?;
         let (encoded, telling) = if is_readable { (left, Telling::Left) } else { (hidden, Telling::Hidden) };
         Some(encoded.get_or_init(|| Arc::new(EncodedEvent::told_as(telling, event, *store))).clone())
+    }
+
+    pub(crate) fn shows(&self) -> Option<RecordId> {
+        self.shows
     }
 
     /// The event's place in this store.
@@ -405,6 +423,7 @@ impl LocalEvent {
         EncodedEvent {
             position: at,
             summary: None,
+            shows: None,
             frame: frame.into(),
             json_from,
             view,
@@ -463,6 +482,7 @@ mod tests {
             texts: 0,
             answers: 0,
             is_sealed: false,
+            is_exercise: false,
         }
     }
 

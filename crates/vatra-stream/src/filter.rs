@@ -12,12 +12,13 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use thiserror::Error;
 use vatra_model::change::RecordKind;
+use vatra_model::exercise::Exercise;
 use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::Summary;
 use vatra_model::{Class, MemberCode};
 
 /// Names of the conditions.
-pub const FILTER_KEYS: [&str; 12] = [
+pub const FILTER_KEYS: [&str; 14] = [
     "severity",
     "min_severity",
     "sector",
@@ -30,6 +31,8 @@ pub const FILTER_KEYS: [&str; 12] = [
     "text",
     "external_id",
     "awaiting",
+    "realm",
+    "exercise",
 ];
 /// Most conditions of one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 32;
@@ -76,7 +79,8 @@ impl FilterError {
     }
 }
 
-/// Conditions that must all hold; the empty filter passes everything.
+/// Conditions that must all hold; the empty filter passes all that is real. Exercises pass only where `realm` or `exercise`
+/// asks for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     conditions: Vec<Condition>,
@@ -103,11 +107,21 @@ enum Condition {
     ExternalId(String),
     /// Alerts in force that one of these members has not acknowledged as grave as they are now.
     Awaiting(Vec<MemberCode>),
+    /// Bit 0 for operations, bit 1 for exercises.
+    Realm(u32),
+    Exercise(Exercise),
 }
 
 impl Condition {
     fn needs_view(&self) -> bool {
-        matches!(self, Condition::Class(_) | Condition::Text(_) | Condition::ExternalId(_) | Condition::Awaiting(_))
+        matches!(
+            self,
+            Condition::Class(_)
+                | Condition::Exercise(_)
+                | Condition::Text(_)
+                | Condition::ExternalId(_)
+                | Condition::Awaiting(_)
+        )
     }
 
     /// Whether what it looks at in the view was the same earlier.
@@ -115,7 +129,7 @@ impl Condition {
         match self {
             Condition::Awaiting(_) => earlier.answers == now.answers,
             // It never changes.
-            Condition::ExternalId(_) => true,
+            Condition::ExternalId(_) | Condition::Exercise(_) => true,
             // The summary of each time says it.
             Condition::Class(_) => false,
             _ => earlier.texts == now.texts,
@@ -135,6 +149,8 @@ impl Condition {
             Condition::Text(_) => "text",
             Condition::ExternalId(_) => "external_id",
             Condition::Awaiting(_) => "awaiting",
+            Condition::Realm(_) => "realm",
+            Condition::Exercise(_) => "exercise",
         }
     }
 }
@@ -209,9 +225,14 @@ impl Filter {
     /// Whether a record passes as far as its summary tells.
     #[must_use]
     pub fn matches_summary(&self, summary: &Summary) -> bool {
+        if summary.is_exercise && !self.has("realm") && !self.has("exercise") {
+            return false;
+        }
         let is_alert = summary.record_kind == RecordKind::Alert;
         self.conditions.iter().all(|condition| match condition {
             Condition::Severity(words) => is_alert && words & bit(summary.severity as u8) != 0,
+            Condition::Realm(words) => words & bit(summary.is_exercise.into()) != 0,
+            Condition::Exercise(_) => summary.is_exercise,
             Condition::Sector(words) => words & summary.sectors != 0,
             Condition::Owner(members) => members.contains(&summary.owner),
             Condition::Kind(words) => summary.alert_kind.is_some_and(|kind| words & bit(kind as u8) != 0),
@@ -242,6 +263,7 @@ impl Filter {
         let Ok(texts) = serde_json::from_slice::<Texts<'_>>(view) else { return false };
         asked.all(|condition| match condition {
             Condition::Class(words) => texts.class.is_some_and(|class| words & bit(class as u8) != 0),
+            Condition::Exercise(wanted) => texts.exercise.as_ref() == Some(wanted),
             Condition::Text(wanted) => texts.contain(wanted),
             Condition::ExternalId(wanted) => texts.has_external_id(wanted),
             Condition::Awaiting(members) => members.iter().any(|member| !texts.is_acknowledged_by(member)),
@@ -266,6 +288,7 @@ impl Filter {
 /// The parts of a view that only some filters look at.
 #[derive(Deserialize)]
 struct Texts<'a> {
+    exercise: Option<Exercise>,
     class: Option<Class>,
     #[serde(borrow)]
     external_id: Option<Cow<'a, str>>,
@@ -331,7 +354,15 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
         "status" => Condition::Status(statuses(value)?),
         "class" => Condition::Class(words::<Class>(field, value, |word| word as u8)?),
         "tlp" => Condition::Tlp(words::<Tlp>(field, value, |word| word as u8)?),
-        "record" => Condition::Record(record_kinds(value)?),
+        "record" => Condition::Record(either(
+            field,
+            value,
+            [("alert", RecordKind::Alert as u8), ("contact", RecordKind::Contact as u8)],
+        )?),
+        "realm" => Condition::Realm(either(field, value, [("ops", 0), ("exercise", 1)])?),
+        "exercise" => Condition::Exercise(
+            Exercise::named(value).map_err(|error| FilterError::BadValue { field, reason: error.remedy })?,
+        ),
         _ => Condition::Text(value.to_lowercase()),
     })
 }
@@ -355,13 +386,12 @@ fn statuses(value: &str) -> Result<u32, FilterError> {
     })
 }
 
-fn record_kinds(value: &str) -> Result<u32, FilterError> {
-    value.split(',').try_fold(0, |bits, item| match item {
-        "alert" => Ok(bits | bit(RecordKind::Alert as u8)),
-        "contact" => Ok(bits | bit(RecordKind::Contact as u8)),
-        other => Err(FilterError::BadValue {
-            field: "record",
-            reason: format!("must be one of alert, contact, not {:?}", cut(other)),
+fn either(field: &'static str, value: &str, words: [(&str, u8); 2]) -> Result<u32, FilterError> {
+    value.split(',').try_fold(0, |bits, item| match words.iter().find(|(word, _)| *word == item) {
+        Some((_, number)) => Ok(bits | bit(*number)),
+        None => Err(FilterError::BadValue {
+            field,
+            reason: format!("must be one of {}, {}, not {:?}", words[0].0, words[1].0, cut(item)),
         }),
     })
 }

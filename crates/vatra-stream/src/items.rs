@@ -73,6 +73,7 @@ mod tests {
             texts: 0,
             answers: 0,
             is_sealed: false,
+            is_exercise: false,
         }
     }
 

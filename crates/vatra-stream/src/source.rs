@@ -41,6 +41,11 @@ pub trait EventSource: Send + Sync + 'static {
     /// The store whose positions these are.
     fn store_id(&self) -> StoreId;
 
+    /// Whether a record is shown no longer: erased, pruned, or taken back as a whole. Does not read the disk.
+    fn is_gone(&self, _record: RecordId) -> bool {
+        false
+    }
+
     /// The position before the oldest event still held; 0 while nothing was pruned. A cursor before it is
     /// answered with a `reset`.
     fn pruned_to(&self) -> Position;

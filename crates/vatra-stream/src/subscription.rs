@@ -251,6 +251,21 @@ impl Subscription {
         self.at
     }
 
+    /// Whether an event that was read earlier must not go out any more, because its record was erased since.
+    #[must_use]
+    pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
+        // Who has left a filter is told so all the same: the erasure itself does not pass that filter.
+        event.position() <= self.shared.source.rewritten_to()
+            && !event.has_left()
+            && event.shows().is_some_and(|record| self.is_gone(record))
+    }
+
+    /// Whether the node shows a record no longer.
+    #[must_use]
+    pub fn is_gone(&self, record: vatra_model::RecordId) -> bool {
+        self.shared.source.is_gone(record)
+    }
+
     /// Whether the reader stayed away too long from something that waits for it.
     fn was_too_slow(&mut self) -> bool {
         let stayed_away = self.given_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
@@ -266,6 +281,9 @@ impl Subscription {
     /// What can be told at once.
     fn ready(&mut self) -> Result<Option<Item>, StreamError> {
         let now = Instant::now();
+        while self.held.front().is_some_and(|event| self.is_withdrawn(event)) {
+            self.held.pop_front();
+        }
         let item = if let Some(event) = self.held.pop_front() {
             self.at = event.position();
             Item::Event(event)

@@ -7,6 +7,7 @@ pub(crate) mod exit;
 mod alert;
 mod api;
 mod audience;
+mod audit;
 mod bundle;
 mod charter;
 mod console;
@@ -14,6 +15,8 @@ mod contact;
 mod copies;
 mod doctor;
 mod duty;
+mod erase;
+mod exercise;
 mod fields;
 mod fsck;
 mod inbox;
@@ -38,7 +41,7 @@ mod token;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::exit::Exit;
 use self::print::Printer;
@@ -92,6 +95,14 @@ enum Command {
     /// Drill: cut links on purpose and heal them.
     #[command(subcommand)]
     Link(link::LinkCommand),
+    /// Play an exercise in a realm of its own: start it, run its script, write its report.
+    #[command(subcommand)]
+    Exercise(exercise::ExerciseCommand),
+    /// Erase an alert or a contact of this member at every node, and see who has confirmed that.
+    Erase(erase::EraseArgs),
+    /// Read, verify and export the log of what was done with authority.
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
     /// Carry entries by hand: write them as a file, look at one, take one in.
     #[command(subcommand)]
     Bundle(bundle::BundleCommand),
@@ -126,11 +137,11 @@ enum Command {
 
 /// Parses the arguments, runs the command and turns its outcome into an exit code.
 pub(crate) fn main() -> ExitCode {
-    let cli = Cli::parse();
-    match run(cli) {
-        Ok(code) => code,
-        Err(error) => exit::report(&error).into(),
-    }
+    let matches = Cli::command().get_matches();
+    let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+        .unwrap_or_else(|error| exit::report(&error).into());
+    audit::note_command(&matches, code);
+    code
 }
 
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
@@ -146,6 +157,9 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Subscription(command) => subscription::run(command, &target.connect()?, &mut out)?,
         Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
         Command::Inbox(command) => inbox::run(command, &target.connect()?, &mut out)?,
+        Command::Exercise(command) => exercise::run(command, &target, &mut out)?,
+        Command::Erase(args) => erase::run(args, &target.connect()?, &mut out)?,
+        Command::Audit(command) => audit::run(command, &target, &mut out)?,
         Command::Status => status::status(&target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,
         Command::Digest => status::digest(&target, &mut out)?,

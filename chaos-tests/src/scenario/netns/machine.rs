@@ -69,7 +69,7 @@ pub(super) struct State {
     /// How often one began or ended.
     changes: u64,
     /// When a fault of its disk last ended.
-    disk_healed: Option<Instant>,
+    pub(super) disk_healed: Option<Instant>,
     /// What people here have seen, by mark, and whether it is their own.
     pub alerts: BTreeMap<u64, (Alert, bool)>,
     /// The alerts that each reader has heard of.

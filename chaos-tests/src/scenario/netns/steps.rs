@@ -3,6 +3,7 @@
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rustix::process::Signal;
@@ -136,7 +137,10 @@ impl Machine {
             Action::Bitflip { count, rows, .. } if store.exists() => {
                 let ran = self.stop(run)?;
                 self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
-                if *rows != Some(Rows::Index) {
+                if *rows == Some(Rows::Index) {
+                    // The fault lasts until the node has found the rows: it then restarts to make its store anew.
+                    self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
+                } else {
                     run.record(Event::Destroyed { node: self.index });
                 }
                 return if ran { self.start(run) } else { Ok(()) };

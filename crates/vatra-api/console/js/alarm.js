@@ -60,7 +60,8 @@ function isQuiet() {
 }
 
 /** Tells of alerts that have just come from others. */
-export function sound(alerts, isAgain = false) {
+export function sound(arrived, isAgain = false) {
+  const alerts = arrived.filter(alert => !alert.exercise);
   const urgent = alerts.filter(alert => alert.class === 'flash');
   if (urgent.length) play();
   const rest = isOn('rest') && !isQuiet() ? alerts.filter(alert => alert.class !== 'flash') : [];

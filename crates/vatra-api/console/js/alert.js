@@ -83,7 +83,7 @@ export function openAlert(main, id) {
     if (!alert) return sync(top, h('p', { class: 'hint' }, 'Reading the alert …'));
     order ??= membersByImpact(alert);
     const text = textOf(isAsWritten ? { ...alert, translations: {} } : alert);
-    article.className = `alert ${alert.severity}`;
+    article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     sync(top, h('p', { class: 'marking', 'aria-hidden': 'true' }, tlpLabel(alert.tlp)),
       headOf(alert, { text, isAsWritten, canWrite: canWrite(), acts, formerReaders }),
       etag && conflictsOf(alert, canWrite() && settle));

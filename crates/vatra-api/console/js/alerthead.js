@@ -28,7 +28,7 @@ function warnings(alert) {
 function lead(alert, language) {
   const assessed = [alert.urgency, alert.certainty].filter(Boolean).map(plain).join(', ');
   return h('p', { class: 'lead' },
-    h('span', { class: 'level' }, severityMark(alert.severity), capital(alert.severity)),
+    h('span', { class: 'level' }, severityMark(alert.severity), capital(alert.severity), alert.exercise && ' (played)'),
     h('span', `${capital(alert.kind)} from ${nameOf(alert.owner)}`),
     h('span', `${clock(alert.issued_at)}, ${ago(alert.issued_at)}`),
     alert.onset && h('span', `began ${clock(alert.onset)}`),
@@ -63,6 +63,8 @@ export function headOf(alert, { text, isAsWritten, canWrite, acts, formerReaders
   const isWaitingForUs = isWaiting(alert);
   const canEnd = canWrite && alert.status === 'active' && !alert.expired;
   return h('header',
+    alert.exercise && h('p', { class: 'exercise-band' }, h('b', 'EXERCISE EXERCISE EXERCISE'),
+      ` ${alert.exercise.name}. Nothing on this page is real. Do not act outside the exercise.`),
     lead(alert, languageNote(alert, text, isAsWritten, acts.turn)),
     h('h1', { lang: text.lang }, h('bdi', text.title)),
     h('p', { class: 'acts' },
@@ -70,7 +72,7 @@ export function headOf(alert, { text, isAsWritten, canWrite, acts, formerReaders
         isWaitingForUs ? 'Acknowledge' : 'Answer', key('a')),
       claimOf(alert, !whyNot() && alert.status === 'active' && !alert.expired, acts),
       canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, 'Update', key('u')),
-      canEnd && h('button', { onclick: acts.readdress }, 'Other readers'),
+      canEnd && !alert.exercise && h('button', { onclick: acts.readdress }, 'Other readers'),
       canEnd && h('button', { onclick: () => acts.end('resolve') }, 'Resolve'),
       canEnd && h('button', { onclick: () => acts.end('cancel') }, 'Cancel'),
       canWrite && alert.cancel_disputed && h('button', { onclick: acts.keep }, 'Let it hold'),

@@ -51,7 +51,7 @@ export function openAnswer(alert, after) {
       key(index + 1), stepMark(assessment), capital(assessment));
   };
   const enter = () => (isOpen ? answer(null) : dialog.close());
-  const dialog = openDialog({ class: 'answer', 'aria-labelledby': 'answer-title' }, [
+  const dialog = openDialog({ class: alert.exercise ? 'answer exercise' : 'answer', 'aria-labelledby': 'answer-title' }, [
     h('p', { id: 'answer-title' }, h('b', `Answer for ${nameOf(own())}`), ' ', h('bdi', title)),
     h('div', { class: 'choices' },
       h('button', { type: 'button', class: 'primary', autofocus: true, onclick: enter }, key('Enter'),

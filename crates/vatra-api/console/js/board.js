@@ -82,19 +82,21 @@ export function openBoard(main, _, search) {
 
   const buildRow = id => alertRow(id, columns, wide.matches, fresh.has(id));
   const markRow = row => { row.classList.toggle('current', row.dataset.id === current); return row; };
-  const groupRow = (severity, count) => h('tr', { class: 'group' },
+  const groupRow = ([{ severity, exercise }], count) => h('tr', { class: exercise ? 'group exercise' : 'group' },
     h('th', { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
-      severityMark(severity), h('span', capital(severity)), h('i', count.toLocaleString('en'))));
+      exercise ? h('span', `EXERCISE ${exercise.name}, not real`) : [severityMark(severity), h('span', capital(severity))],
+      h('i', count.toLocaleString('en'))));
 
   const admitted = () => [...state.alerts.values()].filter(alert => !waiting.has(alert.id));
 
   function lines() {
     const alerts = admitted().filter(matches).sort(bySeverityAndAge);
-    return SEVERITIES.flatMap(severity => {
-      const group = alerts.filter(alert => alert.severity === severity);
+    const groupOf = alert => alert.exercise?.name ?? alert.severity;
+    return [...new Set([...SEVERITIES, ...alerts.map(groupOf)])].flatMap(name => {
+      const group = alerts.filter(alert => groupOf(alert) === name);
       if (!group.length) return [];
       // The number is part of the id: the line is built anew when it changes.
-      const title = { id: `${severity} ${group.length}`, height: GROUP, build: () => groupRow(severity, group.length) };
+      const title = { id: `${name} ${group.length}`, height: GROUP, build: () => groupRow(group, group.length) };
       return [title, ...group.map(({ id }) => ({ id, height: ROW, build: () => markRow(buildRow(id)) }))];
     });
   }
@@ -134,8 +136,8 @@ export function openBoard(main, _, search) {
     const alerts = [...waiting].map(id => state.alerts.get(id)).sort(bySeverityAndAge);
     arrivals.hidden = alerts.length === 0;
     if (!alerts.length) return;
-    const [{ severity, owner }] = alerts;
-    arrivals.className = `arrivals ${severity}`;
+    const [{ severity, owner, exercise }] = alerts;
+    arrivals.className = `arrivals ${exercise ? 'exercise' : severity}`;
     put(arrivals, severityMark(severity), h('b', `${alerts.length} new`),
       h('span', `${owner} ${textOf(alerts[0]).title}`), key('n'));
   }
@@ -164,8 +166,8 @@ export function openBoard(main, _, search) {
     if (!alerts.length) return;
     const [first, ...more] = alerts.sort(bySeverityAndAge);
     const rest = more.length ? `, and ${more.length} more` : '';
-    const text = `New ${first.severity} alert from ${nameOf(first.owner)}: ${textOf(first).title}${rest}`;
-    say(text, first.class === 'flash');
+    const text = `New ${first.exercise ? 'exercise' : first.severity} alert from ${nameOf(first.owner)}: ${textOf(first).title}${rest}`;
+    say(text, first.class === 'flash' && !first.exercise);
   }
 
   function update(news) {

@@ -5,7 +5,7 @@ import { forget, keep, kept } from './tab.js';
 /** Fields of the form with what they hold when nothing was chosen. */
 const FIELDS = {
   title: '', severity: null, tlp: null, kind: 'incident', sectors: [], instruction: '', body: '', actions: [],
-  urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '', audience: [],
+  urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '', audience: [], exercise: null,
 };
 
 const nameOf = id => `draft.${id ?? 'new'}`;
@@ -13,7 +13,7 @@ const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
 /** The fields of an alert as the form shows them. */
 const valuesOf = alert => Object.fromEntries(Object.entries(FIELDS).map(([field, empty]) =>
-  [field, alert[field] ?? empty]));
+  [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? empty]));
 
 /** What was begun before, else a new beginning. `base` is the alert as it was then, `etag` its version. */
 export function openDraft(id, alert, etag) {
@@ -43,6 +43,7 @@ const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part
 export function publication(draft) {
   const body = Object.fromEntries(Object.entries(draft.values).filter(([, value]) => value !== '' && value !== null
     && value.length !== 0));
+  if (body.exercise) delete body.audience;
   if (!isSame(body, draft.sent)) Object.assign(draft, { sent: body, key: newKey() });
   keepDraft(draft);
   return { body, key: draft.key };

@@ -5,6 +5,7 @@ import { Refusal, Silence, all, ask, events, pages } from './api.js';
 import { now } from './time.js';
 import { SEVERITIES } from './words.js';
 
+const REALMS = 'realm=ops,exercise';
 const STATUS_EVERY_MS = 5000;
 const STATUS_MS_MAX = 4000;
 const RETRY_MS = 1000;
@@ -90,7 +91,7 @@ async function follow(signal) {
     const hidden = untilHidden(signal);
     try {
       const from = cursor === null ? 'from=now' : `cursor=${encodeURIComponent(cursor)}`;
-      for await (const event of events(`${from}&status_changes=true`, AbortSignal.any([signal, hidden]))) {
+      for await (const event of events(`${from}&status_changes=true&${REALMS}`, AbortSignal.any([signal, hidden]))) {
         if (signal.aborted) return;
         // The stream runs already while the lists are read, so nothing falls between them.
         if (cursor === null || event.type === 'vatra.reset') await Promise.all([loadBoard(signal), loadContacts(signal), loadClaims()]);
@@ -115,7 +116,7 @@ async function follow(signal) {
 async function loadBoard(signal) {
   const alerts = new Map();
   let isPartial = false;
-  for await (const page of pages('/board?limit=1000')) {
+  for await (const page of pages(`/board?limit=1000&${REALMS}`)) {
     if (signal.aborted) return;
     for (const item of page.items) alerts.set(item.id, whole(item));
     isPartial = page.more && !page.next;
@@ -150,7 +151,7 @@ function take({ type = '', subject, data, recordedtime }) {
   if (type === 'vatra.status.changed') refreshStatus();
   else if (type === 'vatra.reach.changed') { refreshMarksSoon(); tell(news => { news.isReach = true; }); }
   else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
-  else if (type.startsWith('vatra.alert.')) takeAlert(subject, data, recordedtime);
+  else if (/^vatra\.(exercise\.)?alert\./.test(type)) takeAlert(subject, data, recordedtime);
   else if (type.startsWith('vatra.contact.')) takeContact(subject, data);
 }
 
@@ -203,7 +204,7 @@ async function refreshMarks() {
   const coming = new Set([...state.alerts.values()]
     .filter(alert => reachable.some(member => cellOf(alert, member).mark === 'missing')).map(alert => alert.id));
   if (!coming.size) return;
-  for await (const page of pages('/board?limit=100')) {
+  for await (const page of pages(`/board?limit=100&${REALMS}`)) {
     for (const item of page.items) {
       coming.delete(item.id);
       const alert = state.alerts.get(item.id);

@@ -57,7 +57,7 @@ export function toolbar(arrivals, changed) {
       sector.element, owner.element, h('span', { class: 'grow' }), arrivals, publish),
     draw(alerts) {
       for (const { id, test, count, button } of quick) {
-        const number = alerts.filter(test).length;
+        const number = alerts.filter(alert => !alert.exercise && test(alert)).length;
         count.textContent = number.toLocaleString('en');
         button.hidden = number === 0 && chosen.quick !== id && id !== 'all';
         button.setAttribute('aria-pressed', String(chosen.quick === id));

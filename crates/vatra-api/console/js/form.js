@@ -1,6 +1,6 @@
 // Publishing and updating, with those who will be able to read it beside the form.
 
-import state, { own, whyNot } from './state.js';
+import state, { exercises, own, whyNot } from './state.js';
 import { h, key, put, sync } from './dom.js';
 import { Refusal, Silence, ask } from './api.js';
 import { problemLine } from './dialog.js';
@@ -74,6 +74,12 @@ function drawForm(main, draft, startOver, takeOver) {
     keepDraft(draft);
     preview();
   });
+  const band = h('div');
+  const sealedFor = !id && several('audience', 'Sealed for', addressees(), String);
+  /** The members of an exercise read all its alerts. */
+  const addressed = () => ({ ...values, audience: exercises().find(item => item.exercise.name === values.exercise)?.audience ?? values.audience });
+  // One that has ended stays chosen: a draft never turns real by itself.
+  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.exercise.name)])];
   const notice = h('div', { class: 'notice', role: 'alert' });
   const readers = h('aside', { 'aria-label': 'Who will be able to read it' });
   const problem = problemLine();
@@ -84,11 +90,13 @@ function drawForm(main, draft, startOver, takeOver) {
     h('div', { class: 'fields' },
       h('div', { class: 'top' }, h('h1', id ? 'Update' : 'Publish'), h('span', { class: 'grow' }),
         h('button', { type: 'button', class: 'quiet', onclick: startOver }, 'Start over')),
+      band,
       notice,
+      !id && realms.length > 1 && one('exercise', 'Meant as', realms, name => (name ? `EXERCISE ${name}` : 'Real')),
       text('title', 'Title', { maxlength: 256 }),
       one('severity', 'Severity', SEVERITIES, value => [severityMark(value), capital(value)]),
       one('tlp', 'May be told', labels(), tlpLabel),
-      !id && several('audience', 'Sealed for', addressees(), String),
+      sealedFor,
       one('kind', 'Kind', KINDS, capital, Boolean(id)),
       several('sectors', 'Sectors', SECTORS),
       longText('instruction', 'What to do', 2),
@@ -106,9 +114,10 @@ function drawForm(main, draft, startOver, takeOver) {
 
   function missing() {
     if (!values.title.trim()) return 'It needs a title.';
+    if (!id && realms.length > 1 && values.exercise === null) return 'Choose whether it is real.';
     if (!values.severity) return 'Choose the severity.';
     if (!values.tlp) return 'Choose who may be told.';
-    if (needsAudience(values.tlp) && !values.audience.length) {
+    if (needsAudience(values.tlp) && !values.audience.length && !values.exercise) {
       return id ? 'Everybody can read this alert: give it other readers first.' : 'Choose for whom it is sealed.';
     }
     if (!values.sectors.length) return 'Choose at least one sector.';
@@ -118,16 +127,19 @@ function drawForm(main, draft, startOver, takeOver) {
 
   function preview() {
     const reason = whyNot() ?? missing();
-    sync(readers, readersOf(values));
+    sync(readers, readersOf(addressed()));
+    form.classList.toggle('exercise', Boolean(values.exercise));
+    if (sealedFor) sealedFor.hidden = Boolean(values.exercise);
+    sync(band, values.exercise && h('p', { class: 'exercise-band' }, h('b', 'EXERCISE'), ` ${values.exercise}, not real`));
     button.disabled = reason !== null || isSending;
-    const target = `${id ? 'Update for' : 'Publish to'} ${counted(othersOf(values).length, 'other')}`;
+    const target = `${id ? 'Update for' : values.exercise ? 'Publish EXERCISE to' : 'Publish to'} ${counted(othersOf(addressed()).length, 'other')}`;
     sync(button, isSending ? 'Sending …' : target, key('Ctrl Enter'));
     sync(hint, reason);
   }
 
   async function send() {
     if (whyNot() || missing() || isSending) return;
-    if (!id && values.tlp === 'red' && !await confirmRed(values)) return;
+    if (!id && values.tlp === 'red' && !await confirmRed(addressed())) return;
     isSending = true;
     refuseField(form, null);
     put(problem);

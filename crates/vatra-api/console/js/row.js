@@ -58,7 +58,7 @@ export function alertRow(id, columns, isWide, isFresh) {
         h('a', { href: `#/alert/${id}` }, 'This alert holds no more')));
   }
   const text = textOf(alert);
-  return h('tr', { 'data-id': id, class: [alert.severity, isFresh && 'fresh'].filter(Boolean).join(' ') },
+  return h('tr', { 'data-id': id, class: [alert.severity, alert.exercise && 'exercise', isFresh && 'fresh'].filter(Boolean).join(' ') },
     h('td', { class: 'age' }, h('b', span(now() - Date.parse(alert.issued_at))), h('small', clock(alert.issued_at))),
     h('th', { scope: 'row' },
       h('a', { href: `#/alert/${id}`, title: text.title }, sr(`${alert.severity}, from ${nameOf(alert.owner)}: `),

@@ -91,13 +91,18 @@ export function isWaiting({ owner, responses }) {
   return owner !== own() && (!response?.acknowledged || Boolean(response.outdated));
 }
 
-/** The order of the board: the gravest first, of these the newest. Plain comparison, as there may be ten thousand. */
-export const bySeverityAndAge = (a, b) => bySeverity(a, b) || newestFirst(a, b);
+/** The order of the board: real before played, then the gravest, then the newest. Plain comparison, as there may be ten thousand. */
+export const bySeverityAndAge = (a, b) => Boolean(a.exercise) - Boolean(b.exercise) || bySeverity(a, b) || newestFirst(a, b);
 const bySeverity = (a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 const newestFirst = (a, b) => (a.issued_at < b.issued_at) - (a.issued_at > b.issued_at);
 
+const realAlerts = () => [...state.alerts.values()].filter(alert => !alert.exercise);
+
+/** The alerts that announce running exercises. */
+export const exercises = () => [...state.alerts.values()].filter(alert => alert.exercise && alert.external_id === 'exercise');
+
 /** Urgent alerts that wait for us, the gravest first and of these the longest waiting. */
-export const waitingForUs = () => [...state.alerts.values()]
+export const waitingForUs = () => realAlerts()
   .filter(alert => alert.class === 'flash' && isWaiting(alert))
   .sort((a, b) => bySeverity(a, b) || newestFirst(b, a));
 
@@ -109,7 +114,7 @@ export const unheard = () => waitingForUs()
 export const cameAt = alert => alert.received_at ?? alert.issued_at;
 
 /** Active alerts that a member out of reach does not hold: what it must be told by telephone. */
-export const untold = member => [...state.alerts.values()].filter(alert => cellOf(alert, member).mark === 'missing');
+export const untold = member => realAlerts().filter(alert => cellOf(alert, member).mark === 'missing');
 
 /** The contact that answers for a member now, its numbers in the order to try them, and the people on its shifts. */
 export function onDuty(member) {

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde_json::{Map, Value, json};
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
+use vatra_model::exercise::NAME_PATTERN;
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
 use vatra_model::schema::texts::Token;
 use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -21,6 +22,8 @@ use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
 use crate::claims::{Claim, ClaimBody, Claims, Released};
 use crate::desk::{CharterStatus, Duty, Me, MeshStatus};
 use crate::doctor::Diagnosis;
+use crate::erasures::{EraseBody, Erasure};
+use crate::exercises::{Control, ExerciseStatus, Exercises, StartBody};
 use crate::inbox::{Drafts, RejectBody, ReleaseBody, Submission, Submissions};
 use crate::indicators::{IndicatorCursorText, Indicators};
 use crate::limits::{BODY_BYTES_MAX, BULK_BODY_BYTES_MAX, BULK_LINES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
@@ -62,6 +65,9 @@ impl Described {
         }
         if route.path.contains("{submission}") {
             described.parameter("path", "submission", "Its id", json!({"type": "string", "format": "uuid"}));
+        }
+        if route.path.contains("{exercise}") {
+            described.parameter("path", "exercise", "Its name", filter_value("exercise"));
         }
         described.describe(route.operation, schemas);
         described
@@ -207,6 +213,11 @@ impl Described {
             | Operation::ResumeSubscription
             | Operation::DiscardDeadLetters
             | Operation::RemoveSubscription => self.ok_json::<NamedSubscription>(schemas),
+            Operation::Erase => self.exchange::<EraseBody, Erasure>(schemas),
+            Operation::ReadErasure => self.ok_json::<Erasure>(schemas),
+            Operation::ListExercises => self.ok_json::<Exercises>(schemas),
+            Operation::StartExercise => self.exchange::<StartBody, ExerciseStatus>(schemas),
+            Operation::ControlExercise => self.exchange::<Control, ExerciseStatus>(schemas),
             Operation::ListSubmissions => self.ok_json::<Submissions>(schemas),
             Operation::ReadSubmission => self.ok_json::<Drafts>(schemas),
             Operation::ReleaseSubmission => self.exchange::<ReleaseBody, Submission>(schemas),
@@ -330,6 +341,8 @@ impl Described {
     fn filters(&mut self, schemas: &mut Schemas) {
         for name in FILTER_KEYS {
             let description = match name {
+                "realm" => "Without this or `exercise`, only what is real passes",
+                "exercise" => "Alerts of the exercise with this name",
                 "min_severity" => "At least as grave as this",
                 "external_id" => "This id at its source, or the beginning of one and `*`",
                 "awaiting" => "Alerts in force that one of these members has not acknowledged as grave as they are now",
@@ -424,6 +437,8 @@ fn filter_value(name: &str) -> Value {
         "class" => texts(&Class::ALL),
         "tlp" => texts(Tlp::ALL),
         "record" => vec!["alert".to_owned(), "contact".to_owned()],
+        "realm" => texts(&["ops", "exercise"]),
+        "exercise" => return json!({"type": "string", "pattern": NAME_PATTERN}),
         "owner" | "awaiting" => vec!["[A-Z][A-Z0-9]{1,7}".to_owned()],
         _ => return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX}),
     };

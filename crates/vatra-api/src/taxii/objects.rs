@@ -121,6 +121,7 @@ impl Page<'_> {
 pub(super) fn page(
     archive: &dyn Archive,
     contents: &Contents,
+    of_exercises: bool,
     clearance: Tlp,
     query: &Query,
     resource: Resource,
@@ -139,8 +140,14 @@ pub(super) fn page(
         let is_named =
             |listed: &Listed| uuids.as_ref().is_none_or(|uuids| uuids.iter().any(|uuid| listed.may_have(uuid)));
         let fits = |listed: &Listed| listed.added >= from && contents.may_hold(listed) && is_named(listed);
-        let records =
-            archive.select(&Selection { kind, clearance, fits: &fits, newest_first: false, limit: RECORDS_AT_ONCE });
+        let records = archive.select(&Selection {
+            kind,
+            of_exercises,
+            clearance,
+            fits: &fits,
+            newest_first: false,
+            limit: RECORDS_AT_ONCE,
+        });
         for listed in &records {
             if page.has_more {
                 break;

@@ -63,7 +63,7 @@ pub fn message(publication: Publication<'_>) -> String {
         elements("identifier", [identifier(publication)]),
         elements("sender", [&publisher.sender]),
         elements("sent", [time(history.revised())]),
-        elements("status", ["Actual"]),
+        elements("status", [if alert.exercise.is_some() { "Exercise" } else { "Actual" }]),
         elements("msgType", [kind]),
         elements("source", [alert.owner.as_str()]),
         elements("scope", [if restriction.is_some() { "Restricted" } else { "Public" }]),

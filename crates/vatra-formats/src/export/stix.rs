@@ -189,6 +189,7 @@ fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
     json!({
         "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
         "pattern_type": language, "valid_from": from,
+        "labels": publication.alert.exercise.as_ref().map(|exercise| [format!("exercise:{}", exercise.name)]),
         "valid_until": ends.into_iter().flatten().min().map(|until| until.max(from.plus(1))),
         "extensions": extension(json!({"iid": item.iid, "to_ids": publication.is_for_detection(item)})),
     })

@@ -36,7 +36,7 @@ fn half_broken_files_give_their_good_lines_and_the_numbers_of_the_bad() {
         "is not JSON",
         "audience: needs readers",
         "titel: is not a known field",
-        "exercise: names an exercise",
+        "exercise: must be a text",
         "stands at line 1 already",
         "is not UTF-8 from byte 2 of the line on",
     ]) {

@@ -33,8 +33,12 @@ impl Charter {
     /// Whether a sealing key is or was a member's.
     #[must_use]
     pub fn knows_sealing_key(&self, member: MemberCode, key: &[u8; 32]) -> bool {
-        self.rekeys_of(member).any(|rekey| rekey.sealing == *key)
-            || self.naming(member).any(|named| named.sealing == *key)
+        self.sealing_keys(member).any(|known| known == *key)
+    }
+
+    /// All sealing keys that a member has or had.
+    pub fn sealing_keys(&self, member: MemberCode) -> impl Iterator<Item = [u8; 32]> {
+        self.rekeys_of(member).map(|rekey| rekey.sealing).chain(self.naming(member).map(|named| named.sealing))
     }
 
     /// Replaces a member's sealing key. The time orders it after one that this copy of the charter has not heard of.

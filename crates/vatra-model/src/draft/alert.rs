@@ -12,6 +12,7 @@ use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
 use crate::draft::{DraftError, json};
+use crate::exercise::{Exercise, NAME_PATTERN, TITLE_PREFIX};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
 use crate::schema::alert_parts::{
@@ -116,9 +117,9 @@ pub struct AlertDraft {
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub actions: Vec<Action>,
-    /// Null: exercises have a realm of their own.
-    #[schemars(with = "Option<()>")]
-    pub exercise: Option<serde_json::Value>,
+    /// The running exercise that it belongs to, whose members are its audience; null for a real alert.
+    #[schemars(regex(pattern = NAME_PATTERN))]
+    pub exercise: Option<String>,
     /// Members that may write it; the owner alone when empty.
     #[serde(default)]
     #[schemars(length(max = RECORD_WRITERS_MAX))]
@@ -181,6 +182,7 @@ impl AlertDraft {
             audience: alert.audience.as_ref().map(Audience::codes),
             class: Some(alert.class).filter(|class| *class != alert.severity.class()),
             body: alert.body,
+            exercise: alert.exercise.map(|exercise| exercise.name),
             instruction: alert.instruction,
             lang: alert.lang,
             translations: alert.translations,
@@ -226,10 +228,16 @@ impl AlertDraft {
             return Err(DraftError::new("sectors", "is empty", "name at least one sector"));
         }
         check::count("sectors", self.sectors.len(), ELEMENTS_MAX)?;
-        audience::check_names(self.audience.as_deref(), self.tlp)?;
-        if self.exercise.is_some() {
-            let problem = "names an exercise, which has a realm of its own that this version cannot open yet";
-            return Err(DraftError::new("exercise", problem, "send null or leave it out"));
+        match &self.exercise {
+            Some(name) => drop(Exercise::named(name)?),
+            None if self.title.starts_with(TITLE_PREFIX) => {
+                return Err(DraftError::new(
+                    "title",
+                    "begins with EXERCISE, but the alert is real",
+                    "name its exercise, or word it otherwise",
+                ));
+            }
+            None => audience::check_names(self.audience.as_deref(), self.tlp)?,
         }
         check::count("writers", self.writers.len(), RECORD_WRITERS_MAX)?;
         if let Some(id) = &self.external_id {
@@ -300,7 +308,11 @@ impl AlertDraft {
     pub fn into_creates(self, owner: MemberCode, nonce: [u8; 16]) -> Result<AlertCreates, DraftError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
-        let audience = Audience::of_draft(self.audience, &writers)?;
+        let exercise = self.exercise.as_deref().map(Exercise::named).transpose()?;
+        if exercise.is_some() && self.audience.is_none() {
+            return Err(DraftError::new("exercise", "has no members", "start it with `vatra exercise start`"));
+        }
+        let audience = Audience::of_draft(self.audience, &writers)?.map(|audience| audience.within(exercise));
         let mut ops = Ops::with_capacity(16);
         ops.word("kind", Some(self.kind.as_str()));
         ops.text("title", Some(self.title));

@@ -21,6 +21,9 @@ use crate::view::{AlertView, ResponseView};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResponseDraft {
+    /// When the alert came here. Only the node says so, and only in exercises.
+    #[serde(skip)]
+    pub received_at: Option<WallMs>,
     /// When somebody saw the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub seen_at: Patched<WallMs>,
@@ -116,7 +119,7 @@ impl ResponseDraft {
         let known = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
         let acknowledges = self.acknowledged.as_new().is_some();
         let answered = Answered { severity: alert.severity, version: alert.version_tag() };
-        if known == Some(&answered) || (known.is_some() && !acknowledges) {
+        if self.received_at.is_some() || known == Some(&answered) || (known.is_some() && !acknowledges) {
             return None;
         }
         Some(Op::Set { field: "answered".to_owned(), value: Value::Text(write_element(&answered)) })
@@ -129,6 +132,7 @@ impl ResponseDraft {
     /// Repeated elements, too many sightings, or more than one change can hold.
     pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, DraftError> {
         let mut ops = Ops::default();
+        ops.time("received_at", self.received_at.filter(|_| view.is_none_or(|view| view.received_at.is_none())));
         let seen = view.and_then(|view| view.seen_at);
         if let (Patched::To(acknowledged), Patched::Keep, None) = (&self.acknowledged, &self.seen_at, seen) {
             ops.time("seen_at", Some(acknowledged.at.unwrap_or(now)));

@@ -55,7 +55,7 @@ fn errors_name_the_field_the_limit_and_what_was_found() {
         (with(r#""indicators":[{"iid":"1","type":"domain"}]"#), "indicators[0].value", "is missing"),
         (with(r#""translations":{"u":{"title":"a"}}"#), "translations.u", "is not a language tag"),
         (with(r#""translations":{"uk":{"title":""}}"#), "translations.uk.title", "is empty"),
-        (with(r#""exercise":{"exercise_id":"x"}"#), "exercise", "realm"),
+        (with(r#""exercise":"winter lantern""#), "exercise", "name"),
         (with(r#""supersedes":["xyz"]"#), "supersedes[0]", "32 hexadecimal"),
         (with(r#""class":"soon""#), "class", "must be one of flash, priority, routine, bulk, not \"soon\""),
         (with(r#""writers":["ua"]"#), "writers[0]", "is not acceptable: a member code is 2 to 8 characters"),
@@ -78,7 +78,7 @@ fn errors_name_the_field_the_limit_and_what_was_found() {
 #[test]
 fn hostile_nesting_is_refused() {
     let (_, message) = refusal(&with(&format!(r#""exercise":{}{}"#, "[".repeat(5000), "]".repeat(5000))));
-    assert!(message.contains("is not JSON"), "{message}");
+    assert!(message.contains("must be a text, not a list"), "{message}");
 }
 
 #[test]

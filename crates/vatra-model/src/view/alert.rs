@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audience::Audience;
 use crate::class::Class;
+use crate::exercise::Exercise;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{NamedPart, PartName, part_id};
 use crate::schema::alert_parts::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
@@ -36,6 +37,9 @@ pub struct AlertView {
     /// The members that alone can read it, the owner among them; absent for the whole federation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<Audience>,
+    /// The exercise that it belongs to; absent if it is real.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exercise: Option<Exercise>,
     /// Its id in the system it was imported from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_id: Option<String>,
@@ -190,6 +194,9 @@ impl AlertView {
 /// A member's answer to an alert.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResponseView {
+    /// When the first of its nodes stored the alert; told in exercises only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_at: Option<WallMs>,
     /// When somebody there saw the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<WallMs>,

@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use sha2::{Digest as _, Sha256};
 
+use crate::Audience;
 use crate::change::RecordKind;
 use crate::class::Class;
 use crate::ids::MemberCode;
@@ -12,7 +13,8 @@ use crate::view::{AlertView, ContactView, PartView, View};
 
 /// An index row's worth of a view.
 ///
-/// Bytes: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `class + 1` or 0, `sectors u32 LE`, `owner [8]`,
+/// Bytes: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `exercise << 7 | class + 1` or 0,
+/// `sectors u32 LE`, `owner [8]`,
 /// `item [8]`, `texts u32 LE`, `answers u32 LE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Summary {
@@ -32,6 +34,8 @@ pub struct Summary {
     pub has_conflicts: bool,
     /// Whether the record has an audience.
     pub is_sealed: bool,
+    /// Whether it belongs to an exercise.
+    pub is_exercise: bool,
     /// Urgency of an alert; `None` for other records.
     pub class: Option<Class>,
     /// Bits of the sectors that are affected.
@@ -74,6 +78,7 @@ const FLAG_DISPUTED: u8 = 1;
 const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
+const FLAG_EXERCISE: u8 = 128;
 /// Alert kind of a record that is none; no word has this number.
 const NO_ALERT_KIND: u8 = 15;
 
@@ -100,7 +105,8 @@ impl Summary {
             class: Some(alert.class),
             sectors: alert.sectors.iter().fold(0, |bits, sector| bits | sector.bit()),
             owner: alert.owner,
-            item: ItemTag::of(alert),
+            item: ItemTag::of(alert).filter(|_| alert.exercise.is_none()),
+            is_exercise: alert.exercise.is_some(),
             is_expired: false,
             texts: hash_of((
                 (&alert.external_id, &alert.title, &alert.body),
@@ -131,6 +137,7 @@ impl Summary {
             texts: hash_of((&contact.external_id, &contact.name, &contact.agency, &contact.team)),
             answers: 0,
             is_sealed: contact.audience.is_some(),
+            is_exercise: contact.audience.as_ref().and_then(Audience::exercise).is_some(),
         }
     }
 
@@ -152,6 +159,7 @@ impl Summary {
             texts: 0,
             answers: 0,
             is_sealed: part.audience.is_some(),
+            is_exercise: part.audience.as_ref().and_then(Audience::exercise).is_some(),
         }
     }
 
@@ -166,7 +174,7 @@ impl Summary {
         let expired = if self.is_expired { FLAG_EXPIRED } else { 0 };
         let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
         bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
-        bytes[3] = self.class.map_or(0, |class| class as u8 + 1);
+        bytes[3] = self.class.map_or(0, |class| class as u8 + 1) | if self.is_exercise { FLAG_EXERCISE } else { 0 };
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
@@ -196,7 +204,8 @@ impl Summary {
             status: *AlertStatus::ALL.get(at(status_flags >> 4))?,
             cancel_disputed: status_flags & FLAG_DISPUTED != 0,
             has_conflicts: status_flags & FLAG_CONFLICTS != 0,
-            class: class.checked_sub(1).and_then(Class::from_u8),
+            is_exercise: class & FLAG_EXERCISE != 0,
+            class: (class & !FLAG_EXERCISE).checked_sub(1).and_then(Class::from_u8),
             sectors: u32::from_le_bytes([s0, s1, s2, s3]),
             owner: std::str::from_utf8(&owner[..owner_len]).ok()?.parse().ok()?,
             item: Some(*item).filter(|tag| *tag != [0; 8]).map(ItemTag),
@@ -247,6 +256,7 @@ mod tests {
             texts: 0x0102_0304,
             answers: 0x0506_0708,
             is_sealed: false,
+            is_exercise: false,
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
         let contact = Summary { record_kind: RecordKind::Contact, alert_kind: None, item: None, ..summary };

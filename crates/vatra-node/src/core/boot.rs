@@ -283,7 +283,10 @@ pub(crate) struct StoredLogs {
 impl StoredLogs {
     /// Whether it is known how far the logs go that a node wrote in an incarnation.
     pub(crate) fn tells_ends_of(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
-        let own = self.logs.iter().map(|log| node.log(incarnation, &log.row.descriptor.audience));
+        let own = self
+            .logs
+            .iter()
+            .map(|log| log.row.descriptor.realm.log(node.log(incarnation, &log.row.descriptor.audience)));
         self.damaged_rows == 0 && (self.holed.is_empty() || !own.into_iter().any(|log| self.holed.contains(&log)))
     }
 }

@@ -11,7 +11,7 @@ use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
 
-use super::local::{LocalError, LocalOp, LocalResult, Receipt, Terms, Writes, encode_change};
+use super::local::{LocalError, LocalOp, LocalResult, Receipt, Terms, Writes, encode_change, is_played};
 use super::sealing::KnownReaders;
 use super::{NodeCore, Output};
 use crate::config::NotAdmitted;
@@ -340,6 +340,10 @@ impl NodeCore {
         let shown = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = shown else { return Err(LocalError::Unknown(record)) };
         terms.check(&view)?;
+        let is_receipt = matches!(&op, LocalOp::Respond { draft, .. } if draft.received_at.is_some());
+        if is_receipt && view.audience().is_some_and(|audience| !self.replica.has_room_to_spare(audience)) {
+            return Err(LocalError::TooManyAudiences);
+        }
         if let LocalOp::Erase { reason, .. } = &op {
             return self.erase(snapshot, &view, reason);
         }
@@ -358,7 +362,7 @@ impl NodeCore {
 
     /// A create with the number that the alert gets, if there is one at hand.
     pub(super) fn numbered(&self, now: Now, record: RecordId, mut create: Create) -> Create {
-        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert);
+        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert && !is_played(&create));
         let serial = serials.and_then(|serials| serials.take(record, now.wall));
         create.ops.extend(serial.map(|text| Op::Set { field: SERIAL.to_owned(), value: Value::Text(text) }));
         create

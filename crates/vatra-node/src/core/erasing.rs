@@ -164,6 +164,11 @@ impl NodeCore {
             // One that cannot be read has its turn at a later look.
             due.extend(self.owed_for(&snapshot, record).unwrap_or_default());
         }
+        // A record that is not here may only not have come yet.
+        if !due.is_empty() && (!self.replica.is_level() || self.projector.has_work()) {
+            self.backlog.erasing.next_look = now.mono.plus(LOOK_MS.0);
+            due.clear();
+        }
         if !self.may_erase(due.len()) {
             due.clear();
         }

@@ -169,7 +169,8 @@ pub enum LocalError {
     NoSealingKey,
     /// Each audience takes a log.
     #[error(
-        "this node's key has no room for another sealed log: it has {AUDIENCES_MAX} audiences, or their keys changed too often"
+        "this node's key has no room for another sealed log: it has {AUDIENCES_MAX} audiences or too many exercises, \
+         or their keys changed too often"
     )]
     TooManyAudiences,
     /// The label of a record that everybody can read was to be raised.
@@ -233,7 +234,9 @@ impl LocalOp {
     /// How urgent the operation is, before the record is known.
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
-            LocalOp::Create { class, .. } | LocalOp::Follow { class, .. } => class.is_urgent(),
+            LocalOp::Create { create, class, .. } | LocalOp::Follow { create, class, .. } => {
+                class.is_urgent() && !is_played(create)
+            }
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
             LocalOp::PatchContact { .. } | LocalOp::Number { .. } | LocalOp::Erase { .. } => false,
         }
@@ -345,4 +348,9 @@ pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result
     }
     let owners = writers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     Err(LocalError::NotWriter { owners, member })
+}
+
+/// Whether a record is made in an exercise.
+pub(super) fn is_played(create: &Create) -> bool {
+    create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some())
 }

@@ -56,8 +56,10 @@ struct Search {
     cutoff: WallMs,
     /// How far every member holds each log.
     held: BTreeMap<LogId, u64>,
-    /// This node lacks nothing, so a record whose create is not here is gone.
-    is_level: bool,
+    /// Members that have written more than is held here.
+    behind: BTreeSet<MemberCode>,
+    /// This node has every sealing key that its member ever had.
+    has_all_keys: bool,
     logs: BTreeMap<LogId, OwnLog>,
     /// Logs that are left to look through, each with its next change.
     left: Vec<(LogId, u64, u16)>,
@@ -85,7 +87,11 @@ impl NodeCore {
         let Some(retention) = retention.as_ref().filter(|_| self.backlog.pruning.due <= now.mono) else {
             return Ok(());
         };
-        if self.projector.has_work() || self.projector.is_forgetting() {
+        // What is still to come may be the edit that keeps an alert in force.
+        let is_informed = self.backlog.pruning.is_at_work()
+            || self.replica.is_level()
+            || self.replica.trust().nodes().all(|node| node.key == self.me.key);
+        if !is_informed || self.projector.has_work() || self.projector.is_forgetting() {
             self.backlog.pruning.due = now.mono.plus(EVERY_MS.0);
             return Ok(());
         }
@@ -139,7 +145,8 @@ impl NodeCore {
             member,
             cutoff: WallMs(today.0.saturating_sub(u64::from(retention.seconds) * 1_000)),
             held,
-            is_level: self.replica.holds_own_logs() && status.behind.values().all(|lag| lag.entries == 0),
+            behind: status.behind.iter().filter(|(_, lag)| lag.entries > 0).map(|(member, _)| *member).collect(),
+            has_all_keys: trust.charter().sealing_keys(member).all(|key| self.projector.keys().holds(&key)),
             left: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
             pruned: self.replica.forgotten().of(member).pruned.clone(),
@@ -162,7 +169,8 @@ impl NodeCore {
                 continue;
             };
             idle += usize::from(self.replica.is_own(log));
-            if own.may_close && self.replica.head(log).height == own.height {
+            if own.may_close && !search.behind.contains(&self.me.member) && self.replica.head(log).height == own.height
+            {
                 search.pruned.add_change(*log, Seq(0), 0, 1);
                 [0, last].into_iter().for_each(|seq| search.pruned.add_header(*log, Seq(seq)));
                 is_news = true;
@@ -247,9 +255,8 @@ impl Search {
             return Ok(going);
         }
         // A sealed record may only seem gone, to a node that lacks one of its member's keys.
-        let sees_all = self.is_level
-            && (!entry.origin.is_sealed()
-                || !views.origins.sealed().iter().any(|(_, log)| log.member == self.member && log.is_closed()));
+        let opens_all = !entry.origin.is_sealed() || self.has_all_keys;
+        let sees_all = opens_all && self.behind.is_empty();
         let is_gone = |record| has_position(snapshot, record).map(|has| !has && sees_all);
         let record = match entry.change(index)? {
             Change::Create(create) => record_id(self.member, &create),
@@ -264,7 +271,9 @@ impl Search {
                 let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
                 let is_old =
                     (has_ended || alert.expired_at(self.cutoff)) && alert.modified_at.0 / 1_000 < self.cutoff.0;
-                if !is_old {
+                let may_lack_edit =
+                    alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(opens_all || has_ended);
+                if !is_old || may_lack_edit {
                     return Ok(Vec::new());
                 }
                 alert.all_parts()

@@ -112,8 +112,10 @@ impl NodeCore {
                 "tell them by telephone, or name others",
             )));
         }
-        let is_one_too_many =
-            !self.replica.writes_to(readers.audience()) && self.replica.own_audiences().len() >= AUDIENCES_MAX;
+        let is_one_too_many = readers.audience().exercise().is_none()
+            && !self.replica.writes_to(readers.audience())
+            && self.replica.own_audiences().iter().filter(|audience| audience.exercise().is_none()).count()
+                >= AUDIENCES_MAX;
         if is_one_too_many || !self.replica.has_room_for(readers, (self.me.member, self.me.key)) {
             return Err(LocalError::TooManyAudiences);
         }
@@ -130,6 +132,13 @@ impl NodeCore {
     ) -> Result<Outcome, LocalError> {
         let member = self.me.member;
         check_writer(member, &alert.writers)?;
+        if alert.exercise.is_some() {
+            return Err(LocalError::Invalid(DraftError::new(
+                "audience",
+                "is that of the alert's exercise",
+                "publish a new alert",
+            )));
+        }
         let parts = self
             .projector
             .views

@@ -163,6 +163,12 @@ pub(crate) struct StoreFacts {
     pub exists: bool,
     /// There is none, though the fence beside it tells that there was one.
     pub is_lost: bool,
+    /// No peer has said what it holds since the present incarnation began.
+    pub is_unconfirmed: bool,
+    /// It was not compacted since something was erased.
+    pub keeps_erased: bool,
+    /// Members that pruning does not wait for; `None` if nothing is pruned.
+    pub waived: Option<Vec<MemberCode>>,
     /// Stores put aside beside it, or left behind by a command that was cut short, with their bytes.
     pub old_copies: Vec<(PathBuf, u64)>,
 }
@@ -184,6 +190,8 @@ pub(crate) struct Traffic {
     pub commits_failed: u64,
     /// Panics caught.
     pub panics: u64,
+    /// Acts that could not be written to the audit log since it last could.
+    pub unaudited: u64,
 }
 
 /// Bytes free for this process on the disk of a path.

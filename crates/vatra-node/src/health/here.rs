@@ -1,6 +1,7 @@
 //! Rules about the node itself: store, disk, incarnations, queues, configuration.
 
 use vatra_api::Gravity::{Critical, Note, Warning};
+use vatra_api::Standing;
 use vatra_model::WallMs;
 use vatra_model::charter::AdmitError;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
@@ -27,6 +28,7 @@ pub(super) fn judge(facts: &Facts, found: &mut Findings) {
     judge_incarnations(facts, found);
     judge_shared_keys(facts, found);
     judge_clock(facts, found);
+    judge_forgetting(facts, found);
     judge_traffic(facts, found);
     judge_files(facts, found);
     judge_api_certificate(facts, found);
@@ -79,8 +81,39 @@ fn judge_store(facts: &Facts, found: &mut Findings) {
     }
     for (path, bytes) in &store.old_copies {
         let what = format!("an unused store of {} is kept at {}", mib(*bytes), path.display());
-        let remedy = "remove it once alerts that only this node held are seen to be back";
+        let remedy = "remove it once alerts that only this node held are seen to be back: erasures do not reach it";
         found.add(finding(Note, "old-copy", what, remedy).about(path.display()));
+    }
+}
+
+fn judge_forgetting(facts: &Facts, found: &mut Findings) {
+    if facts.store.keeps_erased {
+        let remedy =
+            "wait a minute; if it stays, the disk has no room for a copy of the store, or the engine is not redb";
+        found.add(finding(Note, "erased-bytes", "free pages of the store may still hold what was erased", remedy));
+    }
+    let away = Vec::from_iter(
+        facts.members.iter().filter(|member| member.standing == Standing::Unreachable).map(|member| member.member),
+    );
+    let is_alone = !away.is_empty() && away.len() + 1 == facts.members.len();
+    if is_alone && facts.store.is_unconfirmed && facts.incarnations.last().is_some_and(|last| last.reason.is_some()) {
+        let what = "the store may be an old copy, and no peer was heard since: it may serve records that were erased";
+        found.add(finding(
+            Warning,
+            "erasures-unconfirmed",
+            what,
+            "link it with any member: erasures apply at first contact",
+        ));
+    }
+    for member in
+        away.iter().filter(|member| facts.store.waived.as_ref().is_some_and(|waived| !waived.contains(member)))
+    {
+        let remedy =
+            format!("nothing, unless it is gone for good: `vatra charter retention DRAFT TIME --waive {member}`");
+        found.add(
+            finding(Note, "pruning-waits", format!("nothing is pruned that {member} is not known to hold"), remedy)
+                .about(member),
+        );
     }
 }
 
@@ -187,6 +220,15 @@ fn judge_traffic(facts: &Facts, found: &mut Findings) {
         let what = format!("the program met {} faults of its own since its start", traffic.panics);
         let remedy = "report them with the log; restart the node if something no longer works";
         found.add(finding(Critical, "faults", what, remedy));
+    }
+    if traffic.unaudited > 0 {
+        let remedy = format!("see to it that the node can write {}/audit", facts.place.dir.display());
+        found.add(finding(
+            Warning,
+            "audit-failed",
+            format!("{} acts are missing from the audit log", traffic.unaudited),
+            remedy,
+        ));
     }
     if traffic.commits_failed > 0 {
         let what =

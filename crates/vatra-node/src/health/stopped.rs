@@ -99,6 +99,9 @@ fn facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Fact
         incarnations_elsewhere: Vec::new(),
         next_incarnation: stored.next_incarnation,
         store: StoreFacts {
+            is_unconfirmed: false,
+            keeps_erased: false,
+            waived: None,
             refuses_writes: stored.refuses_writes,
             refuses_since: None,
             damaged: stored.damaged,

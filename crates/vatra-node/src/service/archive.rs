@@ -7,6 +7,7 @@ use anyhow::Context;
 use serde_json::json;
 use vatra_api::{Archive, Listed, Published, Refusal, Selection};
 use vatra_formats::export::{History, Publisher};
+use vatra_model::exercise::Exercise;
 use vatra_model::part::{PartName, part_id};
 use vatra_model::schema::alert_parts::Keyed;
 use vatra_model::schema::words::{AlertStatus, Tlp};
@@ -30,11 +31,13 @@ impl Archive for Inner {
     }
 
     fn select(&self, selection: &Selection<'_>) -> Vec<Listed> {
-        let Selection { kind, clearance, fits, newest_first, limit } = *selection;
+        let Selection { kind, of_exercises, clearance, fits, newest_first, limit } = *selection;
         let order = |listed: &Listed| if newest_first { !listed.added.0 } else { listed.added.0 };
         let (mut found, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-        for row in listing.all().filter(|row| row.summary.record_kind == kind && row.lowest_tlp <= clearance) {
+        for row in listing.all().filter(|row| {
+            row.summary.record_kind == kind && row.summary.is_exercise == of_exercises && row.lowest_tlp <= clearance
+        }) {
             let listed = Listed {
                 record: row.record,
                 added: row.added,
@@ -209,5 +212,6 @@ fn tombstone(listed: &Listed, clearance: Tlp, ending: AlertStatus, why: &str) ->
         "kind": summary.alert_kind, "status": status, "title": why, "name": why, "tlp": summary.tlp.min(clearance),
         "class": "routine", "severity": "unknown", "sectors": [], "cancel_disputed": false, "newer_than_node": false,
         "issued_at": listed.added, "modified_at": WallUs::new(listed.added, 0), "version": [],
+        "exercise": Exercise::named("UNKNOWN").ok().filter(|_| summary.is_exercise),
     }))
 }

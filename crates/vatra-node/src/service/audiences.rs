@@ -50,7 +50,8 @@ impl NodeService {
     /// Who would be able to read an alert; it is refused as its publication would be.
     pub(super) async fn preview_of(&self, caller: &Caller, mut draft: AlertDraft) -> Result<Preview, Refusal> {
         check_clearance(caller, Some(&draft.tlp))?;
-        let audience = self.resolve(caller, &mut draft.audience)?;
+        let exercise = self.join_exercise(caller, &mut draft, &mut None).await?;
+        let audience = self.resolve(caller, &mut draft.audience)?.map(|audience| audience.within(exercise));
         draft.into_creates(self.inner.member, [0; 16])?;
         let (trust, mut without_key) = (self.trust(), Vec::new());
         if let Some(audience) = &audience {
@@ -118,7 +119,11 @@ pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), 
 pub(super) fn sums(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
     let records: Vec<RecordId> = {
         let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-        listing.oldest_first(None).filter(|row| row.summary.is_sealed).map(|row| row.record).collect()
+        listing
+            .oldest_first(None)
+            .filter(|row| row.summary.is_sealed && !row.summary.is_exercise)
+            .map(|row| row.record)
+            .collect()
     };
     let snapshot = inner.shared.views.reader.snapshot()?;
     let mut sums = BTreeMap::new();

@@ -212,6 +212,7 @@ fn in_force(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
         let summary = &row.summary;
         (summary.record_kind, summary.status) == (RecordKind::Alert, AlertStatus::Active)
             && !summary.is_expired
+            && !summary.is_exercise
             && summary.tlp <= clearance
     };
     let mut rows: Vec<ListRow> = listing.newest_first(None).filter(is_in_force).copied().collect();

@@ -30,6 +30,7 @@ pub(super) struct Incarnations {
     pub(super) here: Vec<incarnations::IncarnationNote>,
     /// Others, with when the last entry that is held of each was written.
     elsewhere: Vec<(Incarnation, WallMs)>,
+    is_unconfirmed: bool,
 }
 
 impl Incarnations {
@@ -45,7 +46,11 @@ impl Incarnations {
             Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
         };
         let elsewhere = own_logs.iter().filter_map(written).collect();
-        Ok(Incarnations { here, elsewhere })
+        Ok(Incarnations {
+            here,
+            elsewhere,
+            is_unconfirmed: crate::upkeep::is_whole(&views.reader).is_ok_and(|is_whole| !is_whole),
+        })
     }
 }
 
@@ -59,6 +64,8 @@ impl NodeService {
             facts.revoked = service.revoked(&replica)?;
             facts.contacts = roster::contacts(inner, clearance)?;
             let config = inner.config.borrow().clone();
+            facts.store.keeps_erased =
+                vatra_projection::rows::garbage(&inner.shared.views.reader).is_ok_and(|count| count == u64::MAX);
             facts.store.old_copies = health::old_copies(&config.store.path);
             facts.unapplied = NodeConfig::load(&config.dir)
                 .map(|file| config.changes_to(&file))
@@ -99,6 +106,9 @@ impl NodeService {
                 free_bytes: health::space_of(&config.store.path),
                 exists: true,
                 is_lost: false,
+                keeps_erased: false,
+                is_unconfirmed: incarnations.is_unconfirmed,
+                waived: trust.charter().current().retention.as_ref().map(|retention| retention.waived.clone()),
                 old_copies: Vec::new(),
             },
             forks: self.forks(replica),
@@ -155,6 +165,7 @@ impl NodeService {
         Traffic {
             waiting: u64::try_from(metrics.waiting.get()).unwrap_or(0),
             refused: metrics.refusals(),
+            unaudited: self.inner.shared.audit.lost(),
             shed: count(&metrics.shed),
             throttled: count(&metrics.throttled),
             newer: count(&metrics.projector.newer),

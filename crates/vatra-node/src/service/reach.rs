@@ -16,6 +16,15 @@ impl NodeService {
         if places.is_empty() {
             return Err(Refusal::new(RefusalKind::NotFound, format!("record {record} is not known here")));
         }
+        self.reach_of_places(record, places).await
+    }
+
+    /// Which members hold these logs up to these entries.
+    pub(super) async fn reach_of_places(
+        &self,
+        record: RecordId,
+        places: BTreeMap<LogId, Seq>,
+    ) -> Result<Reach, Refusal> {
         let origins = &self.inner.shared.views.origins;
         let key = places.keys().find_map(|log| origins.key_of(log));
         let without_key = origins.without_key(places.keys(), self.trust().charter());

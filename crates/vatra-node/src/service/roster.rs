@@ -39,7 +39,7 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
         *count += 1;
         *count <= CONTACTS_MAX
     };
-    let asked = listing.newest_first(None).filter(is_asked);
+    let asked = listing.newest_first(None).filter(|row| !row.summary.is_exercise).filter(is_asked);
     let records: Vec<_> = asked.filter(|row| has_room(row)).map(|row| row.record).collect();
     drop(listing);
     let snapshot = inner.shared.views.reader.snapshot()?;

@@ -85,6 +85,10 @@ impl EventSource for NodeEvents {
         self.store_id
     }
 
+    fn is_gone(&self, record: RecordId) -> bool {
+        self.listing.read().unwrap_or_else(PoisonError::into_inner).get(record).is_none()
+    }
+
     fn pruned_to(&self) -> Position {
         Position(0)
     }

@@ -272,6 +272,7 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
         }
         if let Some(View::Alert(alert)) = views.view(&snapshot, row.record)?
             && alert.serial.is_none()
+            && alert.exercise.is_none()
         {
             found.push(row.record);
         }

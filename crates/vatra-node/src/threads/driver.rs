@@ -21,6 +21,7 @@ use vatra_store::Commit;
 use vatra_stream::NodeChangeCounts;
 
 use self::neighbours::Neighbours;
+use crate::audit::AuditWriter;
 use crate::core::local::{LocalOp, LocalResult, Terms};
 use crate::core::{CoreInput, ImportResult, NodeCore, ReaderNews, Sealing};
 use crate::health::disk_wait::DiskWait;
@@ -84,6 +85,7 @@ pub(crate) struct DriverHandle {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) scrub: Arc<Scrub>,
+    pub(crate) audit: AuditWriter,
     pub(crate) durable: watch::Sender<Position>,
     /// Counts up when the state of the node, or who holds what, has changed.
     pub(crate) node_changes: watch::Sender<NodeChangeCounts>,

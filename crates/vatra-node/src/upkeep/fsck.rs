@@ -158,7 +158,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         // Logs of members that have left, and of revoked nodes, are kept.
         self.charter.admit_log(&signed).map_err(|error| format!("its origin was never admitted: {error}"))?;
         let certificate = signed.certificate();
-        if certificate.log(row.descriptor.incarnation, &row.descriptor.audience) != log {
+        if certificate.described_log(&row.descriptor) != log {
             return Err("its descriptor is another log's".into());
         }
         let public = Public::new(&certificate.key.0).map_err(|error| error.to_string())?;

@@ -20,7 +20,7 @@ pub fn note_whole(commit: &mut Commit, incarnation: Incarnation) {
     commit.meta.push((WHOLE, codec::encode(&incarnation)));
 }
 
-fn is_whole(reader: &Reader) -> anyhow::Result<bool> {
+pub(crate) fn is_whole(reader: &Reader) -> anyhow::Result<bool> {
     let noted = reader.meta(WHOLE)?.and_then(|bytes| codec::decode::<Incarnation>(&bytes, "an incarnation").ok());
     Ok(rows::present_incarnation(reader)?.is_some_and(|incarnation| noted == Some(incarnation.number)))
 }
@@ -57,5 +57,5 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
     let contiguous = log.row.head.height.checked_sub(1).map(|seq| (seq, log.row.head.head));
     let others = log.ahead.iter().chain(&log.strays).map(|row| (row.seq, row.hash));
     let (seq, hash) = contiguous.into_iter().chain(others).max_by_key(|(seq, _)| *seq).filter(|_| is_own)?;
-    Some((writer.log(descriptor.incarnation, &descriptor.audience), Seq(seq), hash))
+    Some((writer.described_log(descriptor), Seq(seq), hash))
 }

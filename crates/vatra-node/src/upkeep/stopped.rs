@@ -52,7 +52,7 @@ pub fn look(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let in_force = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
         let (origin, descriptor) = (certificate(&log.row.descriptor.certificate)?, log.row.descriptor.clone());
-        let id = origin.log(descriptor.incarnation, &descriptor.audience);
+        let id = origin.described_log(&descriptor);
         Some((id, descriptor))
     });
     Ok(StoppedStore {
@@ -105,7 +105,7 @@ fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let whole: BTreeSet<(MemberCode, NodeKey)> = unforked.map(|node| (node.member, node.key)).collect();
     let fork = |log: &RestoredLog| {
         let (origin, descriptor) = (origin(log)?, &log.row.descriptor);
-        let id = origin.log(descriptor.incarnation, &descriptor.audience);
+        let id = origin.described_log(descriptor);
         let seq = log.fork.as_ref()?.place(id).ok()?;
         let (strays, settled) = (log.strays.len() as u64, whole.contains(&(origin.member, origin.key)));
         Some(ForkStatus { log: id, node: origin.key, name: origin.node, member: origin.member, seq, strays, settled })

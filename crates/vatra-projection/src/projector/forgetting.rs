@@ -37,8 +37,8 @@ const SWEEP_ROWS: usize = 512;
 /// What is left to do, in its order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// A place with erased changes.
-    Erase(LogId, u64),
+    /// A place with erased changes, after its number among those that came with it: many do not hold up a few.
+    Erase(usize, LogId, u64),
     /// A log with pruned places, from one on.
     Prune(LogId, u64),
     /// The stream after a position: notices stand in no record's history.
@@ -80,7 +80,12 @@ impl Projector {
                 continue;
             }
             let erased = is.erased_from(*log, Seq(0)).filter(|(change, _)| !was.erased.contains_key(change));
-            self.forgetting.extend(erased.map(|(change, _)| Step::Erase(*log, change.seq.0)));
+            self.forgetting.extend(
+                BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
+                    .into_iter()
+                    .enumerate()
+                    .map(|(nth, seq)| Step::Erase(nth, *log, seq)),
+            );
             if is.pruned.ranges_from(*log, 0).ne(was.pruned.ranges_from(*log, 0)) {
                 self.forgetting.retain(|step| !matches!(step, Step::Prune(other, _) if other == log));
                 self.forgetting.insert(Step::Prune(*log, 0));
@@ -122,7 +127,7 @@ impl Projector {
         (round.now, round.told_to) = (now, self.expiring.told_to);
         let mut work = Work { round, forgotten: self.views.origins.forgotten(), records: BTreeSet::new(), garbage: 0 };
         let rest = match step {
-            Step::Erase(log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
+            Step::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
             Step::Prune(log, from) => self.prune(&mut work, log, from)?.map(|from| Step::Prune(log, from)),
             Step::Sweep(after) => self.sweep(&mut work, after)?.map(Step::Sweep),
         };
@@ -242,7 +247,9 @@ impl Projector {
         }
         for key in pending::keys(snapshot, record, PENDING_READ_MAX)? {
             let place = pending::parse(&key).context("the key of a waiting change")?;
-            if is_dropped(&*self.views.entry(snapshot, place.log, place.seq)?, place.index) {
+            if self.views.is_pruned(&place)
+                || is_dropped(&*self.views.entry(snapshot, place.log, place.seq)?, place.index)
+            {
                 unawaited.push(key);
             } else {
                 has_waiting = true;

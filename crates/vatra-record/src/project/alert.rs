@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::change::Value;
+use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::alert_parts::{Translation, write_element};
 use vatra_model::schema::words::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
@@ -28,6 +29,10 @@ pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>], responses: BTreeMap<Membe
             }
             _ => read_register(&mut view, &mut reader, group),
         }
+    }
+    if view.exercise.is_some() {
+        let titles = view.translations.values_mut().map(|translation| &mut translation.title).chain([&mut view.title]);
+        titles.filter(|title| !title.starts_with(TITLE_PREFIX)).for_each(|title| title.insert_str(0, TITLE_PREFIX));
     }
     let in_parts = view.parts.values().flatten().map(|count| u64::from(*count));
     view.indicators_total = view.indicators.len() as u64 + in_parts.sum::<u64>();
@@ -58,6 +63,7 @@ fn blank(head: &Head<'_>) -> AlertView {
         writers: head.identity.writers.clone(),
         audience: head.identity.audience.clone(),
         external_id: head.external_id(),
+        exercise: head.identity.audience.as_ref().and_then(|audience| audience.exercise().cloned()),
         kind: AlertKind::Advisory,
         status: head.core.standing.status,
         cancel_disputed: head.core.standing.disputed,

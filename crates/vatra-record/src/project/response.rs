@@ -33,6 +33,10 @@ pub(super) fn view(cells: &[Cell<'_>], facts: Facts) -> Answer {
 fn read(view: &mut ResponseView, reader: &mut Reader, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match (cell.place.name, cell.place.element) {
+        // That two nodes of a site say so is nothing for people to settle.
+        ("received_at", None) => {
+            view.received_at = Reader::default().highest(group, time, shown, |at| std::cmp::Reverse(*at))
+        }
         ("seen_at", None) => view.seen_at = reader.highest(group, time, shown, |at| *at),
         ("acknowledged", None) => {
             let show = |value: &Acknowledgement| Scalar::Text(write_element(value));

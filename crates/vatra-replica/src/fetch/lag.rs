@@ -17,6 +17,17 @@ use crate::peer::Peers;
 use crate::replica::Replica;
 
 impl Replica {
+    /// Whether a linked peer has told what it holds, and none has anything more to give.
+    #[must_use]
+    pub fn is_level(&self) -> bool {
+        let holds = |peer: &crate::peer::Peer, log| {
+            self.logs.get(log).is_none_or(|state| {
+                state.next_kept(state.durable().height) >= peer.heights.confirmed(log).min(state.end())
+            })
+        };
+        self.holds_own_logs() && self.peers.iter().all(|(_, peer)| peer.heights.iter().all(|(log, _)| holds(peer, log)))
+    }
+
     /// Whether this store has all that its node's key ever wrote, as far as a linked peer knows that has told what it holds.
     #[must_use]
     pub fn holds_own_logs(&self) -> bool {

@@ -228,7 +228,7 @@ impl Replica {
         // Signatures are checked only of what would be news.
         let signed = vatra_model::certificate::SignedCertificate::decode(&proof.log.certificate)
             .map_err(vatra_model::charter::AdmitError::Certificate)?;
-        let log = signed.certificate().log(proof.log.incarnation, &proof.log.audience);
+        let log = signed.certificate().described_log(&proof.log);
         let place = proof.place(log).map_err(|source| Reject::Fork { log, source })?;
         if self.logs.get(&log).is_some_and(|state| state.end() <= place) {
             return Ok(());

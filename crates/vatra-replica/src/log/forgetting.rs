@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use vatra_model::charter::MemberRole;
 use vatra_model::forgetting::Forgotten;
-use vatra_model::{AudienceId, CheckedEntry, LogId};
+use vatra_model::{AudienceId, CheckedEntry, EntryHash, Head, LogId};
 
-use super::{LogState, Logs};
+use super::{Fork, LogState, Logs};
 use crate::input::{Effect, IncarnationReason, Now};
 use crate::replica::Replica;
 
@@ -18,6 +18,20 @@ impl LogState {
 
     pub(crate) fn is_pruned(&self, seq: u64) -> bool {
         self.next_kept(seq) > seq
+    }
+
+    /// Whether the last entry before a fork or a revocation is gone: it was pruned before either was known.
+    pub(super) fn ends_in_pruned(&self) -> bool {
+        (1..u64::MAX).contains(&self.end()) && self.is_pruned(self.end() - 1)
+    }
+
+    /// Then no entry will bring the log to its end, where nodes that once held that entry are.
+    pub(super) fn pass_pruned_end(&mut self) {
+        let (height, end) = (self.accepted.height, self.end());
+        if self.ends_in_pruned() && height < end && self.next_kept(height) >= end {
+            let named = self.ended.and_then(|ended| ended.end.last).filter(|_| self.fork.is_none());
+            self.accepted = Head { height: end, head: named.map_or(EntryHash::ZERO, |(_, hash)| hash) };
+        }
     }
 
     fn is_closed(&self) -> bool {
@@ -33,11 +47,9 @@ impl Logs {
                 && state.checked.role == MemberRole::Member
                 && self.covers(entry)
         };
-        self.logs
-            .get(&entry.header().log)
-            .filter(may_say)
-            .map(LogState::member)
-            .is_some_and(|member| self.forgotten.learn(member, entry))
+        let state = self.logs.get(&entry.header().log).filter(may_say);
+        state
+            .is_some_and(|state| self.forgotten.learn(state.member(), entry, state.holds_durably(entry.header().seq.0)))
     }
 
     fn apply_statements(&mut self) {
@@ -45,6 +57,8 @@ impl Logs {
             state.dropped = self.forgotten.of(state.member()).clone();
             state.ahead.retain(|seq, _| !state.dropped.pruned.has_entry(*log, *seq));
             state.close_gap();
+            state.fork.iter_mut().for_each(Fork::forget_head);
+            state.renew_fork_head();
             self.touched.insert(*log);
         }
     }

@@ -83,6 +83,7 @@ impl Logs {
     ) -> Vec<Arc<CheckedEntry>> {
         let Some(state) = self.get_mut(log) else { return Vec::new() };
         let covered: Vec<AheadRow> = held.iter().copied().filter(|row| state.covers(row.seq, row.hash)).collect();
+        let trunk = trunk.or(state.ends_in_pruned().then_some(EntryHash::ZERO));
         let Some(fork) = &mut state.fork else { return Vec::new() };
         let waiting = fork.finish_scan(&covered);
         let place = fork.place;
@@ -92,6 +93,7 @@ impl Logs {
                 *head = trunk.map_or(Head::EMPTY, |head| Head { height: place, head });
             }
         }
+        state.pass_pruned_end();
         state.renew_fork_head();
         waiting
     }
@@ -180,6 +182,7 @@ impl LogState {
                 self.closing.insert(seq);
             }
         }
+        self.pass_pruned_end();
     }
 
     /// Ends the log at a place. What lies past it is looked for in the store, because its hashes are not at hand.

@@ -21,6 +21,7 @@ fn alert() -> Summary {
         texts: 0,
         answers: 0,
         is_sealed: false,
+        is_exercise: false,
     }
 }
 

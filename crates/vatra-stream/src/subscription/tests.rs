@@ -78,6 +78,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             texts: 0,
             answers: 0,
             is_sealed: false,
+            is_exercise: false,
         }),
         view: Arc::from(format!("{{\"title\":\"number {position}\"}}").into_bytes()),
     }

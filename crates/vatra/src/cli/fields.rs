@@ -105,6 +105,9 @@ pub(crate) struct AlertFields {
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Alert fields")]
 pub(crate) struct CreationFields {
+    /// Play it in this exercise: only its members read it, and nobody takes it for real.
+    #[arg(long, value_name = "NAME")]
+    exercise: Option<String>,
     /// Members that may edit the alert; by default its owner alone.
     #[arg(long = "writer", value_name = "MEMBER", value_delimiter = ',')]
     writers: Vec<MemberCode>,
@@ -160,6 +163,7 @@ impl AlertFields {
 impl CreationFields {
     /// Adds the fields that were given to those of the alert.
     pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
+        insert(fields, "exercise", self.exercise.as_ref().map(|name| json!(name)));
         insert(fields, "writers", (!self.writers.is_empty()).then(|| json!(self.writers)));
         insert(fields, "external_id", self.external_id.as_ref().map(|id| json!(id)));
     }

@@ -73,7 +73,7 @@ fn an_id_that_several_alerts_begin_with_is_not_guessed() {
         assert!(stderr(&output).contains(candidate), "{}", stderr(&output));
     }
     let paths: Vec<String> = node.requests().into_iter().map(|request| request.path).collect();
-    assert_eq!(paths, ["/api/v1/alerts?id=0b0b0b0b&limit=5"], "nothing was cancelled");
+    assert_eq!(paths, ["/api/v1/alerts?id=0b0b0b0b&realm=ops%2Cexercise&limit=5"], "nothing was cancelled");
 }
 
 #[test]

@@ -3,13 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
+use vatra_api::Act;
 use vatra_mesh::{Lane, SendError};
+use vatra_model::draft::ResponseDraft;
+use vatra_model::forgetting::Statement;
+use vatra_model::schema::words::Tlp;
 use vatra_model::wire::{Message, REFUSAL_BYTES_MAX};
 use vatra_model::{CheckedEntry, Class, Entry, NodeKey};
 use vatra_projection::incarnations;
-use vatra_replica::{Event, Input};
+use vatra_replica::{Batch, Event, Input};
+use vatra_stream::{EventType, StoredEvent};
 
-use super::Driver;
+use super::{Driver, Item, ROUND_CHANGES_MAX, Urgency, Weight};
+use crate::core::local::{LocalOp, Terms};
 use crate::core::{CoreInput, Output, Request};
 use crate::threads::clock::wall;
 use crate::threads::egress::frames_of;
@@ -21,6 +28,10 @@ const RENEW: Duration = Duration::from_millis(500);
 const BAN: Duration = Duration::from_secs(30);
 /// How long its link lasts after it was told why.
 const PARTING: Duration = Duration::from_millis(500);
+
+/// Alerts of exercises in one commit whose arrival is confirmed, and how many of these confirmations one round writes.
+const RECEIPTS_MAX: usize = 128;
+const RECEIPTS_PER_ROUND: usize = 8;
 
 impl Driver {
     /// Does and tells what a round came to. Who waits for an answer comes before those whom a push reaches, urgent pushes come
@@ -39,8 +50,11 @@ impl Driver {
 
     fn carry_out(&mut self, output: Output) {
         match output {
-            Output::Stored(_) => {}
-            Output::Readers(news) => self.shown = self.shared.show(news, wall()).unwrap_or(self.shown),
+            Output::Stored(batch) => self.audit_statements(&batch),
+            Output::Readers(news) => {
+                self.confirm_injects(&news.events);
+                self.shown = self.shared.show(news, wall()).unwrap_or(self.shown);
+            }
             Output::Send { peer, message } => self.send(peer, &message),
             Output::Push { peers, class, entries } => self.push(&peers, class, &entries),
             Output::Serve { peer, request } => {
@@ -71,6 +85,52 @@ impl Driver {
             Output::Imported { import, result } => {
                 let _ = self.importers.remove(&import).map(|reply| reply.send(result));
             }
+        }
+    }
+
+    fn audit_statements(&self, batch: &Batch) {
+        for entry in batch.entries.iter().filter(|_| batch.forgotten.is_some()) {
+            let Some(origin) = self.shared.views.origins.get(&entry.header().log) else { continue };
+            for statement in entry.entry().changes.iter().filter_map(|slot| Statement::decode(slot.bytes()?)) {
+                let (act, subjects) = match statement {
+                    Statement::Erase { changes, .. } => (
+                        "applyErasure",
+                        changes
+                            .iter()
+                            .take(1)
+                            .map(|(change, record)| {
+                                self.shared.views.origins.masked_record(change, *record).to_string()
+                            })
+                            .collect(),
+                    ),
+                    Statement::Checkpoint(_) => ("applyCheckpoint", Vec::new()),
+                };
+                self.shared.audit.note(Act::done(format!("member {}", origin.member), act, subjects));
+            }
+        }
+    }
+
+    /// Tells the members of an exercise when its alerts came here, for its report.
+    fn confirm_injects(&self, events: &[StoredEvent]) {
+        let is_inject = |event: &&StoredEvent| {
+            event.event_type == EventType::AlertCreated
+                && event.summary.is_some_and(|summary| {
+                    summary.is_exercise && !summary.is_expired && summary.owner != self.core.member()
+                })
+        };
+        for event in events.iter().filter(is_inject).take(RECEIPTS_MAX) {
+            let draft = Box::new(ResponseDraft { received_at: Some(event.received_at), ..ResponseDraft::default() });
+            let call = Item::Call {
+                ops: vec![LocalOp::Respond { record: event.record, draft }],
+                terms: Terms::cleared_for(Tlp::Red),
+                reply: oneshot::channel().0,
+            };
+            // A node that has too much to do leaves a blank in the report.
+            let _ = self.shared.mailbox.try_post(
+                Urgency::Bulk,
+                Weight { changes: ROUND_CHANGES_MAX / RECEIPTS_PER_ROUND, ..Weight::SMALL },
+                call,
+            );
         }
     }
 
@@ -152,6 +212,13 @@ impl Driver {
             Event::CharterInstalled { epoch } => {
                 tracing::info!(epoch, "the charter in force says something new");
                 self.shared.charter_news.notify_one();
+                let charter = self.core.replica().trust().charter();
+                let state = format!(
+                    "epoch {epoch} with {} revoked keys, state {}",
+                    charter.revocations().len(),
+                    hex::encode(charter.short_state())
+                );
+                self.shared.audit.note(Act::done("node".into(), "applyCharter", vec![state]));
             }
             Event::ClockSkew { peer, ahead_ms } => {
                 tracing::warn!(peer = %self.name(&peer), ahead_ms, "a peer's clock differs from ours");

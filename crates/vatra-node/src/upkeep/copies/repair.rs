@@ -230,7 +230,7 @@ fn survey(store: &Store, owner: Owner<'_>, now: WallMs) -> anyhow::Result<Survey
         let is_open = known.checked.descriptor.audience == AudienceId::FEDERATION;
         lost += look_through(old, *log, known, &times, now, &mut packer, &mut |place, entry| {
             if is_open && end.is_none_or(|end| end.covers(place.seq, entry.hash())) {
-                forgotten.learn(member, entry);
+                forgotten.learn(member, entry, true);
             }
             found.push(place);
         })?;

@@ -16,21 +16,21 @@ const TITLE_CHARS_MAX: usize = 60;
 impl Api {
     /// The alert whose id begins so.
     pub(crate) fn alert_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
-        self.record_id("alert", None, id)
+        self.record_id("alert", ("realm", "ops,exercise"), id)
     }
 
     /// The contact whose id begins so, also one that has left.
     pub(crate) fn contact_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
-        self.record_id("contact", Some("active,expired,left"), id)
+        self.record_id("contact", ("status", "active,expired,left"), id)
     }
 
-    fn record_id(&self, kind: &str, status: Option<&str>, id: RecordPrefix) -> anyhow::Result<RecordId> {
+    fn record_id(&self, kind: &str, (filter, any): (&str, &str), id: RecordPrefix) -> anyhow::Result<RecordId> {
         if let Some(id) = id.whole() {
             return Ok(id);
         }
         let parameters = query(&[
             ("id", Some(id.to_string())),
-            ("status", status.map(str::to_owned)),
+            (filter, Some(any.to_owned())),
             ("limit", Some(CANDIDATES_MAX.to_string())),
         ]);
         let page = self.get(&format!("/api/v1/{kind}s{parameters}"))?;

@@ -1,0 +1,100 @@
+//! What pruning costs and gives: 100,000 alerts at real nodes, and ten simulated years. `make bench-forgetting` runs it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::sim::forgetful::Mesh;
+use serde_json::{Value, json};
+use vatra_model::charter::Retention;
+use vatra_model::{WallMs, codec};
+
+const DAY_MS: u64 = 86_400_000;
+
+fn alert(number: u64, severity: &str, expires: Option<WallMs>) -> Value {
+    let body = hex::encode(chaos_tests::sim::chance::bytes(number, "body")).repeat(4);
+    json!({"kind": "outage", "title": format!("Substation {number} tripped"), "body": body, "severity": severity,
+        "sectors": ["energy"], "tlp": "green", "expires": expires})
+}
+
+fn real_nodes() -> Result<()> {
+    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    for part in 0..100 {
+        lab.client(0).bulk(
+            String::from_iter(
+                (0..1_000).map(|nth| format!("{}\n", alert(part * 1_000 + nth, "minor", Some(WallMs(1_000))))),
+            )
+            .into(),
+        )?;
+    }
+    lab.wait_all_hold(100_000, 300)?;
+    let (before, mut sent) = (lab.node(0).disk_bytes()?, 0);
+    let mut flash = |name: &str, is_over: &dyn Fn(u64) -> Result<bool>| {
+        let (mut times, began) = (Vec::new(), Instant::now());
+        while !is_over(sent)? {
+            ensure!(began.elapsed().as_secs() < 600, "{name} does not end");
+            for _ in 0..10 {
+                let at = Instant::now();
+                lab.client(0).publish(&alert(sent, "extreme", None))?;
+                times.push(at.elapsed());
+                sent += 1;
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+        times.sort();
+        let [p50, p99, max] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
+        println!(
+            "{name}, {:.0?}: {} flash alerts acknowledged within {p50:.1?} (p50), {p99:.1?} (p99), {max:.1?}",
+            began.elapsed(),
+            times.len()
+        );
+        Ok(())
+    };
+    flash("at rest", &|sent| Ok(sent >= 1_000))?;
+    lab.amend_charter("retention", &["10s"])?;
+    flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
+    flash("compacting", &|_| Ok(lab.node(0).log()?.contains("the store was compacted")))?;
+    println!("disk: {} kB before, {} kB after", before / 1_000, lab.node(0).disk_bytes()? / 1_000);
+    Ok(())
+}
+
+/// Three members take turns to publish 100 alerts a day, which hold for a week. Every tenth day's are sealed, and each month a
+/// node starts while it is cut off, and so leaves its logs.
+fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
+    let mut mesh = Mesh::new(1, 3, retention)?;
+    for (day, node) in (0..days).zip((0..3).cycle()) {
+        if day % 31 == 30 {
+            mesh.restart(node)?;
+        }
+        for part in 0..10 {
+            let ops = (0..10).map(|nth| {
+                let mut draft = alert(day * 100 + part * 10 + nth, "minor", Some(mesh.now().wall.plus(7 * DAY_MS)));
+                draft["audience"] = json!((day % 10 == 0).then_some(["M00", "M01", "M02"]));
+                mesh.create(node, &draft)
+            });
+            let ops = ops.collect::<Result<_>>()?;
+            ensure!(mesh.call(node, ops)?.len() == 10, "alerts are refused on day {day}");
+        }
+        mesh.heal();
+        mesh.run(20_000)?;
+        mesh.skip(DAY_MS - 20_000);
+    }
+    let (began, mut bytes) = (Instant::now(), 0);
+    mesh.restart(0)?;
+    let (start, core) = (began.elapsed(), &mesh.machines[0].core);
+    mesh.machines[0].rows(|_, key, value| bytes += key.len() + value.len())?;
+    let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
+    println!(
+        "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; start {start:.1?}",
+        bytes / 1_000,
+        frontier.0.len(),
+        codec::encode(&frontier.0).len()
+    );
+    Ok(alerts)
+}
+
+fn main() -> Result<()> {
+    real_nodes()?;
+    let alerts = simulate(3_652, Some(Retention { seconds: 90 * 86_400, waived: Vec::new() }))?;
+    simulate(alerts / 100, None).map(drop)
+}

@@ -1,0 +1,112 @@
+//! Exercises at real nodes.
+
+use anyhow::Result;
+use chaos_tests::lab::{Lab, Plan, Start, Topology};
+use serde_json::json;
+use ureq::http::Method;
+
+use crate::forgetting::{alert, vatra};
+
+const UA: usize = 0;
+const PL: usize = 1;
+const LT: usize = 2;
+
+/// UA and LT play, and PL relays between them.
+fn started() -> Result<Lab> {
+    let lab = Lab::running(&Plan::of(&["UA", "PL", "LT"]).linked(Topology::Line))?;
+    vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
+    lab.wait_until(30, "the exercise", || Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN"))?;
+    Ok(lab)
+}
+
+#[test]
+fn only_who_asks_for_an_exercise_gets_it_and_then_it_is_marked() -> Result<()> {
+    let mut lab = started()?;
+    let mut draft = alert("Blackout");
+    draft["exercise"] = "lantern".into();
+    let id = lab.client(LT).publish(&draft)?.id;
+    lab.wait_until(30, "a receipt", || Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string()))?;
+    lab.node_mut(UA).stop()?;
+    vatra(&lab, UA, "fsck")?;
+    lab.start(UA)?;
+    let ua = lab.client(UA);
+    let real = ua.publish(&alert("Real"))?.id;
+    let read = |path: &str| ua.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new()).map(|answer| answer.text);
+    for path in [
+        "/api/v1/alerts",
+        "/api/v1/board",
+        "/api/v1/duty",
+        "/api/ops/collections/alerts/objects/",
+        "/feeds/cap.atom",
+        "/feeds/misp/manifest.json",
+    ] {
+        let text = read(path)?;
+        assert!(text.contains("Real") && !text.contains("Blackout"), "{path}: {text}");
+    }
+    for (path, mark) in [
+        ("/api/v1/alerts?exercise=lantern", r#""name":"LANTERN""#),
+        ("/api/exercise/collections/alerts/objects/", "exercise:LANTERN"),
+        ("/feeds/exercise/misp/manifest.json", "exercise:LANTERN"),
+        (&format!("/feeds/exercise/cap/{id}.xml"), "<status>Exercise<"),
+    ] {
+        let text = read(path)?;
+        assert!(text.contains("EXERCISE Blackout") && text.contains(mark) && !text.contains("Real"), "{path}: {text}");
+    }
+    let stream = ua.follow(Start::First)?;
+    stream.wait(30, "the real alert", |events| format!("{events:?}").contains(&real))?;
+    assert!(!format!("{:?}", stream.events()).contains(&id));
+
+    assert!(!lab.client(PL).has_alert(&id)?);
+    lab.client(PL).post("/api/v1/alerts", &draft)?.expect_status(404)?;
+    lab.client(LT)
+        .post(&format!("/api/v1/alerts/{id}/readdress"), &json!({"audience": ["@federation"]}))?
+        .expect_status(422)?;
+    lab.cli(LT).run(["exercise", "stop", "lantern"])?.expect_code(1)?;
+    vatra(&lab, UA, "exercise stop lantern")?;
+    ua.post("/api/v1/alerts", &draft)?.expect_status(409).map(drop)
+}
+
+const SCRIPT: &str = r#"
+cut = [{ id = "cable", at = "0s", member = "UA", for = "5m", reason = "An anchor" }]
+
+[[inject]]
+id = "grid"
+at = "0s"
+member = "UA"
+title = "Grid <down>"
+severity = "severe"
+sectors = ["energy"]
+targets = ["received by LT within 1 minute", "acknowledged by all within 2h"]
+answers.LT = { acknowledged = "10s", assessed = "20s", assessment = "affected", note = "Ours too" }
+
+[[inject]]
+id = "rail"
+at = "1m"
+member = "LT"
+title = "Signals"
+severity = "minor"
+sectors = ["transport"]
+"#;
+
+#[test]
+fn a_script_is_played_and_the_report_says_who_met_its_targets() -> Result<()> {
+    let lab = started()?;
+    let [script, page] = ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
+    std::fs::write(&script, SCRIPT)?;
+    lab.cli(UA).run(["exercise", "run", "lantern", &script])?.expect_code(1)?;
+    vatra(&lab, UA, "exercise skip lantern rail")?;
+    for node in [UA, LT, UA] {
+        lab.cli(node)
+            .run(["exercise", "run", "lantern", &script, "--speed", "60", "--allow-cuts", "1m"])?
+            .expect_code(0)?;
+    }
+    vatra(&lab, UA, "exercise pause lantern")?;
+    let report = || vatra(&lab, UA, &format!("exercise report lantern --script {script} --out {page}"));
+    lab.wait_until(30, "the answer", || Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"])))?;
+    let (report, page) = (report()?, std::fs::read_to_string(&page)?);
+    assert_eq!([0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]), ["missed", "met"], "{report}");
+    assert_eq!((&report["not_played"], &report["injects"][1]), (&json!({"rail": "skipped"}), &json!(null)));
+    assert!(report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000) && page.contains("EXERCISE Grid &lt;down&gt;"));
+    assert_eq!(report["made"]["time"], vatra(&lab, UA, "exercise report lantern")?["made"]["time"], "the clock stands");
+    Ok(())
+}

@@ -1,0 +1,246 @@
+//! Exercises. All that members share about one stands in the alert that announces it, the controller's orders in its timeline.
+
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use vatra_model::draft::json;
+use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
+use vatra_model::exercise::{ANNOUNCEMENT, Exercise, NAME_PATTERN};
+use vatra_model::limits::MEMBERS_MAX;
+use vatra_model::schema::alert_parts::TimelineEntry;
+use vatra_model::schema::texts::Token;
+use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, MemberCode, RecordId, WallMs};
+
+use crate::alerts::create_one;
+use crate::api::{Call, to_json_response};
+use crate::audit::with_detail;
+use crate::problem::Problem;
+use crate::{IfMatch, Known, NewAlert, Refusal, RefusalKind, Service};
+
+const SPEED_MAX: u32 = 100_000;
+
+/// An exercise that is to begin.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StartBody {
+    /// A name that no exercise known here has.
+    #[schemars(regex(pattern = NAME_PATTERN))]
+    name: String,
+    /// Who takes part beside the controller: codes, `@group` or `@all`.
+    #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
+    members: Vec<String>,
+    /// When it ends by itself, and its alerts expire.
+    until: WallMs,
+}
+
+/// An order of an exercise's controller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "order", rename_all = "lowercase", deny_unknown_fields)]
+pub enum Control {
+    /// The script's clock runs.
+    Run {
+        /// So many times as fast as real time.
+        #[schemars(range(min = 1, max = SPEED_MAX))]
+        speed: u32,
+    },
+    /// It stands still.
+    Pause {},
+    /// A step of the script is not played.
+    Skip {
+        /// Its id.
+        #[schemars(regex(pattern = NAME_PATTERN))]
+        step: String,
+    },
+    /// The exercise is over.
+    Stop {},
+}
+
+impl fmt::Display for Control {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Control::Run { speed } => write!(f, "run at speed {speed}"),
+            Control::Pause {} => f.write_str("pause"),
+            Control::Skip { step } => write!(f, "skip {step}"),
+            Control::Stop {} => f.write_str("stop"),
+        }
+    }
+}
+
+impl Control {
+    fn parse(text: &str) -> Option<Control> {
+        Some(match Vec::from_iter(text.split(' '))[..] {
+            ["run", "at", "speed", speed] => {
+                Control::Run { speed: speed.parse().ok().filter(|speed| (1..=SPEED_MAX).contains(speed))? }
+            }
+            ["pause"] => Control::Pause {},
+            ["skip", step] if Exercise::named(step).is_ok() => Control::Skip { step: step.to_owned() },
+            ["stop"] => Control::Stop {},
+            _ => return None,
+        })
+    }
+}
+
+/// An exercise as this node knows it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ExerciseStatus {
+    /// Its name.
+    pub name: String,
+    /// The alert that announces it.
+    pub announcement: RecordId,
+    /// The member that started it.
+    pub controller: MemberCode,
+    /// Who takes part.
+    pub members: Audience,
+    /// When it started.
+    pub since: WallMs,
+    /// When it ends by itself.
+    pub until: WallMs,
+    /// Whether it takes new alerts.
+    pub running: bool,
+    /// The controller's orders, by time.
+    pub orders: Vec<(WallMs, Control)>,
+}
+
+impl ExerciseStatus {
+    /// The exercise that an alert announces, if it does.
+    #[must_use]
+    pub fn announced_by(alert: &AlertView, now: WallMs) -> Option<ExerciseStatus> {
+        let mut orders =
+            Vec::from_iter(alert.timeline.iter().filter_map(|entry| Some((entry.at, Control::parse(&entry.text)?))));
+        // It was ended like any other alert.
+        if alert.status != AlertStatus::Active && orders.iter().all(|(_, order)| *order != Control::Stop {}) {
+            orders.push((alert.modified_at.to_ms(), Control::Stop {}));
+        }
+        Some(ExerciseStatus {
+            name: alert.exercise.as_ref().filter(|_| alert.external_id.as_deref() == Some(ANNOUNCEMENT))?.name.clone(),
+            announcement: alert.id,
+            controller: alert.owner,
+            members: alert.audience.clone()?,
+            since: alert.issued_at,
+            until: alert.expires?,
+            running: alert.status == AlertStatus::Active && !alert.expired_at(now),
+            orders,
+        })
+    }
+
+    /// The one that a name means, of all with the latest arrival first. It is the first that came here: whoever announces the same
+    /// name later does not get its alerts.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, Refusal> {
+        let unknown = || {
+            Refusal::new(RefusalKind::NotFound, format!("no exercise {name:.32} is known here"))
+                .with_field("exercise")
+                .with_remedy("see `vatra exercise status`")
+        };
+        all.iter().rfind(|known| known.name.eq_ignore_ascii_case(name)).ok_or_else(unknown)
+    }
+
+    /// When it was stopped, or else ends by itself.
+    #[must_use]
+    pub fn end(&self) -> WallMs {
+        self.orders
+            .iter()
+            .filter(|(_, order)| *order == Control::Stop {})
+            .map(|(at, _)| *at)
+            .fold(self.until, WallMs::min)
+    }
+
+    /// What the script's clock shows at a moment, in milliseconds, and its speed then; 0 while it stands.
+    #[must_use]
+    pub fn clock(&self, at: WallMs) -> (u64, u32) {
+        let (at, mut shown, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
+        let passed = |from: WallMs, to: WallMs, speed: u32| to.0.saturating_sub(from.0).saturating_mul(speed.into());
+        for (time, order) in self.orders.iter().take_while(|(time, _)| *time <= at) {
+            (shown, since) = (shown.saturating_add(passed(since, *time, speed)), *time);
+            speed = match order {
+                Control::Run { speed } => *speed,
+                Control::Skip { .. } => speed,
+                Control::Pause {} | Control::Stop {} => 0,
+            };
+        }
+        (shown.saturating_add(passed(since, at, speed)), speed)
+    }
+}
+
+/// The exercises in which this member takes part, or took.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Exercises {
+    /// The latest first.
+    items: Vec<ExerciseStatus>,
+}
+
+pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    let _place = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    Ok(to_json_response(StatusCode::OK, &Exercises { items: call.service().exercises(call.caller.clearance()).await? }))
+}
+
+pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    let StartBody { name, members, until } = json::read(&call.json_body().await?, &[])?;
+    let name = Exercise::named(&name)?.name;
+    let draft = AlertDraft {
+        audience: Some(members),
+        expires: Some(until),
+        exercise: Some(name.clone()),
+        external_id: Some(ANNOUNCEMENT.to_owned()),
+        ..AlertDraft::new(
+            AlertKind::Advisory,
+            format!("{name} has started"),
+            Severity::Unknown,
+            vec![Sector::Government],
+            Tlp::Green,
+        )
+    };
+    let alert = NewAlert { draft, nonce: None, known: Known::Keep };
+    create_one(call.service(), &call.caller, alert, IfMatch::default()).await?;
+    let started = controlled(call.service(), &name).await?;
+    Ok(with_detail(to_json_response(StatusCode::OK, &started), format!("{name} until {until}")))
+}
+
+pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    let order: Control = json::read(&call.json_body().await?, &[])?;
+    let text = order.to_string();
+    if Control::parse(&text).is_none() {
+        return Err(Problem::field(
+            "order",
+            format!("speed is 1 to {SPEED_MAX}, and step is 1 to 32 letters, digits and hyphens"),
+        ));
+    }
+    let exercise = controlled(call.service(), call.path_parameter("exercise")).await?;
+    let now =
+        WallMs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(0));
+    let at = exercise.orders.last().map_or(now, |(last, _)| now.max(last.plus(1)));
+    let mut patch =
+        if order == (Control::Stop {}) { AlertPatch::status(AlertStatus::Resolved) } else { AlertPatch::default() };
+    patch.timeline = SetPatch::Change {
+        add: vec![TimelineEntry { at, author: Some(call.caller.name().to_owned()), text: text.clone() }],
+        remove: Vec::new(),
+    };
+    call.service().update_alert(&call.caller, exercise.announcement, patch, IfMatch::default()).await?;
+    Ok(with_detail(to_json_response(StatusCode::OK, &controlled(call.service(), &exercise.name).await?), text))
+}
+
+/// The exercise of a name that this member has started.
+async fn controlled(service: &impl Service, name: &str) -> Result<ExerciseStatus, Problem> {
+    let all = service.exercises(Tlp::Red).await?;
+    let own = all
+        .iter()
+        .filter(|known| known.controller == service.identity().member && known.name.eq_ignore_ascii_case(name));
+    match own.min_by_key(|known| !known.running) {
+        Some(own) => Ok(own.clone()),
+        None => Err(Problem::forbidden(format!(
+            "only {} controls this exercise",
+            ExerciseStatus::find(&all, name)?.controller
+        ))),
+    }
+}

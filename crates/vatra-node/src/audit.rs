@@ -1,0 +1,204 @@
+//! The audit log of a node's or a member's directory: lines of JSON in `audit/`, each with the hash of the one before.
+//!
+//! The node and commands append under a lock on the folder. The chain shows that lines were changed or taken out. Whoever can
+//! write the files can make a new chain, or cut off its end: only a hash that was noted elsewhere shows that.
+
+mod writer;
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use vatra_api::Act;
+use vatra_model::WallMs;
+use vatra_store::inherit_owner;
+
+pub(crate) use self::writer::AuditWriter;
+
+/// A file that has grown to this is followed by the next.
+const FILE_BYTES: u64 = 32 << 20;
+/// With more files, the oldest is deleted.
+const FILES_MAX: usize = 32;
+/// An act with more subjects takes several lines.
+const SUBJECTS_MAX: usize = 64;
+
+/// One line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Line {
+    /// Its number, from 1.
+    pub n: u64,
+    /// When it was written.
+    pub at: WallMs,
+    /// See [`Act::by`].
+    pub by: String,
+    /// See [`Act::act`].
+    pub act: String,
+    /// See [`Act::outcome`].
+    pub outcome: String,
+    /// See [`Act::subjects`].
+    pub subjects: Vec<String>,
+    /// `hash` of the line before; empty in line 1.
+    pub prev: String,
+    /// SHA-256 of this line with an empty `hash`, hexadecimal.
+    pub hash: String,
+}
+
+impl Line {
+    fn right_hash(&self) -> String {
+        hex::encode(Sha256::digest(Line { hash: String::new(), ..self.clone() }.to_json()))
+    }
+
+    fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a line has text keys")
+    }
+
+    /// What is wrong with it, after the line that stands before it.
+    #[must_use]
+    pub fn fault(&self, before: Option<&Line>) -> Option<String> {
+        match before {
+            _ if self.hash != self.right_hash() => Some(format!("line {} was changed", self.n)),
+            Some(before) if before.n.checked_add(1) != Some(self.n) || before.hash != self.prev => {
+                Some(format!("line {} does not follow line {}", self.n, before.n))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The files of a directory's log, the oldest first.
+///
+/// # Errors
+/// There is no log, or it cannot be read.
+pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = fs::read_dir(dir.join("audit"))?.map(|item| Ok(item?.path())).collect::<io::Result<Vec<_>>>()?;
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "jsonl"));
+    files.sort();
+    Ok(files)
+}
+
+/// Gives each line of a file with its line end. An unfinished last one is being written, or a power cut has ended it.
+///
+/// # Errors
+/// The file cannot be read, or `each` fails.
+pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    let (mut reader, mut line) = (BufReader::new(File::open(file)?), Vec::new());
+    while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
+        each(&line)?;
+        line.clear();
+    }
+    Ok(())
+}
+
+/// Appends acts; with `sync` they are on the disk afterwards.
+///
+/// # Errors
+/// What the file system said.
+pub fn append(dir: &Path, at: WallMs, acts: &[Act], sync: bool) -> io::Result<()> {
+    append_within(dir, at, acts, sync, FILE_BYTES)
+}
+
+fn append_within(dir: &Path, at: WallMs, acts: &[Act], sync: bool, file_bytes: u64) -> io::Result<()> {
+    let path = dir.join("audit");
+    match fs::DirBuilder::new().mode(0o700).create(&path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        made => made.and_then(|()| inherit_owner(&path))?,
+    }
+    let folder = File::open(&path)?;
+    folder.lock()?;
+    let files = files(dir)?;
+    let mut last = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?.unwrap_or_default();
+    let has_room = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < file_bytes);
+    let path = files
+        .last()
+        .filter(has_room)
+        .cloned()
+        .unwrap_or_else(|| path.join(format!("{:012}.jsonl", last.n.saturating_add(1))));
+    let mut bytes = Vec::new();
+    for Act { by, act, outcome, subjects } in acts {
+        for subjects in subjects.chunks(SUBJECTS_MAX).chain(subjects.is_empty().then_some(&[][..])) {
+            last = Line {
+                n: last.n.saturating_add(1),
+                at,
+                by: by.clone(),
+                act: act.clone(),
+                outcome: (*outcome).to_owned(),
+                subjects: subjects.to_vec(),
+                prev: last.hash,
+                hash: String::new(),
+            };
+            last.hash = last.right_hash();
+            bytes.extend(last.to_json());
+            bytes.push(b'\n');
+        }
+    }
+    let (mut file, is_new) = (open(&path)?, files.last() != Some(&path));
+    if is_new {
+        inherit_owner(&path)?;
+    }
+    file.write_all(&bytes)?;
+    if sync || !has_room(&&path) {
+        file.sync_data().and_then(|()| folder.sync_all())?;
+    }
+    files.iter().rev().skip(FILES_MAX - usize::from(is_new)).try_for_each(fs::remove_file)
+}
+
+/// Root runs commands in a directory that the node's user can write, so links are not followed.
+fn open(path: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
+        .open(path)
+}
+
+/// The last line that can be read. An unfinished one is cut off; damaged ones stay for whoever verifies.
+fn last_line(path: &Path) -> io::Result<Option<Line>> {
+    let mut file = open(path)?;
+    for back in [8 << 10, 512 << 10, u64::MAX] {
+        let (from, mut tail) = (file.metadata()?.len().saturating_sub(back), Vec::new());
+        file.seek(SeekFrom::Start(from))?;
+        file.read_to_end(&mut tail)?;
+        let end = tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let line = tail[..end].rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
+        if line.is_some() || from == 0 {
+            if end < tail.len() {
+                file.set_len(from + end as u64)?;
+            }
+            return Ok(line);
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chain_holds_across_writers_files_and_torn_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let add = || {
+            append_within(dir.path(), WallMs(1), &[Act::done("node".into(), "start", Vec::new())], false, 600).unwrap()
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(|| (0..40).for_each(|_| add())))));
+        open(files(dir.path()).unwrap().last().unwrap()).unwrap().write_all(b"{\"n\":16").unwrap();
+        add();
+        let (files, mut last) = (files(dir.path()).unwrap(), None);
+        for file in &files {
+            read(file, |bytes| {
+                let line: Line = serde_json::from_slice(bytes)?;
+                assert_eq!(line.fault(last.as_ref()), None);
+                last = Some(line);
+                Ok(())
+            })
+            .unwrap();
+        }
+        assert_eq!((files.len(), last.unwrap().n), (FILES_MAX, 161));
+    }
+}

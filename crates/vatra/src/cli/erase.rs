@@ -1,0 +1,59 @@
+//! `vatra erase`.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use ureq::http::Method;
+use vatra_model::RecordId;
+
+use super::api::Api;
+use super::exit::{Exit, usage};
+use super::print::{self, Printer};
+use crate::cli::status::{list, text};
+
+#[derive(Debug, Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "It cannot be undone. Backups, bundles and what other programs have fetched are out of its reach."
+)]
+pub(crate) struct EraseArgs {
+    /// The whole id of the alert or contact, as `show` gives it.
+    #[arg(required = true)]
+    id: Option<RecordId>,
+    /// Why. Do not repeat what is to be erased: the reason is kept.
+    #[arg(long, required = true, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(subcommand)]
+    command: Option<EraseCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum EraseCommand {
+    /// Show each member's receipt.
+    Status {
+        /// The whole id of the erased record.
+        id: RecordId,
+    },
+}
+
+pub(crate) fn run(args: EraseArgs, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let erasure = match (args.command, args.id) {
+        (Some(EraseCommand::Status { id }), None) => api.get(&format!("/api/v1/erasures/{id}"))?,
+        (None, Some(id)) => {
+            api.send(Method::POST, &format!("/api/v1/erasures/{id}"), Some(&json!({"reason": args.reason})), &[])?.body
+        }
+        _ => return Err(usage("give `erase ID --reason TEXT` or `erase status ID`")),
+    };
+    if out.is_json() {
+        out.json(&erasure)?;
+        return Ok(Exit::Done);
+    }
+    let (id, members) = (text(&erasure, "id"), list(&erasure, "members"));
+    out.line(&format!("{id} is erased; {} of {} members have confirmed", erasure["confirmed"], members.len()))?;
+    for member in members {
+        out.line(&print::health(member["confirmed"] == true, &print::clean(&format!("  {}", text(member, "text")))))?;
+    }
+    if args.id.is_some() {
+        print::hint(&format!("follow it with `vatra erase status {id}`"));
+    }
+    Ok(Exit::Done)
+}

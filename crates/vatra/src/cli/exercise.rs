@@ -1,0 +1,263 @@
+//! `vatra exercise`.
+
+mod html;
+mod player;
+mod report;
+mod script;
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use ureq::http::Method;
+use vatra_api::{Control, ExerciseStatus};
+use vatra_model::WallMs;
+use vatra_model::view::AlertView;
+
+use self::script::{Script, Step, Time};
+use super::api::{Api, next_page, query};
+use super::exit::Exit;
+use super::input;
+use super::print::{self, Printer};
+use super::target::Target;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ExerciseCommand {
+    /// Start an exercise, as its controller.
+    Start {
+        /// Up to 32 letters, digits and hyphens.
+        name: String,
+        /// Who takes part: codes, @GROUP of the charter, or @all.
+        #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
+        members: Vec<String>,
+        /// When it ends by itself: RFC 3339, or a duration from now, as 48h.
+        #[arg(long, value_name = "TIME", value_parser = input::time)]
+        until: WallMs,
+    },
+    /// End it for all: it takes no more alerts.
+    Stop(Which),
+    /// List exercises; with a script, show what was played and what comes next.
+    Status {
+        /// Only this one.
+        name: Option<String>,
+        /// Its script.
+        #[arg(long, value_name = "FILE", requires = "name")]
+        script: Option<PathBuf>,
+    },
+    /// Play this member's part of a script. At the controller it starts the clock; it can be ended and run again.
+    Run(player::RunArgs),
+    /// Stop the script's clock.
+    Pause(Which),
+    /// Let the clock go on.
+    Resume {
+        #[command(flatten)]
+        which: Which,
+        /// So many times as fast as real time; as before unless it is given.
+        #[arg(long, value_name = "N")]
+        speed: Option<u32>,
+    },
+    /// Leave out an inject or a cut.
+    Skip {
+        #[command(flatten)]
+        which: Which,
+        /// Its id in the script.
+        step: String,
+    },
+    /// Write the after-action report.
+    Report {
+        #[command(flatten)]
+        which: Which,
+        /// Its script, for the targets.
+        #[arg(long, value_name = "FILE")]
+        script: Option<PathBuf>,
+        /// The HTML file to write; --json prints the same as JSON.
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Which {
+    /// Name of the exercise.
+    name: String,
+}
+
+/// What a node holds of an exercise.
+struct Played {
+    exercise: ExerciseStatus,
+    /// The oldest first.
+    alerts: Vec<AlertView>,
+}
+
+impl Played {
+    fn read(api: &Api, name: &str) -> anyhow::Result<Played> {
+        let exercise = find(api, name)?;
+        let mut alerts: Vec<AlertView> = serde_json::from_value(all_pages(api, "/api/v1/alerts", Some(name))?.into())?;
+        alerts.retain(|alert| alert.id != exercise.announcement && exercise.members.contains(alert.owner));
+        alerts.sort_by_key(|alert| alert.issued_at);
+        Ok(Played { exercise, alerts })
+    }
+
+    fn time(&self, at: WallMs) -> Time {
+        Time(self.exercise.clock(at).0)
+    }
+
+    /// The alert with which a step was played.
+    fn alert(&self, step: &Step) -> Option<&AlertView> {
+        self.alerts.iter().find(|alert| step.has_made(alert))
+    }
+
+    fn is_skipped(&self, step: &Step) -> bool {
+        self.exercise.orders.iter().any(|(_, order)| matches!(order, Control::Skip { step: id } if *id == step.id))
+    }
+
+    fn is_open(&self, step: &Step) -> bool {
+        self.alert(step).is_none() && !self.is_skipped(step)
+    }
+
+    /// How far a step is, in words.
+    fn state(&self, step: &Step) -> String {
+        let now = self.time(input::now());
+        match self.alert(step) {
+            Some(_) if step.cut().is_some() => "played".to_owned(),
+            Some(alert) => {
+                let acknowledged = alert
+                    .responses
+                    .iter()
+                    .filter(|(member, answer)| **member != alert.owner && answer.acknowledged.is_some());
+                format!("{} of {} acknowledged", acknowledged.count(), self.exercise.members.members().len() - 1)
+            }
+            None if self.is_skipped(step) => "skipped".to_owned(),
+            None if step.at > now && self.exercise.running => format!("in {}", step.at.since(now)),
+            None if step.at > now => "not played".to_owned(),
+            None => "due, has not come".to_owned(),
+        }
+    }
+}
+
+fn all_pages(api: &Api, path: &str, exercise: Option<&str>) -> anyhow::Result<Vec<Value>> {
+    let (mut items, mut cursor) = (Vec::new(), None);
+    loop {
+        let mut page =
+            api.get(&format!("{path}{}", query(&[("exercise", exercise.map(str::to_owned)), ("cursor", cursor)])))?;
+        items.append(page["items"].as_array_mut().context("the node's answer has no items")?);
+        cursor = next_page(&page);
+        if cursor.is_none() {
+            return Ok(items);
+        }
+    }
+}
+
+fn all(api: &Api) -> anyhow::Result<Vec<ExerciseStatus>> {
+    Ok(serde_json::from_value(all_pages(api, "/api/v1/exercises", None)?.into())?)
+}
+
+fn find(api: &Api, name: &str) -> anyhow::Result<ExerciseStatus> {
+    Ok(ExerciseStatus::find(&all(api)?, name)?.clone())
+}
+
+fn post(api: &Api, path: &str, body: &Value) -> anyhow::Result<Value> {
+    Ok(api.send(Method::POST, &format!("/api/v1/{path}"), Some(body), &[])?.body)
+}
+
+fn control(api: &Api, name: &str, order: &Control) -> anyhow::Result<ExerciseStatus> {
+    Ok(serde_json::from_value(post(
+        api,
+        &format!("exercises/{}/control", super::api::percent_encode(name)),
+        &json!(order),
+    )?)?)
+}
+
+/// The speed at which the clock ran last; `None` if it never did.
+fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
+    exercise
+        .orders
+        .iter()
+        .rev()
+        .find_map(|(_, order)| if let Control::Run { speed } = order { Some(*speed) } else { None })
+}
+
+fn describe_clock(exercise: &ExerciseStatus) -> String {
+    match exercise.clock(input::now()) {
+        _ if !exercise.running => "over".to_owned(),
+        (0, 0) => "running; its clock has not started".to_owned(),
+        (time, 0) => format!("paused at {}", Time(time)),
+        (time, speed) => format!("at {}, speed {speed}", Time(time)),
+    }
+}
+
+pub(crate) fn run(command: ExerciseCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = &target.connect()?;
+    let exercise = match command {
+        ExerciseCommand::Start { name, members, until } => {
+            serde_json::from_value(post(api, "exercises", &json!({"name": name, "members": members, "until": until}))?)?
+        }
+        ExerciseCommand::Stop(which) => control(api, &which.name, &Control::Stop {})?,
+        ExerciseCommand::Pause(which) => control(api, &which.name, &Control::Pause {})?,
+        ExerciseCommand::Skip { which, step } => {
+            print::hint("see with `vatra exercise status NAME --script FILE` that the script has this step");
+            control(api, &which.name, &Control::Skip { step })?
+        }
+        ExerciseCommand::Resume { which, speed } => control(
+            api,
+            &which.name,
+            &Control::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
+        )?,
+        ExerciseCommand::Status { name: None, .. } => {
+            let all = all(api)?;
+            return show(&all, &json!(all), out);
+        }
+        ExerciseCommand::Status { name: Some(name), script: None } => find(api, &name)?,
+        ExerciseCommand::Status { name: Some(name), script: Some(path) } => {
+            let played = Played::read(api, &name)?;
+            return show_steps(&played, &Script::read(&path, &played.exercise)?, out);
+        }
+        ExerciseCommand::Run(args) => return player::run(&args, api, out),
+        ExerciseCommand::Report { which, script, out: file } => {
+            return report::run(api, &which.name, script.as_deref(), file.as_deref(), out);
+        }
+    };
+    show(std::slice::from_ref(&exercise), &json!(exercise), out)
+}
+
+fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow::Result<Exit> {
+    let row = |one: &ExerciseStatus| {
+        vec![
+            one.name.clone(),
+            one.controller.to_string(),
+            one.members.to_string(),
+            format!("{:.16}Z", one.until.to_string()),
+            describe_clock(one),
+        ]
+    };
+    match exercises {
+        _ if out.is_json() => out.json(json)?,
+        [] => out.line("this member takes part in no exercise")?,
+        _ => {
+            out.table(&["exercise", "controller", "members", "until", "state"], exercises.iter().map(row).collect())?
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn show_steps(played: &Played, script: &Script, out: &mut Printer) -> anyhow::Result<Exit> {
+    const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "what"];
+    let rows = Vec::from_iter(script.steps.iter().map(|step| {
+        vec![
+            step.id.clone(),
+            step.at.to_string(),
+            step.member.to_string(),
+            played.state(step),
+            step.alert.title.clone(),
+        ]
+    }));
+    let mut json = json!(played.exercise);
+    json["steps"] = rows.iter().map(|row| Value::from_iter(COLUMNS.into_iter().zip(row.clone()))).collect();
+    show(std::slice::from_ref(&played.exercise), &json, out)?;
+    if !out.is_json() {
+        out.line("")?;
+        out.table(&COLUMNS, rows)?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,259 @@
+//! The after-action report, from the signed changes that a node holds. Each time is by the clock of the member that acted.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Context;
+use serde::Serialize;
+use serde_json::Value;
+use vatra_api::ExerciseStatus;
+use vatra_model::exercise::TITLE_PREFIX;
+use vatra_model::schema::words::{Assessment, Severity, Tlp};
+use vatra_model::view::AlertView;
+use vatra_model::{MemberCode, RecordId, WallMs};
+
+use super::script::{CUT, Script, Stage, Step, Target, Time, codes};
+use super::{Played, all_pages, html};
+use crate::cli::api::Api;
+use crate::cli::exit::Exit;
+use crate::cli::input;
+use crate::cli::print::{self, Printer};
+use crate::cli::status::{list, text};
+
+#[derive(Serialize)]
+pub(super) struct Report {
+    pub(super) exercise: ExerciseStatus,
+    pub(super) title: String,
+    /// The strictest label of its alerts.
+    pub(super) tlp: Tlp,
+    pub(super) made: Moment,
+    pub(super) node: String,
+    /// Members of which the node may lack answers: out of reach, or not caught up with.
+    pub(super) incomplete: Vec<MemberCode>,
+    pub(super) injects: Vec<Inject>,
+    pub(super) cuts: Vec<Cut>,
+    /// Steps of the script without an alert here, and why.
+    pub(super) not_played: BTreeMap<String, String>,
+}
+
+/// A moment by the wall clock and by the exercise's.
+#[derive(Clone, Copy, Serialize)]
+pub(super) struct Moment {
+    pub(super) at: WallMs,
+    pub(super) time: Time,
+}
+
+#[derive(Serialize)]
+pub(super) struct Cut {
+    pub(super) member: MemberCode,
+    pub(super) what: String,
+    pub(super) from: Moment,
+    pub(super) to: Option<Moment>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Inject {
+    /// `None` for an alert that a player made up.
+    pub(super) step: Option<String>,
+    pub(super) alert: RecordId,
+    pub(super) member: MemberCode,
+    pub(super) severity: Severity,
+    pub(super) title: String,
+    pub(super) body: Option<String>,
+    pub(super) sent: Moment,
+    pub(super) members: BTreeMap<MemberCode, Reaction>,
+    pub(super) targets: Vec<Verdict>,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Reaction {
+    /// When each was first reached.
+    #[serde(flatten)]
+    pub(super) stages: BTreeMap<Stage, Moment>,
+    pub(super) by: Option<String>,
+    pub(super) assessment: Option<Assessment>,
+    /// Also what was written over later.
+    pub(super) said: Vec<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Verdict {
+    #[serde(flatten)]
+    pub(super) target: Target,
+    /// `met`, `missed`, `open` while its time has not passed, or `void` if the exercise ended before that.
+    pub(super) result: &'static str,
+    pub(super) lacking: Vec<MemberCode>,
+}
+
+impl Verdict {
+    pub(super) fn in_words(&self) -> String {
+        match self.result {
+            "met" => "met".to_owned(),
+            "void" => "the exercise ended before it was due".to_owned(),
+            "open" => format!("open for {}", codes(&self.lacking)),
+            _ => format!("missed by {}", codes(&self.lacking)),
+        }
+    }
+}
+
+impl Played {
+    /// Without a script the clock never runs; then real time counts, from the start.
+    fn moment(&self, at: WallMs) -> Moment {
+        let has_run = super::last_speed(&self.exercise).is_some();
+        Moment { at, time: if has_run { self.time(at) } else { Time(at.0.saturating_sub(self.exercise.since.0)) } }
+    }
+
+    fn reaction(&self, alert: &AlertView, history: &[Value], member: MemberCode) -> Reaction {
+        let Some(answer) = alert.responses.get(&member) else { return Reaction::default() };
+        let by = answer.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
+        let mut reaction = Reaction { by, assessment: answer.assessment, ..Reaction::default() };
+        for change in history.iter().filter(|change| change["section"] == format!("response({member})")) {
+            // The time of the change counts, not one that its author has typed.
+            let Some(moment) =
+                WallMs::parse(&text(change, "at")).filter(|at| *at <= self.exercise.end()).map(|at| self.moment(at))
+            else {
+                continue;
+            };
+            for op in list(change, "ops").iter().filter(|op| !op["value"].is_null()) {
+                if let Some(stage) = Stage::ALL.into_iter().find(|stage| op["field"] == stage.field()) {
+                    let first = reaction.stages.entry(stage).or_insert(moment);
+                    *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
+                } else if op["field"] == "note" || op["field"] == "assistance_text" {
+                    reaction.said.push(text(op, "value"));
+                }
+            }
+        }
+        reaction.stages.extend(
+            answer.received_at.filter(|at| *at <= self.exercise.end()).map(|at| (Stage::Received, self.moment(at))),
+        );
+        reaction.said.extend(answer.impact.as_ref().and_then(|impact| impact.text.clone()));
+        reaction
+    }
+
+    fn inject(
+        &self,
+        api: &Api,
+        alert: &AlertView,
+        step: Option<&Step>,
+        asked: &[MemberCode],
+    ) -> anyhow::Result<Inject> {
+        let (history, sent) =
+            (all_pages(api, &format!("/api/v1/alerts/{}/history", alert.id), None)?, self.moment(alert.issued_at));
+        let others = asked.iter().filter(|member| **member != alert.owner);
+        let members = BTreeMap::from_iter(others.map(|member| (*member, self.reaction(alert, &history, *member))));
+        let judge = |target: &Target| {
+            let is_in_time = |moment: &Moment| moment.time.since(sent.time) <= target.within;
+            // Whoever has answered has received and seen it.
+            let shows = |stage: Stage| stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage);
+            let has_met = |member: &MemberCode| {
+                members.get(member).is_some_and(|reaction| {
+                    reaction.stages.iter().any(|(stage, moment)| shows(*stage) && is_in_time(moment))
+                })
+            };
+            let mut lacking = if target.by.is_empty() { members.keys().copied().collect() } else { target.by.clone() };
+            lacking.retain(|member| !has_met(member));
+            let result = if lacking.is_empty() {
+                "met"
+            } else if !is_in_time(&self.moment(input::now())) {
+                "missed"
+            } else if self.exercise.running {
+                "open"
+            } else {
+                "void"
+            };
+            Verdict { target: target.clone(), result, lacking }
+        };
+        let targets = step.iter().flat_map(|step| &step.targets).map(judge).collect();
+        Ok(Inject {
+            step: step.map(|step| step.id.clone()),
+            alert: alert.id,
+            member: alert.owner,
+            severity: alert.severity,
+            title: alert.title.clone(),
+            body: alert.body.clone(),
+            sent,
+            members,
+            targets,
+        })
+    }
+}
+
+fn gather(api: &Api, played: &Played, script: &Script) -> anyhow::Result<Report> {
+    let (status, charter) = (api.get("/api/v1/status")?, api.get("/api/v1/charter")?);
+    // Observers cannot answer.
+    let mut asked = played.exercise.members.members().to_vec();
+    asked.retain(|member| {
+        !list(&charter, "members").iter().any(|known| known["code"] == member.as_str() && known["role"] == "observer")
+    });
+    let is_heard = |member: &MemberCode| {
+        list(&status, "members").iter().any(|known| {
+            known["member"] == member.as_str() && known["standing"] != "unreachable" && known["behind"]["entries"] == 0
+        })
+    };
+    let (cuts, injects): (Vec<_>, Vec<_>) =
+        played.alerts.iter().partition(|alert| alert.external_id.as_ref().is_some_and(|id| id.starts_with(CUT)));
+    let cut = |alert: &AlertView| Cut {
+        member: alert.owner,
+        what: alert.title.replacen(TITLE_PREFIX, "", 1),
+        from: played.moment(alert.issued_at),
+        to: alert.timeline.last().map(|end| played.moment(end.at)),
+    };
+    let inject = |alert| played.inject(api, alert, script.steps.iter().find(|step| step.has_made(alert)), &asked);
+    Ok(Report {
+        exercise: played.exercise.clone(),
+        title: script.title.clone(),
+        tlp: played.alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max),
+        made: played.moment(input::now()),
+        node: text(&status, "name"),
+        incomplete: asked.iter().copied().filter(|member| !is_heard(member)).collect(),
+        injects: injects.into_iter().map(inject).collect::<anyhow::Result<_>>()?,
+        cuts: cuts.into_iter().map(cut).collect(),
+        not_played: script
+            .steps
+            .iter()
+            .filter(|step| played.alert(step).is_none())
+            .map(|step| (step.id.clone(), played.state(step)))
+            .collect(),
+    })
+}
+
+pub(super) fn run(
+    api: &Api,
+    name: &str,
+    script: Option<&Path>,
+    file: Option<&Path>,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let played = Played::read(api, name)?;
+    let report = gather(
+        api,
+        &played,
+        &script.map(|path| Script::read(path, &played.exercise)).transpose()?.unwrap_or_default(),
+    )?;
+    if let Some(file) = file {
+        std::fs::write(file, html::page(&report)).with_context(|| file.display().to_string())?;
+    }
+    if !report.incomplete.is_empty() {
+        print::warning(&format!("answers of {} may not have come here yet", codes(&report.incomplete)));
+    }
+    if out.is_json() {
+        out.json(&report)?;
+        return Ok(Exit::Done);
+    }
+    let rows = report.injects.iter().flat_map(|inject| {
+        inject.targets.iter().map(|verdict| {
+            vec![inject.step.clone().unwrap_or_default(), verdict.target.text.clone(), verdict.in_words()]
+        })
+    });
+    out.line(&format!(
+        "{} injects, {} cuts, {} steps not played",
+        report.injects.len(),
+        report.cuts.len(),
+        report.not_played.len()
+    ))?;
+    out.table(&["inject", "target", "result"], rows.collect())?;
+    if file.is_none() {
+        print::hint("--out FILE writes the whole report as one HTML page");
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,271 @@
+//! The script of an exercise; docs/exercises.md describes the file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+use vatra_api::ExerciseStatus;
+use vatra_model::MemberCode;
+use vatra_model::draft::AlertDraft;
+use vatra_model::exercise::Exercise;
+use vatra_model::schema::words::{AlertKind, Assessment, Sector, Severity, Tlp};
+use vatra_model::view::AlertView;
+
+use crate::cli::input;
+
+const SCRIPT_BYTES_MAX: u64 = 4 << 20;
+/// What the external id of the alert that tells of a cut begins with.
+pub(super) const CUT: &str = "cut:";
+
+/// Milliseconds of the exercise's clock; read as `1d 2h 30m`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Time(pub(super) u64);
+
+impl Time {
+    pub(super) fn since(self, earlier: Time) -> Time {
+        Time(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl TryFrom<String> for Time {
+    type Error = humantime::DurationError;
+
+    fn try_from(text: String) -> Result<Time, Self::Error> {
+        Ok(Time(humantime::parse_duration(&text)?.as_millis().try_into().unwrap_or(u64::MAX)))
+    }
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.0 / 1_000;
+        let shown = std::time::Duration::from_secs(if seconds < 3_600 { seconds } else { seconds / 60 * 60 });
+        f.pad(&humantime::format_duration(shown).to_string().replace("days", "d").replace("day", "d"))
+    }
+}
+
+/// How far an inject has come at a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Stage {
+    Received,
+    Seen,
+    Acknowledged,
+    Assessed,
+}
+
+impl Stage {
+    pub(super) const ALL: [Stage; 4] = [Stage::Received, Stage::Seen, Stage::Acknowledged, Stage::Assessed];
+
+    /// The field of an answer that shows it.
+    pub(super) fn field(self) -> &'static str {
+        match self {
+            Stage::Received => "received_at",
+            Stage::Seen => "seen_at",
+            Stage::Acknowledged => "acknowledged",
+            Stage::Assessed => "assessment",
+        }
+    }
+}
+
+/// Such as `acknowledged by all within 15 minutes`, or `assessed by LT, PL within 1h`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Target {
+    pub(super) text: String,
+    pub(super) stage: Stage,
+    /// Empty for all but the member that injects.
+    pub(super) by: Vec<MemberCode>,
+    pub(super) within: Time,
+}
+
+impl TryFrom<String> for Target {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Target, &'static str> {
+        let read = || {
+            let (stage, rest) = text.split_once(" by ")?;
+            let (by, within) = rest.split_once(" within ")?;
+            let by =
+                by.split(',').filter(|_| by != "all").map(|code| code.trim().parse().ok()).collect::<Option<_>>()?;
+            Some(Target {
+                text: text.clone(),
+                stage: serde_json::from_value(stage.into()).ok()?,
+                by,
+                within: within.to_owned().try_into().ok()?,
+            })
+        };
+        read().ok_or("write \"received|seen|acknowledged|assessed by all|LT, PL within 15 minutes\"")
+    }
+}
+
+/// The answer of a desk that the script plays; its times count from the inject's arrival there.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Answer {
+    pub(super) seen: Option<Time>,
+    pub(super) acknowledged: Option<Time>,
+    pub(super) assessed: Option<Time>,
+    pub(super) assessment: Option<Assessment>,
+    pub(super) note: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Inject {
+    id: String,
+    at: Time,
+    member: MemberCode,
+    #[serde(default)]
+    targets: Vec<Target>,
+    #[serde(default)]
+    answers: BTreeMap<MemberCode, Answer>,
+    #[serde(flatten)]
+    alert: serde_json::Map<String, serde_json::Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cut {
+    id: String,
+    at: Time,
+    member: MemberCode,
+    /// Empty for all.
+    #[serde(default)]
+    pub(super) from: Vec<MemberCode>,
+    #[serde(rename = "for")]
+    pub(super) length: Time,
+    reason: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    title: String,
+    #[serde(default)]
+    inject: Vec<Inject>,
+    #[serde(default)]
+    cut: Vec<Cut>,
+}
+
+/// An inject, or a cut with the alert that tells of it.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) id: String,
+    pub(super) at: Time,
+    pub(super) member: MemberCode,
+    pub(super) alert: AlertDraft,
+    pub(super) targets: Vec<Target>,
+    pub(super) answers: BTreeMap<MemberCode, Answer>,
+    cut: Option<Cut>,
+}
+
+impl Step {
+    fn of_inject(
+        Inject { id, at, member, targets, answers, mut alert }: Inject,
+        exercise: &str,
+    ) -> anyhow::Result<Step> {
+        alert.entry("kind").or_insert("incident".into());
+        alert.entry("tlp").or_insert("green".into());
+        for (field, value) in
+            [("exercise", Some(exercise.to_owned())), ("external_id", Some(format!("inject:{id}"))), ("audience", None)]
+        {
+            ensure!(
+                alert.insert(field.to_owned(), value.into()).is_none(),
+                "inject {id}: leave out {field}, the exercise gives it"
+            );
+        }
+        let alert = AlertDraft::from_json(&serde_json::to_vec(&alert)?).with_context(|| format!("inject {id}"))?;
+        Ok(Step { id, at, member, alert, targets, answers, cut: None })
+    }
+
+    fn of_cut(cut: Cut, exercise: &str) -> anyhow::Result<Step> {
+        let from = if cut.from.is_empty() { "all".to_owned() } else { codes(&cut.from) };
+        let alert = AlertDraft {
+            exercise: Some(exercise.to_owned()),
+            external_id: Some(format!("{CUT}{}", cut.id)),
+            ..AlertDraft::new(
+                AlertKind::Outage,
+                format!("{} is cut off from {from}: {}", cut.member, cut.reason),
+                Severity::Unknown,
+                vec![Sector::Communications],
+                Tlp::Green,
+            )
+        };
+        alert.check().with_context(|| format!("the reason of cut {}", cut.id))?;
+        ensure!(!cut.from.contains(&cut.member), "cut {}: from names the member itself", cut.id);
+        Ok(Step {
+            id: cut.id.clone(),
+            at: cut.at,
+            member: cut.member,
+            alert,
+            targets: Vec::new(),
+            answers: BTreeMap::new(),
+            cut: Some(cut),
+        })
+    }
+
+    pub(super) fn cut(&self) -> Option<&Cut> {
+        self.cut.as_ref()
+    }
+
+    pub(super) fn has_made(&self, alert: &AlertView) -> bool {
+        alert.owner == self.member && alert.external_id == self.alert.external_id
+    }
+
+    fn check(&self, exercise: &ExerciseStatus) -> anyhow::Result<()> {
+        ensure!(Exercise::named(&self.id).is_ok(), "id is 1 to 32 letters, digits and hyphens");
+        let mut answering = self.targets.iter().flat_map(|target| &target.by).chain(self.answers.keys());
+        for member in answering.clone().chain([&self.member]) {
+            ensure!(
+                exercise.members.contains(*member),
+                "{member} does not take part; choose from {}",
+                exercise.members
+            );
+        }
+        ensure!(answering.all(|member| *member != self.member), "{} injects it, and cannot answer it too", self.member);
+        for (member, answer) in &self.answers {
+            ensure!(
+                answer.assessed.is_some() == answer.assessment.is_some()
+                    && (answer.note.is_none() || answer.assessed.is_some()),
+                "answers.{member}: give assessed and assessment together; a note needs both"
+            );
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn codes(members: &[MemberCode]) -> String {
+    Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", ")
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Script {
+    pub(super) title: String,
+    /// By time.
+    pub(super) steps: Vec<Step>,
+}
+
+impl Script {
+    pub(super) fn read(path: &Path, exercise: &ExerciseStatus) -> anyhow::Result<Script> {
+        Script::parse(&input::read_bounded(path, SCRIPT_BYTES_MAX)?, exercise)
+            .with_context(|| path.display().to_string())
+    }
+
+    fn parse(bytes: &[u8], exercise: &ExerciseStatus) -> anyhow::Result<Script> {
+        let File { title, inject, cut } = toml::from_str(std::str::from_utf8(bytes)?)?;
+        let cuts = cut.into_iter().map(|cut| Step::of_cut(cut, &exercise.name));
+        let mut steps = cuts
+            .chain(inject.into_iter().map(|inject| Step::of_inject(inject, &exercise.name)))
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        steps.sort_by_key(|step| step.at);
+        let mut ids = BTreeSet::new();
+        for step in &steps {
+            ensure!(ids.insert(&step.id), "two steps have the id {}", step.id);
+            step.check(exercise).with_context(|| format!("step {}", step.id))?;
+        }
+        Ok(Script { title, steps })
+    }
+}
