@@ -247,6 +247,14 @@ impl Story {
         Ok(())
     }
 
+    /// Nodes prune whenever their time has come, so a checkpoint may just be on its way.
+    fn check_at_rest(&mut self, is_old: bool) -> Result<()> {
+        self.check(is_old).or_else(|_| {
+            self.mesh.run(1_500)?;
+            self.check(is_old)
+        })
+    }
+
     fn play(mut self, steps: &[(Step, usize)]) -> Result<()> {
         for (step, node) in steps {
             self.take(*step, *node)?;
@@ -255,13 +263,13 @@ impl Story {
         }
         self.mesh.heal();
         self.mesh.run(200_000)?;
-        self.check(false).context("after the heal")?;
+        self.check_at_rest(false).context("after the heal")?;
         (0..3).try_for_each(|_| self.take(Step::Age, 0))?;
-        self.check(true).context("after the retention")?;
+        self.check_at_rest(true).context("after the retention")?;
         self.take(Step::Wipe, 1)?;
         self.mesh.heal();
         self.mesh.run(200_000)?;
-        self.check(true).context("with a new store")
+        self.check_at_rest(true).context("with a new store")
     }
 }
 

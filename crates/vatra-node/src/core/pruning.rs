@@ -247,6 +247,18 @@ impl Search {
             return Ok(going);
         }
         if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
+            // A member that hears of it late needs the statement to erase its answers.
+            for record in
+                BTreeSet::from_iter(changes.iter().map(|(change, record)| views.origins.masked_record(change, *record)))
+            {
+                if views
+                    .changes_of(snapshot, record)?
+                    .iter()
+                    .any(|(left, _)| left.entry.header.hlc.wall() >= self.cutoff)
+                {
+                    return Ok(Vec::new());
+                }
+            }
             let own = changes.iter().map(|(change, _)| change).filter(|change| self.logs.contains_key(&change.log));
             for change in own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index)) {
                 let Some(erased) = views.valid_entry(snapshot, change) else { return Ok(Vec::new()) };
