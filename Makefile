@@ -37,6 +37,8 @@ SIM_SCENARIOS ?= chaos-tests/scenarios/*.toml
 SIM_SEEDS ?= 500
 # Scenarios with a target of speed: `chaos` gives each the machine to itself.
 CHAOS_ALONE := $(patsubst %,chaos-tests/scenarios/%.toml,big-heal cnw-replay)
+# The longest, so that the run does not end with them alone.
+CHAOS_FIRST := $(patsubst %,chaos-tests/scenarios/%.toml,urgent-first power-cuts satellite)
 # Seeds up to which `sim-builds` goes on with the optimised build.
 SIM_SEEDS_OPTIMISED ?= 2500
 # Seeds whose histories `sim-builds` compares.
@@ -128,7 +130,7 @@ bench-forgetting: setup ## Measure pruning: flash alerts meanwhile, the disk, te
 chaos: setup ## Run the scenario library on real processes, into chaos-out/; PREVIOUS=BINARY for upgrades.
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
 	@run() { $(OUT)/release/vatra-chaos run --backend netns --skip-unable --report chaos-out $(PREVIOUS:%=--previous %) "$$@"; }; \
-	code=0; run --jobs $$((3 * $$(nproc))) $(filter-out $(CHAOS_ALONE),$(wildcard $(SIM_SCENARIOS))) || code=$$?; \
+	code=0; run --jobs $$((3 * $$(nproc))) $(CHAOS_FIRST) $(filter-out $(CHAOS_ALONE) $(CHAOS_FIRST),$(wildcard $(SIM_SCENARIOS))) || code=$$?; \
 	test $$code -eq 4 || run $(CHAOS_ALONE); exit $$code
 
 sim-builds: setup ## Before a release: an optimised build makes the same histories; it draws 2,000 seeds more.

@@ -106,7 +106,7 @@ impl RecentIds {
         }
         next.stage += 1;
         let from = next.next_bucket;
-        let to = next.spill(ids.len(), batch);
+        let to = next.spill(ids, batch);
         next.pass(from, to);
         next.insert(ids);
         next.record_count += ids.iter().filter(|(_, id)| id.created >= first).count() as u64;
@@ -144,12 +144,15 @@ impl RecentIds {
     }
 
     /// Writes rows from the next bucket on to where they belong, if there are too many; says up to which bucket.
-    fn spill(&mut self, coming: usize, batch: &mut Batch) -> u16 {
+    fn spill(&mut self, coming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
         let from = self.next_bucket;
-        if self.row_count + coming <= RECENT_ROWS_MAX {
-            return from;
-        }
-        let wanted = SPILL_ROWS_MIN.max(2 * coming);
+        // A deleted row takes room until the sweep has passed, so deleting moves the sweep on.
+        let deleted = coming.iter().filter(|(_, id)| *id == IdRow::DELETED).count();
+        let wanted = if self.row_count + coming.len() > RECENT_ROWS_MAX {
+            SPILL_ROWS_MIN.max(2 * coming.len())
+        } else {
+            4 * deleted
+        };
         let mut moved = 0;
         let mut to = from;
         while to < BUCKETS && moved < wanted {

@@ -39,6 +39,7 @@ function describe({ section, action, ops }) {
   const fields = ops.map(op => plain(op.field ?? 'what a newer version wrote'));
   if (section === 'core') return action === 'create' ? 'published it' : `changed ${[...new Set(fields)].join(', ')}`;
   const said = Object.fromEntries(ops.map(op => [op.field, op.value]));
+  if (said.received_at) return 'received it';
   if (said.assessment) return stepName(said.assessment);
   if (said.acknowledged) return 'acknowledged';
   return fields.every(field => field === 'seen at') ? 'saw it'

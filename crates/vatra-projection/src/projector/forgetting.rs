@@ -30,7 +30,7 @@ use crate::sealed::wrap_key;
 use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, not_shown};
 
 /// Records, or entries, that one commit works on: a few milliseconds, which an urgent alert may have to wait.
-const STEP_ITEMS_MAX: usize = 32;
+const STEP_ITEMS_MAX: usize = 16;
 /// Rows of the stream that one step looks through.
 const SWEEP_ROWS: usize = 512;
 
