@@ -19,6 +19,8 @@ fi
 export SOURCE_DATE_EPOCH
 # Messages of dependencies name their source files.
 export RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src=/crates"
+# A smaller table of relocations.
+RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs"
 # With several threads the packed bytes depend on how many there are.
 export DPKG_DEB_THREADS_MAX=1
 

@@ -158,11 +158,18 @@ pub struct Projector {
     /// What has come although not all that waited for it had its turn.
     pub backlog: BTreeSet<(RecordId, MissingDependency)>,
     expiring: Expiring,
-    /// What revocations take back and has not had its turn.
-    retracting: Retracting,
+    removals: Removals,
     /// How far the rows of logs tell that they go.
     heights: BTreeMap<LogId, u64>,
     unsealing: Unsealing,
+}
+
+/// What has yet to leave the views.
+#[derive(Default)]
+struct Removals {
+    /// By revocations.
+    retracting: Retracting,
+    /// By erasures and checkpoints.
     forgetting: Forgetting,
 }
 
@@ -209,10 +216,9 @@ impl Projector {
             incarnation,
             backlog: BTreeSet::new(),
             expiring: Expiring { told_to: Expiry::FIRST, next: Some(Expiry::FIRST) },
-            retracting: Retracting::default(),
+            removals: Removals::default(),
             heights: BTreeMap::new(),
             unsealing: Unsealing::default(),
-            forgetting: Forgetting::default(),
         }
     }
 
@@ -265,7 +271,7 @@ impl Projector {
         self.views.origins.set_forks(&batch.forks);
         if let Some(charter) = &batch.charter {
             let charter = Charter::decode(charter).context("the core verified the charter")?;
-            self.retracting.awaits_charter = true;
+            self.removals.retracting.awaits_charter = true;
             self.apply_charter(&charter, &round.snapshot)?;
         }
         self.retract(&mut round)?;
@@ -305,13 +311,13 @@ impl Projector {
             }
         }
         if let Some(left) = &projected.retracting {
-            self.retracting = left.clone();
+            self.removals.retracting = left.clone();
         }
         if projected.commit.meta.iter().any(|(key, _)| *key == MetaKey::CHARTER) {
-            self.retracting.awaits_charter = false;
+            self.removals.retracting.awaits_charter = false;
         }
         if projected.has_put_back && self.views.origins.any_ended() {
-            self.retracting.try_again();
+            self.removals.retracting.try_again();
         }
         let retracted = projected.events.iter().filter(|event| event.event_type.is_retraction()).count();
         self.metrics.retracted.inc_by(retracted as u64);
@@ -329,7 +335,7 @@ impl Projector {
     pub fn has_work(&self) -> bool {
         !self.backlog.is_empty()
             || self.unsealing.has_work()
-            || (self.retracting.is_open() && !self.retracting.awaits_charter)
+            || (self.removals.retracting.is_open() && !self.removals.retracting.awaits_charter)
     }
 
     fn project_entry(&mut self, round: &mut Round<'_>, checked: &Arc<CheckedEntry>) -> Result<()> {

@@ -80,31 +80,31 @@ impl Projector {
                 continue;
             }
             let erased = is.erased_from(*log, Seq(0)).filter(|(change, _)| !was.erased.contains_key(change));
-            self.forgetting.extend(
+            self.removals.forgetting.extend(
                 BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
                     .into_iter()
                     .enumerate()
                     .map(|(nth, seq)| Step::Erase(nth, *log, seq)),
             );
             if is.pruned.ranges_from(*log, 0).ne(was.pruned.ranges_from(*log, 0)) {
-                self.forgetting.retain(|step| !matches!(step, Step::Prune(other, _) if other == log));
-                self.forgetting.insert(Step::Prune(*log, 0));
+                self.removals.forgetting.retain(|step| !matches!(step, Step::Prune(other, _) if other == log));
+                self.removals.forgetting.insert(Step::Prune(*log, 0));
             }
         }
         if self.is_forgetting() {
-            self.forgetting.retain(|step| !matches!(step, Step::Sweep(_)));
-            self.forgetting.insert(Step::Sweep(Position(0)));
+            self.removals.forgetting.retain(|step| !matches!(step, Step::Sweep(_)));
+            self.removals.forgetting.insert(Step::Sweep(Position(0)));
         }
     }
 
     /// Whether anything is left to do for statements.
     pub fn is_forgetting(&self) -> bool {
-        !self.forgetting.is_empty()
+        !self.removals.forgetting.is_empty()
     }
 
     /// Whether erased changes may still be shown.
     pub fn is_erasing(&self) -> bool {
-        matches!(self.forgetting.first(), Some(Step::Erase(..)))
+        matches!(self.removals.forgetting.first(), Some(Step::Erase(..)))
     }
 
     pub(super) fn after_forgetting(&mut self, projected: &Projected) {
@@ -112,8 +112,8 @@ impl Projector {
             self.apply_statements(forgotten.clone());
         }
         if let Some((done, next)) = projected.forgetting {
-            self.forgetting.remove(&done);
-            self.forgetting.extend(next);
+            self.removals.forgetting.remove(&done);
+            self.removals.forgetting.extend(next);
             self.views.forget_entries();
             self.heights.retain(|log, _| !projected.commit.deleted.logs.contains(log));
         }
@@ -121,7 +121,7 @@ impl Projector {
 
     /// Works out the next step, as [`Projector::project`] does a batch. The commit is empty if it found nothing to drop.
     pub fn forget_some(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<Projected> {
-        let step = *self.forgetting.first().context("nothing is left to drop")?;
+        let step = *self.removals.forgetting.first().context("nothing is left to drop")?;
         let (batch, skipped) = (Batch::default(), BTreeSet::new());
         let mut round = Round::new(self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
         (round.now, round.told_to) = (now, self.expiring.told_to);

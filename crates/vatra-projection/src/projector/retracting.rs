@@ -114,22 +114,24 @@ impl Projector {
             let scan = known.filter(|known| known.end == end).unwrap_or(LogScan::of(end));
             if scan.is_open() {
                 tracing::warn!(%log, place = end.place(), "a revocation ends a log; what it did past that is taken back");
-                self.retracting.scans.insert(log, scan);
+                self.removals.retracting.scans.insert(log, scan);
             }
         }
         let page = snapshot.index_with_prefix(RETRACT_PREFIX, None, 1)?;
         if !(page.rows.is_empty() && page.damaged.is_empty()) {
-            self.retracting.try_again();
+            self.removals.retracting.try_again();
         }
         Ok(())
     }
 
     /// Does the next part of what is left.
     pub(super) fn retract(&mut self, round: &mut Round<'_>) -> Result<()> {
-        if !self.retracting.is_open() || (self.retracting.awaits_charter && round.batch.charter.is_none()) {
+        if !self.removals.retracting.is_open()
+            || (self.removals.retracting.awaits_charter && round.batch.charter.is_none())
+        {
             return Ok(());
         }
-        let mut left = self.retracting.clone();
+        let mut left = self.removals.retracting.clone();
         if left.has_records {
             let page = round.snapshot.index_with_prefix(RETRACT_PREFIX, left.after.as_deref(), RECORDS_MAX)?;
             left.has_records = page.is_cut;
