@@ -137,10 +137,9 @@ impl Machine {
             Action::Bitflip { count, rows, .. } if store.exists() => {
                 let ran = self.stop(run)?;
                 self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
-                if *rows == Some(Rows::Index) {
-                    // The fault lasts until the node has found the rows: it then restarts to make its store anew.
-                    self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
-                } else {
+                // The fault lasts until the node has found the rows, and has fetched them or restarted to make its store anew.
+                self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
+                if *rows != Some(Rows::Index) {
                     run.record(Event::Destroyed { node: self.index });
                 }
                 return if ran { self.start(run) } else { Ok(()) };
