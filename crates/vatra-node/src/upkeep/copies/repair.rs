@@ -77,7 +77,8 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
             keys: config.sealing.keys.clone(),
             crash_marker,
         };
-        let made = rebuild(&old, &mut new, owner, now, progress)?;
+        let made @ (entries, lost) = rebuild(&old, &mut new, owner, now, progress)?;
+        ensure!(entries > 0 || lost == 0, "none of the {lost} entries can be read; the store is as it was");
         drop(new);
         leave(&staged)?;
         hand_over(&staged, &config.dir).with_context(|| named(&staged))?;
@@ -143,7 +144,7 @@ pub struct Owner<'a> {
 /// be read.
 ///
 /// # Errors
-/// None of the entries can be read, or the new store has no room.
+/// The disk fails, or the new store has no room.
 pub fn rebuild(
     old: &Store,
     new: &mut Store,
@@ -237,7 +238,6 @@ fn survey(store: &Store, owner: Owner<'_>, now: WallMs) -> anyhow::Result<Survey
     }
     // Of a log that nothing tells of any more, no entry can be checked.
     lost = lost.max(stored.saturating_sub(found.len() as u64));
-    ensure!(!found.is_empty() || lost == 0, "none of the {lost} entries can be read; the store is as it was");
     found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
     let me = owner.certificate.certificate().key;
     Ok(Survey {
