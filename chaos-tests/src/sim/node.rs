@@ -17,6 +17,7 @@ use vatra_store::{Commit, Store};
 use vatra_stream::StoreId;
 
 use crate::sim::chance::{self, Chance};
+use crate::sim::checks::told::BeforeHello;
 use crate::sim::disk::{Disk, IncarnationRow};
 use crate::sim::federation::Site;
 use crate::sim::network::LANES;
@@ -40,8 +41,7 @@ pub struct Node {
     pub(crate) inputs: Vec<CoreInput>,
     /// What may be done once its disk has written what it is at.
     pub(crate) outputs: Option<Vec<Output>>,
-    /// The hash of what was durable when its last round began to write.
-    pub(crate) frontier_before: Option<[u8; 32]>,
+    pub(crate) before_hello: BeforeHello,
     /// What its store is called.
     pub store: Option<StoreId>,
     /// What it must show.
@@ -108,7 +108,7 @@ impl Node {
             core: None,
             inputs: Vec::new(),
             outputs: None,
-            frontier_before: None,
+            before_hello: BeforeHello::default(),
             store: None,
             views: Views::default(),
             run: 0,

@@ -83,6 +83,9 @@ impl World {
             // Of the charter, or of what was asked for.
             _ => false,
         };
+        if matches!(error, LocalError::Unreadable(_)) && !is_of_the_node {
+            self.watch.recoveries[index].met_damaged_record();
+        }
         if is_of_the_node && self.may_write(index) && !in_trouble && self.is_honest(index) {
             self.violation(format!("node {index} refused a write though nothing is wrong with it: {error} (L1)"));
         }

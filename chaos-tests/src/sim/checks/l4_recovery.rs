@@ -48,6 +48,11 @@ impl Recovery {
         self.tried
     }
 
+    /// An edit was refused because its record is damaged. That says nothing of the node: the next write is judged.
+    pub fn met_damaged_record(&mut self) {
+        self.first_asked_us = None;
+    }
+
     /// It acknowledged a write.
     pub fn acknowledge(&mut self) {
         self.is_done = true;

@@ -3,9 +3,47 @@
 use std::sync::Arc;
 
 use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, EntryHash, Head, LogId};
+use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId};
 
 use crate::sim::node::Node;
+
+/// Logs that may end sooner within one round, and a hello of that round is still recognised.
+const SHORTENED_LOGS_MAX: usize = 6;
+
+/// Frontiers of a node before the last round in which a link came up.
+#[derive(Default)]
+pub(crate) struct BeforeHello {
+    durable: Frontier,
+    told: Frontier,
+}
+
+impl BeforeHello {
+    pub(crate) fn of(node: &Node) -> BeforeHello {
+        let told = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
+        BeforeHello { durable: node.disk.durable().frontier(), told }
+    }
+}
+
+/// What a hello may have meant by its hash. It is made in the middle of a round: before the batch, but perhaps after a fork or
+/// a revocation has shortened a log.
+fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
+    let before = &node.before_hello.told;
+    let after = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
+    let shortened = before.0.iter().filter(|(log, head)| {
+        node.disk.durable().forks.contains_key(log) || after.0.get(log).is_none_or(|now| now.height < head.height)
+    });
+    let mut frontiers = vec![before.clone()];
+    for (log, _) in shortened.take(SHORTENED_LOGS_MAX) {
+        for mut frontier in frontiers.clone() {
+            frontier.0.remove(log);
+            frontiers.push(frontier.clone());
+            frontier.0.extend(after.0.get_key_value(log));
+            frontiers.push(frontier);
+        }
+    }
+    frontiers.extend([after, node.before_hello.durable.clone()]);
+    frontiers
+}
 
 /// The first height of a message that the sender's disk does not hold.
 #[must_use]
@@ -35,7 +73,6 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
             let durable = disk.frontier();
             // Of a log whose fork was just proved nothing is told until the proof is durable, and of one whose last valid
             // entry cannot be read what lies before that: less than there is.
-            let told = node.replica().map(vatra_replica::Replica::frontier);
             let is_held = |log: &LogId, head: &Head| {
                 let last = head.height.checked_sub(1);
                 // So it is with strays: the hash is that of the others then.
@@ -47,12 +84,14 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
                     || last.is_some_and(|seq| disk.hash(*log, seq) == Some(head.head))
                     || (is_fork && (lower == Some(*head) || lacks_strays()))
             };
-            let is_less = told.is_some_and(|told| {
-                hello.frontier_hash == told.hash() && told.0.iter().all(|(log, head)| is_held(log, head))
-            });
-            // What was durable when it was said may have grown since.
-            let was_durable = node.frontier_before == Some(hello.frontier_hash);
-            let is_durable = is_less || was_durable || hello.frontier_hash == durable.hash();
+            let is_durable = hello.frontier_hash == durable.hash()
+                || frontiers_within_round(node).iter().any(|told| {
+                    hello.frontier_hash == told.hash()
+                        && told
+                            .0
+                            .iter()
+                            .all(|(log, head)| is_held(log, head) || node.before_hello.durable.0.get(log) == Some(head))
+                });
             (!is_durable).then(|| "a frontier that is not the disk's".to_owned())
         }
         _ => None,

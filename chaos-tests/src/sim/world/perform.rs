@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vatra_model::wire::Message;
 use vatra_model::{CheckedEntry, Class, codec};
 use vatra_node::core::local::LocalResult;
-use vatra_node::core::{NodeCore, Output, Request};
+use vatra_node::core::{CoreInput, NodeCore, Output, Request};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
@@ -34,6 +34,9 @@ impl World {
     /// A node has its next round, with all that has happened to it.
     pub(crate) fn round(&mut self, index: usize) {
         let inputs = std::mem::take(&mut self.nodes[index].inputs);
+        if inputs.iter().any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. }))) {
+            self.nodes[index].before_hello = told::BeforeHello::of(&self.nodes[index]);
+        }
         let what = inputs.last().map_or("a round", o4_no_panic::name);
         let Some(outputs) = self.run_core(index, what, |core, now| core.round(now, inputs)) else { return };
         let stored = outputs.iter().find_map(|output| match output {
@@ -118,10 +121,7 @@ impl World {
                 self.violation(format!("node {index} ({own}) writes {log}/{seq}, which no node signed"));
             }
         }
-        let says_hello = |output: &Output| matches!(output, Output::Send { message: Message::Hello(_), .. });
-        let node = &mut self.nodes[index];
-        node.frontier_before = outputs.iter().any(says_hello).then(|| node.disk.durable().frontier().hash());
-        node.disk.write(batch);
+        self.nodes[index].disk.write(batch);
         let outputs = self.carry_out_early(index, outputs);
         self.nodes[index].outputs = Some(outputs);
         self.schedule(self.now_us + wait, Event::Synced { node: index, run });
