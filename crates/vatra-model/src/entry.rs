@@ -162,7 +162,7 @@ pub enum Slot {
 impl Slot {
     fn hash(&self) -> [u8; 32] {
         match self {
-            Slot::Present(bytes) => Sha256::digest(bytes).into(),
+            Slot::Present(bytes) => crate::ids::sha256(&[bytes]),
             Slot::Erased(hash) => *hash,
         }
     }

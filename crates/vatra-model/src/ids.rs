@@ -194,6 +194,13 @@ impl Realm {
     pub const OPS: Realm = Realm(*b"ops\0\0\0\0\0");
 }
 
+/// SHA-256 over parts, for what is hashed in bulk: ring has vector code for processors without SHA extensions.
+pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    parts.iter().for_each(|part| hash.update(part));
+    hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
 /// First 16 bytes of SHA-256 over a domain label and parts.
 pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
     let mut hash = Sha256::new();

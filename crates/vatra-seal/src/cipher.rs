@@ -4,8 +4,9 @@
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
 use hkdf::Hkdf;
-use hmac::{Hmac, Mac};
+use ring::hmac;
 use sha2::Sha256;
+use subtle::ConstantTimeEq;
 use thiserror::Error;
 use vatra_model::limits::CHANGE_BYTES_MAX;
 use zeroize::Zeroizing;
@@ -32,7 +33,7 @@ pub enum OpenError {
 
 /// A nonce key and a cipher key.
 pub(crate) struct Cipher {
-    nonces: Hmac<Sha256>,
+    nonces: hmac::Key,
     aead: ChaCha20Poly1305,
 }
 
@@ -58,8 +59,8 @@ impl Cipher {
         }
         let plain =
             self.aead.decrypt(&(*nonce).into(), Payload { msg, aad: &[FORM] }).map_err(|_| OpenError::Unreadable)?;
-        self.nonces.clone().chain_update(&plain).verify_truncated_left(nonce).map_err(|_| OpenError::Unreadable)?;
-        Ok(plain)
+        let is_its_nonce = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
+        if is_its_nonce.into() { Ok(plain) } else { Err(OpenError::Unreadable) }
     }
 
     /// Seals a text of less than 64 KiB so that the whole takes a power of two, as if the text had at least `room` bytes.
@@ -78,15 +79,22 @@ impl Cipher {
     }
 
     pub(crate) fn mac(&self, bytes: &[u8]) -> [u8; 32] {
-        self.nonces.clone().chain_update(bytes).finalize().into_bytes().into()
+        tag_bytes(hmac::sign(&self.nonces, bytes))
     }
 }
 
 /// HMAC-SHA-256 of a label and what follows it.
 pub(crate) fn mac(key: &[u8; 32], label: &str, parts: &[&[u8]]) -> [u8; 32] {
-    parts.iter().fold(keyed(key).chain_update(label), Mac::chain_update).finalize().into_bytes().into()
+    let mut context = hmac::Context::with_key(&keyed(key));
+    context.update(label.as_bytes());
+    parts.iter().for_each(|part| context.update(part));
+    tag_bytes(context.sign())
 }
 
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
-    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+fn keyed(key: &[u8]) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, key)
+}
+
+fn tag_bytes(tag: hmac::Tag) -> [u8; 32] {
+    tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use sha2::{Digest as _, Sha256};
+
 use thiserror::Error;
 
 use crate::schema::texts::inline_schema;
@@ -28,10 +28,7 @@ impl Digest {
     /// What a view adds: `SHA-256(record id || canonical bytes of the view)`.
     #[must_use]
     pub fn item(record: RecordId, canonical: &[u8]) -> [u8; 32] {
-        let mut hash = Sha256::new();
-        hash.update(record.0);
-        hash.update(canonical);
-        hash.finalize().into()
+        crate::ids::sha256(&[&record.0, canonical])
     }
 
     /// Counts an item in.
