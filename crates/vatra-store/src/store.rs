@@ -21,8 +21,8 @@ use crate::rows::{IdRow, history_key, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
 
-/// Memory that the engine may use as a cache unless the configuration says otherwise.
-pub const CACHE_BYTES_DEFAULT: usize = 32 * 1024 * 1024;
+/// Memory that the engine may use as a cache unless the configuration says otherwise. The system caches the file too.
+pub const CACHE_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 
 /// How to open a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -109,7 +109,7 @@ impl NodePlan {
              [api]\nlisten = \"{api}\"\n\n\
              # The token itself stands in {ADMIN_TOKEN_FILE}; keep it elsewhere and delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\n\n\
-             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 32\n",
+             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
             name = certified.node,
             member = certified.member,
             site = certified.site,

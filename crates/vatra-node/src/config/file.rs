@@ -249,7 +249,7 @@ impl ConfigFile {
         Ok(StoreConfig {
             path: dir.join(self.file_name("store.path", store.path.as_ref(), "store")?),
             engine: self.source.word("store.engine", engine, EngineKind::Redb, EngineKind::parse, EngineKind::WORDS)?,
-            cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), 32, 8, 65_536)?,
+            cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), 8, 8, 65_536)?,
         })
     }
 

@@ -32,7 +32,7 @@ fn a_lab_node_loads_with_its_defaults() {
     assert_eq!(config.api.listen.to_string(), "127.0.0.1:4101");
     assert_eq!(config.api.tokens.len(), 1);
     assert_eq!((config.api.tokens[0].role, config.api.tokens[0].tlp), (TokenRole::Admin, Tlp::Red));
-    let store = StoreConfig { path: dir.join("store"), engine: EngineKind::Redb, cache_mib: 32 };
+    let store = StoreConfig { path: dir.join("store"), engine: EngineKind::Redb, cache_mib: 8 };
     assert_eq!(config.store, store);
     assert_eq!(
         config.limits,
@@ -52,9 +52,9 @@ fn every_error_names_file_line_key_value_and_what_is_allowed() {
     let mesh = "[mesh]\nlisten = \"127.0.0.1:4100\"";
     let cases = [
         ("engine = \"redb\"", "engine = \"rocks\"", "store.engine = \"rocks\": allowed are redb, sled, memory"),
-        ("cache_mib = 32", "cache_mib = 4", "store.cache_mib = 4: a number from 8 to 65536"),
+        ("cache_mib = 8", "cache_mib = 4", "store.cache_mib = 4: a number from 8 to 65536"),
         (
-            "cache_mib = 32",
+            "cache_mib = 8",
             "cache_mib = \"64\"",
             "store.cache_mib = \"64\": a whole number from 8 to 65536, without quotes",
         ),
@@ -67,7 +67,7 @@ fn every_error_names_file_line_key_value_and_what_is_allowed() {
             "api.origins = \"https://b.example/\": origins such as https://console.example",
         ),
         (
-            "cache_mib = 32",
+            "cache_mib = 8",
             "cash_mib = 64",
             "store.cash_mib: unknown field `cash_mib`, expected one of `path`, `engine`, `cache_mib`",
         ),
