@@ -15,7 +15,7 @@ use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, NodeKey};
+use vatra_model::{Change, CheckedEntry, NodeKey};
 use vatra_replica::{Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
 use vatra_site::Site;
 
@@ -34,6 +34,8 @@ pub(crate) type SharedTrust = Arc<RwLock<Arc<Trust>>>;
 const COMPLAIN_EVERY: Duration = Duration::from_secs(1);
 /// Changes after which further entries of a frame become an item of their own, so that a round stays short.
 const ITEM_CHANGES: usize = 256;
+/// What an edit weighs, counted in creates: its record is loaded, merged and saved.
+const EDIT_WEIGHT: usize = 32;
 /// Time that checking may take for each entry of a frame; what takes longer is counted.
 const ENTRY_TIME_MAX: Duration = Duration::from_millis(50);
 /// Lanes whose logs are remembered before those of ended links are thrown away.
@@ -230,6 +232,13 @@ fn entries_in(input: &Input) -> usize {
 /// Entries of one origin that go to the driver together, and what they weigh.
 type Portion = (Weight, Vec<Arc<CheckedEntry>>);
 
+/// What each change of a fetched entry weighs, judged by the first. After a cut hundreds of answers come at once, and a local
+/// alert would wait for all of them if they made one round. Sealed edits cannot be told from creates here.
+fn change_weight(entry: &CheckedEntry) -> usize {
+    let first = entry.entry().changes.first().and_then(|slot| slot.bytes());
+    if matches!(first.map(Change::decode), Some(Ok(Change::Edit(_)))) { EDIT_WEIGHT } else { 1 }
+}
+
 /// Items for the driver: entries of each origin by themselves, in order, with what is known of their logs.
 fn items_of(
     node: NodeKey,
@@ -246,7 +255,7 @@ fn items_of(
             items.push(fresh(origin));
         }
         let (weight, of_item) = items.last_mut().expect("pushed above");
-        weight.changes += entry.entry().changes.len();
+        weight.changes += entry.entry().changes.len() * if request.is_some() { change_weight(&entry) } else { 1 };
         weight.bytes += entry.header().changes_len as usize;
         of_item.push(entry);
     }
