@@ -47,6 +47,33 @@ fn a_stream_resumes_over_the_end_of_its_node() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_subscriber_that_catches_up_sees_no_cancelled_alert_come_back() -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let mut lab = Lab::running(&Plan::of(&["UA"]))?;
+    let id = lab.client(0).publish(&corpus.alert(0))?.id;
+    // Its create is now in the store alone. What follows is in memory too, and longer than one read of the store.
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+    let live = lab.client(0).follow(Start::Now)?;
+    lab.client(0)
+        .bulk((1..300).map(|number| format!("{}\n", corpus.alert(number))).collect::<String>().into_bytes())?;
+    lab.client(0).update(&id, &json!({"title": "Another title"}))?;
+    lab.client(0).post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
+    let has_cancel = |events: &[Event]| events.iter().any(|event| event.kind == "vatra.alert.cancelled");
+    live.wait(SECONDS_MAX, "the cancel", has_cancel)?;
+
+    let late = lab.client(0).follow(Start::First)?;
+    late.wait(SECONDS_MAX, "the cancel", has_cancel)?;
+    let events = late.events();
+    let told =
+        events.iter().filter(|event| event.subject == id).filter_map(|event| event.body["data"]["status"].as_str());
+    let mut statuses = Vec::from_iter(told);
+    statuses.dedup();
+    assert!(matches!(statuses[..], ["cancelled"] | ["active", "cancelled"]), "{statuses:?}");
+    Ok(())
+}
+
+#[test]
 fn every_kind_of_change_is_told_with_the_view() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;

@@ -101,6 +101,12 @@ pub trait EventSource: Send + Sync + 'static {
         Position(0)
     }
 
+    /// The position up to which changes may stand in views that were given out with older events. Events below it that were
+    /// read earlier may have older views than a reader has seen since.
+    fn views_ahead_to(&self) -> Position {
+        Position(0)
+    }
+
     /// What changes about the node beside its records. `None` where nobody tells.
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
         None

@@ -132,6 +132,8 @@ pub struct Subscription {
     held: VecDeque<Arc<EncodedEvent>>,
     /// Nothing else up to here matches, once `held` is told.
     held_to: Position,
+    /// Below this the ring may have older views than this reader has seen, on this connection or the one before.
+    ring_from: Position,
     /// When the last item was given; a reader that is not slow asks for the next at once.
     given_at: Option<Instant>,
     checkpoint_at: Instant,
@@ -165,6 +167,7 @@ impl Subscription {
         Subscription {
             overtaking: None,
             lag_after: shared.config.lag_after,
+            ring_from: shared.source.views_ahead_to(),
             shared,
             number,
             interest: Arc::new(interest),
@@ -332,11 +335,11 @@ impl Subscription {
             stretch
         };
         match stretch {
-            RingRead::Events(events, end) => {
+            RingRead::Events(events, end) if self.at >= self.ring_from => {
                 self.hold(events, end);
                 Ok(())
             }
-            RingRead::TooOld => self.read_store().await,
+            RingRead::Events(..) | RingRead::TooOld => self.read_store().await,
             RingRead::UpToDate => {
                 tokio::select! {
                     () = self.wake.notified() => {}
@@ -379,6 +382,7 @@ impl Subscription {
             Ok(follows.then_some((events, batch.end)))
         });
         let read = read.await;
+        self.ring_from = self.shared.source.views_ahead_to();
         drop(turn);
         match read {
             Ok(Ok(Some((events, end)))) => {

@@ -1,11 +1,11 @@
 //! The newest events, kept in memory so that followers at the end of the stream never read the disk.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use vatra_model::Position;
-use vatra_stream::StoredEvent;
+use vatra_stream::{EventType, StoredEvent};
 
 /// Events kept.
 const EVENTS_MAX: usize = 8_192;
@@ -18,6 +18,8 @@ pub(crate) struct Recent {
     window: RwLock<Window>,
     /// What was told up to here may read otherwise since.
     rewritten: AtomicU64,
+    /// A reader may have got views from the store that are as new as this position.
+    store_read_at: AtomicU64,
 }
 
 #[derive(Default)]
@@ -31,7 +33,7 @@ struct Window {
 impl Recent {
     /// An empty window at the end of the stream.
     pub(crate) fn at(end: Position) -> Recent {
-        Recent { window: RwLock::new(Window { after: end, ..Window::default() }), rewritten: AtomicU64::new(0) }
+        Recent { window: RwLock::new(Window { after: end, ..Window::default() }), ..Recent::default() }
     }
 
     /// Adds events that have become durable, in order.
@@ -63,13 +65,43 @@ impl Recent {
         Position(self.rewritten.load(Ordering::Acquire))
     }
 
-    /// Events after a position, `None` if the window begins later than that.
+    /// Events were read from the store when this was its last position.
+    pub(crate) fn note_store_read(&self, last: Position) {
+        self.store_read_at.fetch_max(last.0, Ordering::AcqRel);
+    }
+
+    pub(crate) fn store_read_at(&self) -> Position {
+        Position(self.store_read_at.load(Ordering::Acquire))
+    }
+
+    /// Events after a position, `None` if they must be read from the store.
+    ///
+    /// The store gives each event its record's present view, while the window has the view of the event's own time. A reader
+    /// that comes from the store must not see a record go back (S6), so no view here is older than what the store has shown.
     pub(crate) fn after(&self, after: Position, limit: usize) -> Option<Vec<StoredEvent>> {
         let window = self.window.read().unwrap_or_else(PoisonError::into_inner);
         if after < window.after {
             return None;
         }
         let from = window.events.partition_point(|event| event.position <= after);
-        Some(window.events.range(from..).take(limit).cloned().collect())
+        let mut events: Vec<StoredEvent> = window.events.range(from..).take(limit).cloned().collect();
+        let shown = self.store_read_at();
+        if !events.is_empty() && window.events.back()?.position < shown {
+            // A commit is in the store a moment before its events are here.
+            return None;
+        }
+        let newest: HashMap<_, _> = window
+            .events
+            .range(from..)
+            .take_while(|event| event.position <= shown)
+            .filter(|event| event.event_type != EventType::AlertCreated && event.summary.is_some())
+            .map(|event| (event.record, event))
+            .collect();
+        for event in events.iter_mut().filter(|event| event.summary.is_some()) {
+            if let Some(newer) = newest.get(&event.record).filter(|newer| newer.position > event.position) {
+                (event.view, event.summary) = (newer.view.clone(), newer.summary);
+            }
+        }
+        Some(events)
     }
 }

@@ -105,6 +105,7 @@ impl EventSource for NodeEvents {
             Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
             read => read?,
         };
+        self.recent.note_store_read(self.views.reader.last_position().unwrap_or(end));
         Ok(EventBatch { events, end })
     }
 
@@ -174,6 +175,10 @@ impl EventSource for NodeEvents {
             at = last;
         }
         Ok(unheard.stretches())
+    }
+
+    fn views_ahead_to(&self) -> Position {
+        self.recent.store_read_at()
     }
 
     fn rewritten_to(&self) -> Position {
