@@ -274,9 +274,18 @@ impl Story {
 }
 
 #[test]
-fn every_order_of_erasure_pruning_cut_restore_and_clone_converges() -> Result<()> {
+fn the_first_60_orders_of_erasure_pruning_cut_restore_and_clone_converge() -> Result<()> {
+    play_orders(0..60)
+}
+
+#[test]
+fn the_other_60_orders_converge() -> Result<()> {
+    play_orders(60..120)
+}
+
+fn play_orders(orders: std::ops::Range<usize>) -> Result<()> {
     let mut failed = Vec::new();
-    for order in 0..120 {
+    for order in orders {
         let node = order % MEMBERS;
         let (mut left, mut rest) = (
             vec![(Step::Erase, 0), (Step::Age, 0), (Step::Cut, 1), (Step::Restore, node), (Step::Clone, order % 2)],

@@ -35,6 +35,8 @@ pub(crate) fn origin() -> Origin {
 struct Record {
     created: Position,
     json: Value,
+    /// The last view, and what it was made of: every list looks at all records.
+    view: std::cell::RefCell<Option<(Value, ViewJson)>>,
 }
 
 #[derive(Default)]
@@ -113,7 +115,7 @@ impl Memory {
             view[key] = value.clone();
         }
         let position = Position(state.events.len() as u64 + 1);
-        state.records.insert(id, Record { created: position, json: view });
+        state.records.insert(id, Record { view: None.into(), created: position, json: view });
         state.order.push(id);
         self.tell(&mut state, id, event_type);
         Receipt {
@@ -191,9 +193,14 @@ impl Memory {
     }
 
     fn view(&self, record: &Record) -> ViewJson {
+        if let Some((_, view)) = record.view.borrow().as_ref().filter(|(json, _)| *json == record.json) {
+            return view.clone();
+        }
         let view: View = serde_json::from_value(record.json.clone()).unwrap();
         let json = with_field(view.canonical_bytes(), "received_at", &RECEIVED_AT);
-        ViewJson { summary: Summary::of(&view), json: json.into(), version: view.version_tag() }
+        let view = ViewJson { summary: Summary::of(&view), json: json.into(), version: view.version_tag() };
+        record.view.replace(Some((record.json.clone(), view.clone())));
+        view
     }
 
     fn one(&self, id: RecordId, kind: &str) -> Option<ViewJson> {
