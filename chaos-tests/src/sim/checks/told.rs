@@ -57,7 +57,10 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     let is_held = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_place(log, seq));
     let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_held(log, height));
     match message {
-        Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| early(log, *height)),
+        // A fork may also be proved later in the round that made a frontier.
+        Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| {
+            if disk.forks.contains_key(log) { was_early(log, *height) } else { early(log, *height) }
+        }),
         Message::Have { heights } => heights.iter().find_map(|(log, height)| early(log, *height)),
         Message::Beacon(signed) => {
             let beacon = signed.beacon().ok()?;
