@@ -41,6 +41,7 @@ pub struct Node {
     pub(crate) inputs: Vec<CoreInput>,
     /// What may be done once its disk has written what it is at.
     pub(crate) outputs: Option<Vec<Output>>,
+    /// Its frontiers before the last round in which it said hello.
     pub(crate) before_hello: BeforeHello,
     /// What its store is called.
     pub store: Option<StoreId>,

@@ -101,8 +101,8 @@ pub trait EventSource: Send + Sync + 'static {
         Position(0)
     }
 
-    /// The position up to which changes may stand in views that were given out with older events. Events below it that were
-    /// read earlier may have older views than a reader has seen since.
+    /// The store's last position when events were last read from it. Those events carried views as of that position, so
+    /// events below it that are kept in memory may have older ones. 0 if none were read.
     fn views_ahead_to(&self) -> Position {
         Position(0)
     }

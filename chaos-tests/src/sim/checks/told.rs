@@ -7,7 +7,7 @@ use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId};
 
 use crate::sim::node::Node;
 
-/// Logs that may end sooner within one round, and a hello of that round is still recognised.
+/// Shortened logs that are tried for one hello; each triples the number of frontiers.
 const SHORTENED_LOGS_MAX: usize = 6;
 
 /// Frontiers of a node before the last round in which a link came up.

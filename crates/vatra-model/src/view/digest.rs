@@ -4,7 +4,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
 use thiserror::Error;
 
 use crate::schema::texts::inline_schema;

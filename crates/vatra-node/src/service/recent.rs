@@ -70,6 +70,7 @@ impl Recent {
         self.store_read_at.fetch_max(last.0, Ordering::AcqRel);
     }
 
+    /// The store's last position when events were last read from it.
     pub(crate) fn store_read_at(&self) -> Position {
         Position(self.store_read_at.load(Ordering::Acquire))
     }

@@ -232,7 +232,7 @@ fn entries_in(input: &Input) -> usize {
 /// Entries of one origin that go to the driver together, and what they weigh.
 type Portion = (Weight, Vec<Arc<CheckedEntry>>);
 
-/// What each change of a fetched entry weighs, judged by the first. After a cut hundreds of answers come at once, and a local
+/// What each change of a fetched entry weighs, judged by the first. After a cut hundreds of edits come at once, and a local
 /// alert would wait for all of them if they made one round. Sealed edits cannot be told from creates here.
 fn change_weight(entry: &CheckedEntry) -> usize {
     let first = entry.entry().changes.first().and_then(|slot| slot.bytes());
