@@ -4,11 +4,13 @@
 
 mod callers;
 mod console;
+mod crowds;
 mod figure;
 mod heal;
 mod latency;
 mod load;
 mod machine;
+mod members;
 mod outputs;
 mod report;
 mod restart;
@@ -25,14 +27,22 @@ use crate::corpus::Corpus;
 use crate::lab::wire::{self, InterfaceCounter};
 use crate::lab::{Lab, Plan, binary};
 
-/// The members of every benchmark: one node each.
+/// The members of most benchmarks: one node each.
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
+/// Those of a whole federation.
+const ALL_MEMBERS: [&str; 13] = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT", "NL", "PL", "SE", "US"];
 
 /// What to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
     /// 50 alerts a second: publish to acknowledgement and to delivery at every other node.
     Latency,
+    /// One client, then 32, that publish at one node without a pause.
+    Publishers,
+    /// 1,000 subscribers of one node that get 50 alerts a second.
+    Subscribers,
+    /// 13 members on this one machine: idle, then at 20 alerts a second.
+    Members,
     /// The bulk route until every node holds all alerts: rate, processor, wire, memory, disk.
     Throughput,
     /// A cut of 30 s with 2,000 alerts on each side, then the heal.
@@ -112,12 +122,24 @@ impl Bench<'_> {
         let mut figures = Vec::new();
         let scenario = self.order.scenario;
         if scenario.includes(Scenario::Latency) {
-            println!("latency: {} alerts at {} a second", latency::ALERTS, latency::PER_SECOND);
-            figures.extend(self.in_a_lab(|lab| latency::measure(lab, self.corpus))?);
+            println!("latency: {} alerts at {} a second", latency::PACE.alerts, latency::PACE.per_second);
+            figures.extend(self.in_a_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
+        }
+        if scenario.includes(Scenario::Publishers) {
+            println!("publishers: one client, then {}, without a pause", crowds::PUBLISHERS);
+            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| crowds::measure_publishers(lab, self.corpus))?);
+        }
+        if scenario.includes(Scenario::Subscribers) {
+            println!("subscribers: {} at one node", crowds::SUBSCRIBERS);
+            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| crowds::measure_subscribers(lab, self.corpus))?);
+        }
+        if scenario.includes(Scenario::Members) {
+            println!("members: {} nodes, idle and at {} alerts a second", ALL_MEMBERS.len(), members::PACE.per_second);
+            figures.extend(self.in_a_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Callers) {
             println!("callers: a repeated import, unread pages, idle subscribers");
-            figures.extend(self.in_a_lab(|lab| callers::measure(lab, self.corpus))?);
+            figures.extend(self.in_a_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Console) {
             println!("console: two nodes of 13 members, up to {} alerts, a browser", console::ALERTS);
@@ -129,11 +151,11 @@ impl Bench<'_> {
         }
         if scenario.includes(Scenario::Heal) {
             println!("heal: {} s cut, {} alerts on each side", heal::CUT.as_secs(), heal::ALERTS_PER_SIDE);
-            figures.extend(self.in_a_lab(|lab| heal::measure(lab, self.corpus))?);
+            figures.extend(self.in_a_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Throughput) || scenario.includes(Scenario::Restart) {
             println!("throughput: {} alerts through the bulk routes of all nodes", self.order.alerts);
-            figures.extend(self.in_a_lab(|lab| self.load_and_restart(lab))?);
+            figures.extend(self.in_a_lab(&MEMBERS, |lab| self.load_and_restart(lab))?);
         }
         Ok(figures)
     }
@@ -151,8 +173,8 @@ impl Bench<'_> {
     }
 
     /// Measures in a lab of its own; an error tells how its nodes were.
-    fn in_a_lab<T>(&self, measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let mut plan = Plan::of(&MEMBERS);
+    fn in_a_lab<T>(&self, members: &[&str], measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let mut plan = Plan::of(members);
         plan.parent = self.order.dir.clone();
         let mut lab = Lab::running(&plan)?;
         measure(&mut lab).inspect_err(|_| eprintln!("the nodes, as they are:\n{}", lab.explain()))

@@ -7,14 +7,12 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::Figure;
 use super::latency::{milliseconds, quantile};
+use super::{ALL_MEMBERS, Figure};
 use crate::clients;
 use crate::corpus::Corpus;
 use crate::lab::{LINKED_SECONDS_MAX, Lab, Plan};
 
-/// The members; only the first two have a node that runs.
-const MEMBERS: [&str; 13] = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT", "NL", "PL", "SE", "US"];
 /// Alerts in force while the board is asked for and alerts arrive.
 const FEW: u64 = 1_000;
 /// Alerts in force while the console starts.
@@ -25,7 +23,8 @@ const BOARDS: usize = 300;
 const HELD_SECONDS_MAX: u64 = 60;
 
 pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let mut plan = Plan::of(&MEMBERS);
+    // Only the first two have a node that runs.
+    let mut plan = Plan::of(&ALL_MEMBERS);
     plan.parent = dir.map(Path::to_owned);
     let mut lab = Lab::new(&plan)?;
     lab.start(0)?;

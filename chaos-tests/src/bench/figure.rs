@@ -21,10 +21,34 @@ pub enum Figure {
     SingleWireInterface,
     /// Processor time of all nodes for an alert published alone.
     SingleCpu,
+    /// Alerts a second of one client that publishes without a pause.
+    OneClientRate,
+    /// Its wait for each answer.
+    OneClientP50,
+    /// Alerts a second of 32 such clients together.
+    ManyClientsRate,
+    /// Their wait for each answer.
+    ManyClientsP50,
+    /// Publish to each of 1,000 subscribers.
+    SubscribersP50,
+    /// The same.
+    SubscribersP99,
+    /// What they cost their node.
+    SubscribersCpu,
+    /// Publish to a subscriber at each of 12 other nodes.
+    MembersP50,
+    /// The same.
+    MembersP99,
+    /// Processor time of 13 nodes for an alert.
+    MembersCpu,
+    /// What one of them takes while nothing is published.
+    IdleCpu,
     /// Alerts a second until every node holds them.
     Rate,
     /// Alerts a second until they are acknowledged.
     AckRate,
+    /// The rate of the last tenth of a large import over that of the first.
+    LastTenth,
     /// Processor time of all nodes for an alert.
     Cpu,
     /// Wire bytes for an alert, all copies, by the links' counters.
@@ -146,6 +170,24 @@ impl Figure {
             Figure::SingleWire => ("latency", "wire per alert, links' counters", "B", None, None),
             Figure::SingleWireInterface => ("latency", "wire per alert, interface", "B", None, Some(AtMost(1_500.0))),
             Figure::SingleCpu => ("latency", "processor per alert, all nodes", "us", None, None),
+            Figure::OneClientRate => {
+                ("publishers", "one client", "alerts/s", Some(AtLeast(2_500.0)), Some(AtLeast(4_000.0)))
+            }
+            Figure::OneClientP50 => ("publishers", "one client, p50", "ms", None, None),
+            Figure::ManyClientsRate => {
+                ("publishers", "32 clients", "alerts/s", Some(AtLeast(25_000.0)), Some(AtLeast(40_000.0)))
+            }
+            Figure::ManyClientsP50 => ("publishers", "32 clients, p50", "ms", Some(AtMost(1.2)), None),
+            Figure::SubscribersP50 => ("subscribers", "publish -> each of 1,000, p50", "ms", None, None),
+            Figure::SubscribersP99 => ("subscribers", "publish -> each of 1,000, p99", "ms", Some(AtMost(15.0)), None),
+            Figure::SubscribersCpu => ("subscribers", "processor of the node", "% of a core", Some(AtMost(60.0)), None),
+            Figure::MembersP50 => ("members", "publish -> delivered, p50", "ms", Some(AtMost(5.0)), Some(AtMost(3.0))),
+            Figure::MembersP99 => ("members", "publish -> delivered, p99", "ms", Some(AtMost(10.0)), Some(AtMost(5.0))),
+            Figure::MembersCpu => {
+                ("members", "processor per alert, 13 nodes", "ms", Some(AtMost(12.0)), Some(AtMost(7.0)))
+            }
+            Figure::IdleCpu => ("members", "an idle node", "% of a core", Some(AtMost(0.4)), Some(AtMost(0.2))),
+            Figure::LastTenth => ("throughput", "rate of the last tenth over the first", "x", Some(AtLeast(1.0)), None),
             Figure::Rate => {
                 ("throughput", "held by every node", "alerts/s", Some(AtLeast(10_000.0)), Some(AtLeast(20_000.0)))
             }

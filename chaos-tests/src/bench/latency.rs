@@ -9,14 +9,38 @@ use super::{Figure, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
 use crate::lab::{Follower, Lab, Start};
 
-/// Alerts measured.
-pub(super) const ALERTS: u64 = 1_500;
-/// Their rate.
-pub(super) const PER_SECOND: u64 = 50;
+/// What the scenario publishes.
+pub(super) const PACE: Pace = Pace { alerts: 1_500, per_second: 50 };
 /// Alerts before, that are not measured.
 const WARM_UP: u64 = 100;
 /// How long the last deliveries may take.
 const DELIVERY_SECONDS_MAX: u64 = 10;
+
+/// How many alerts are measured, and their rate.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    pub(super) alerts: u64,
+    pub(super) per_second: u32,
+}
+
+impl Pace {
+    /// When the alert of a turn is due, counted from the first.
+    pub(super) fn due(self, turn: u32) -> Duration {
+        Duration::from_secs(1) * turn / self.per_second
+    }
+}
+
+/// What alerts that were published one at a time came to.
+pub(super) struct Singles {
+    /// Milliseconds until each answer, sorted.
+    acknowledged: Vec<f64>,
+    /// Milliseconds until each delivery at another node, sorted.
+    pub(super) delivered: Vec<f64>,
+    /// Processor time of all nodes for one alert, in microseconds.
+    pub(super) cpu: f64,
+    /// Bytes of all alerts, by the links' counters and at the interface.
+    wire: (f64, Option<f64>),
+}
 
 struct Sent {
     node: usize,
@@ -25,21 +49,36 @@ struct Sent {
 }
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    publish(lab, corpus, 0..WARM_UP)?;
+    let Singles { acknowledged, delivered, cpu, wire } = publish_and_follow(lab, corpus, PACE)?;
+    let mut figures = vec![
+        (Figure::AckP50, quantile(&acknowledged, 0.5)),
+        (Figure::AckP99, quantile(&acknowledged, 0.99)),
+        (Figure::AckMax, quantile(&acknowledged, 1.0)),
+        (Figure::DeliveredP50, quantile(&delivered, 0.5)),
+        (Figure::DeliveredP99, quantile(&delivered, 0.99)),
+        (Figure::DeliveredMax, quantile(&delivered, 1.0)),
+        (Figure::SingleCpu, cpu),
+    ];
+    figures.extend(wire_figures(Figure::SingleWire, Figure::SingleWireInterface, wire, PACE.alerts as f64));
+    Ok(figures)
+}
+
+/// Publishes at the nodes in turn, with a subscriber at each.
+pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyhow::Result<Singles> {
+    publish(lab, corpus, 0..WARM_UP, pace)?;
     lab.wait_all_hold(WARM_UP, DELIVERY_SECONDS_MAX)?;
     let followers: Vec<Follower> =
         lab.nodes().iter().map(|node| node.client().follow(Start::Now)).collect::<Result<_, _>>()?;
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
 
-    let sent = publish(lab, corpus, WARM_UP..WARM_UP + ALERTS)?;
+    let sent = publish(lab, corpus, WARM_UP..WARM_UP + pace.alerts, pace)?;
     for follower in &followers {
         follower.wait(DELIVERY_SECONDS_MAX, "every alert", |events| {
             events.iter().filter(|event| event.is_new_alert()).count() >= sent.len()
         })?;
     }
 
-    let per = sent.len() as f64;
     let cpu = cpu_microseconds(lab)? - cpu;
     let wire = meter.read()?;
     let mut acknowledged: Vec<f64> = sent.values().map(|sent| milliseconds(sent.acknowledged)).collect();
@@ -54,26 +93,21 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     }
     acknowledged.sort_by(f64::total_cmp);
     delivered.sort_by(f64::total_cmp);
-    let mut figures = vec![
-        (Figure::AckP50, quantile(&acknowledged, 0.5)),
-        (Figure::AckP99, quantile(&acknowledged, 0.99)),
-        (Figure::AckMax, quantile(&acknowledged, 1.0)),
-        (Figure::DeliveredP50, quantile(&delivered, 0.5)),
-        (Figure::DeliveredP99, quantile(&delivered, 0.99)),
-        (Figure::DeliveredMax, quantile(&delivered, 1.0)),
-        (Figure::SingleCpu, cpu / per),
-    ];
-    figures.extend(wire_figures(Figure::SingleWire, Figure::SingleWireInterface, wire, per));
-    Ok(figures)
+    Ok(Singles { acknowledged, delivered, cpu: cpu / sent.len() as f64, wire })
 }
 
 /// Publishes at the nodes in turn, at the rate.
-fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow::Result<BTreeMap<String, Sent>> {
+fn publish(
+    lab: &Lab,
+    corpus: &Corpus,
+    numbers: std::ops::Range<u64>,
+    pace: Pace,
+) -> anyhow::Result<BTreeMap<String, Sent>> {
     let begin = Instant::now();
     let mut sent = BTreeMap::new();
     for (turn, number) in numbers.enumerate() {
         let draft = corpus.alert(number);
-        let due = begin + Duration::from_secs(1) * u32::try_from(turn)? / u32::try_from(PER_SECOND)?;
+        let due = begin + pace.due(u32::try_from(turn)?);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let node = turn % lab.len();
         let at = Instant::now();

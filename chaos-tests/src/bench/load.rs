@@ -13,6 +13,12 @@ const LINES_PER_REQUEST: u64 = 5_000;
 /// How long everybody may take to hold everything.
 const HELD_SECONDS_MAX: u64 = 300;
 
+/// With fewer alerts a tenth of them is too few requests to tell a rate.
+const TENTHS_FROM_ALERTS: u64 = 500_000;
+
+/// When a request was answered, and how many alerts it had.
+type Answer = (Instant, usize);
+
 pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
     let shares = shares(alerts, lab.len() as u64);
     // Made before the clock starts: the sender's work is not the nodes'.
@@ -20,13 +26,16 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
     let begin = Instant::now();
-    std::thread::scope(|scope| {
+    let answers: Vec<Vec<Answer>> = std::thread::scope(|scope| {
         let senders: Vec<_> = requests
             .into_iter()
             .zip(lab.nodes())
             .map(|(requests, node)| scope.spawn(move || send(node.client(), requests)))
             .collect();
-        senders.into_iter().try_for_each(|sender| sender.join().map_err(|_| anyhow!("a sender panicked"))?)
+        senders
+            .into_iter()
+            .map(|sender| sender.join().map_err(|_| anyhow!("a sender panicked"))?)
+            .collect::<anyhow::Result<_>>()
     })?;
     let acknowledged = begin.elapsed().as_secs_f64();
     lab.wait_all_hold(alerts, HELD_SECONDS_MAX)?;
@@ -47,8 +56,23 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
         (Figure::Memory, memory as f64 / 1e6),
         (Figure::Disk, disk as f64 / per),
     ];
+    if alerts >= TENTHS_FROM_ALERTS {
+        figures.push((Figure::LastTenth, last_tenth_over_first(begin, answers.concat())));
+    }
     figures.extend(wire_figures(Figure::Wire, Figure::WireInterface, wire, per));
     Ok(figures)
+}
+
+/// The rate at which the last tenth of all alerts was acknowledged, over that of the first.
+fn last_tenth_over_first(begin: Instant, mut answers: Vec<Answer>) -> f64 {
+    answers.sort();
+    let tenth = answers.len() / 10;
+    let rate = |from: Instant, answers: &[Answer]| {
+        let took = answers.last().map_or(f64::NAN, |(at, _)| at.duration_since(from).as_secs_f64());
+        answers.iter().map(|(_, alerts)| alerts).sum::<usize>() as f64 / took
+    };
+    let (before, last) = answers.split_at(answers.len() - tenth);
+    rate(before.last().map_or(begin, |(at, _)| *at), last) / rate(begin, &answers[..tenth])
 }
 
 /// Splits alert numbers into one range for each node.
@@ -67,7 +91,8 @@ fn requests(corpus: &Corpus, numbers: std::ops::Range<u64>) -> Vec<Vec<u8>> {
     requests
 }
 
-fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<()> {
+fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<Answer>> {
+    let mut answered = Vec::new();
     for lines in requests {
         let sent = lines.iter().filter(|byte| **byte == b'\n').count();
         let answers = client.bulk(lines)?;
@@ -75,8 +100,9 @@ fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<()> {
         if let Some(refused) = answers.iter().find(|answer| !answer["id"].is_string()) {
             anyhow::bail!("bulk refused a line: {refused}");
         }
+        answered.push((Instant::now(), sent));
     }
-    Ok(())
+    Ok(answered)
 }
 
 #[cfg(test)]
