@@ -282,7 +282,7 @@ impl Change {
     /// The change as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(256);
+        let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         match self {
             Change::Create(create) => encode_create(&mut e, create),

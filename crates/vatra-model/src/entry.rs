@@ -262,6 +262,15 @@ impl Entry {
     /// # Errors
     /// [`EntryError`] says what does not hold; the entry is then worth nothing.
     pub fn check(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
+        if changes_root(&self.changes) != self.header.changes_root {
+            return Err(EntryError::Root);
+        }
+        self.check_header(origin)
+    }
+
+    /// [`Entry::check`] of an entry whose `changes_root` was worked out here from its changes: hashing them takes longer than
+    /// all the rest.
+    pub(crate) fn check_header(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
         check_sizes(&self.changes)?;
         let header = &self.header;
         let len: usize = self.changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
@@ -269,9 +278,6 @@ impl Entry {
         if usize::from(header.change_count) != self.changes.len()
             || !(len..=most).contains(&(header.changes_len as usize))
         {
-            return Err(EntryError::Root);
-        }
-        if changes_root(&self.changes) != header.changes_root {
             return Err(EntryError::Root);
         }
         if (header.seq.0 == 0) != (header.prev == EntryHash::ZERO) {

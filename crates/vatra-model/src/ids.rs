@@ -47,6 +47,12 @@ fn first_eight(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
+/// Bytes as hexadecimal, in a buffer of twice their length.
+fn hex_text<'t>(bytes: &[u8], text: &'t mut [u8]) -> &'t str {
+    hex::encode_to_slice(bytes, text).expect("the buffer has two characters per byte");
+    std::str::from_utf8(text).expect("hexadecimal is ASCII")
+}
+
 macro_rules! byte_id {
     ($(#[$doc:meta])* $name:ident, $len:literal, $what:literal) => {
         $(#[$doc])*
@@ -93,7 +99,7 @@ macro_rules! byte_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&hex::encode(self.0))
+                f.write_str(hex_text(&self.0, &mut [0; $len * 2]))
             }
         }
 
@@ -119,9 +125,7 @@ macro_rules! byte_id {
 
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                let mut text = [0; $len * 2];
-                hex::encode_to_slice(self.0, &mut text).expect("the buffer has two characters per byte");
-                serializer.serialize_str(std::str::from_utf8(&text).expect("hexadecimal is ASCII"))
+                serializer.serialize_str(hex_text(&self.0, &mut [0; $len * 2]))
             }
         }
 

@@ -163,7 +163,7 @@ impl View {
     /// The view as JSON; equal views have equal bytes on every node.
     #[must_use]
     pub fn canonical_bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(1024);
+        let mut bytes = Vec::with_capacity(2048);
         serde_json::to_writer(&mut bytes, self).expect("views have text keys and memory does not fail");
         bytes
     }

@@ -43,8 +43,8 @@ fn shortened(text: &str) -> String {
 }
 
 fn has_control(text: &str, layout_allowed: bool) -> bool {
-    // Those of the second set, U+0080 to U+009F, begin with the byte C2.
-    text.bytes().any(|byte| byte < 0x20 || byte == 0x7f || byte == 0xc2)
+    // Those of the second set, U+0080 to U+009F, begin with the byte C2. A fold does not end early, so it becomes vector code.
+    text.bytes().fold(false, |found, byte| found | (byte < 0x20) | (byte == 0x7f) | (byte == 0xc2))
         && text.chars().any(|c| c.is_control() && !(layout_allowed && matches!(c, '\n' | '\r' | '\t')))
 }
 

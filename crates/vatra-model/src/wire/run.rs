@@ -107,7 +107,7 @@ impl Run {
                 place = place.after(last.hash()).map_err(|source| (place.seq, source))?;
             }
             let refuse = |source: EntryError| (place.seq, source);
-            let entry = part.rebuild(place).and_then(|entry| entry.check(origin)).map_err(refuse)?;
+            let entry = part.rebuild(place).and_then(|entry| entry.check_header(origin)).map_err(refuse)?;
             entries.push(Arc::new(entry));
         }
         if !entries.is_empty() {
