@@ -121,6 +121,18 @@ impl Packer {
     }
 }
 
+/// The bytes as a packed value, without the time that compressing takes.
+#[must_use]
+pub fn as_plain(bytes: &[u8]) -> Vec<u8> {
+    prefixed(PLAIN, bytes)
+}
+
+/// The bytes of a packed value that is not compressed.
+#[must_use]
+pub fn plain_bytes(packed: &[u8]) -> Option<&[u8]> {
+    packed.strip_prefix(&[PLAIN])
+}
+
 impl std::fmt::Debug for Packer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Packer")

@@ -2,7 +2,7 @@
 
 use vatra_model::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
 use vatra_model::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::pack::Packer;
+use vatra_model::pack::{Packer, as_plain, plain_bytes};
 use vatra_model::{Entry, EntryHash, EntryHeader};
 
 use crate::error::Context;
@@ -11,14 +11,25 @@ use crate::{ProjectionError, Result};
 /// Changes of one entry with the length before each.
 const CHANGES_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36;
 
-/// The entry as a stored value.
+/// Changes up to this size are left to [`compress_entry`]. Larger ones would only fill the store's journal.
+const COMPRESSED_LATER_BYTES_MAX: usize = 16 * 1024;
+
+/// The entry as a value for the store.
 pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
-    let changes = packer.pack(&entry.encode_changes());
+    let changes = entry.encode_changes();
+    let changes = if changes.len() <= COMPRESSED_LATER_BYTES_MAX { as_plain(&changes) } else { packer.pack(&changes) };
     let mut bytes = Vec::with_capacity(SIGNED_HEADER_LEN + changes.len());
     bytes.extend_from_slice(&entry.header.encode());
     bytes.extend_from_slice(&entry.signature);
     bytes.extend_from_slice(&changes);
     bytes
+}
+
+/// A value that [`pack_entry`] has left uncompressed, compressed; `None` for any other. The store calls it when nobody waits.
+pub fn compress_entry(packer: &mut Packer, bytes: &[u8]) -> Option<Vec<u8>> {
+    let (head, changes) = bytes.split_at_checked(SIGNED_HEADER_LEN)?;
+    let plain = plain_bytes(changes).filter(|plain| plain.len() <= COMPRESSED_LATER_BYTES_MAX)?;
+    Some([head, &packer.pack(plain)].concat())
 }
 
 /// The header of a stored value and the entry's hash.
@@ -56,13 +67,19 @@ mod tests {
             class: Class::Routine,
             expires_hours: 0,
         };
-        let changes = vec![b"short".to_vec(), vec![b'x'; 5000]];
-        let checked = Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("small");
         let mut packer = Packer::new();
-        let bytes = pack_entry(&mut packer, checked.entry());
-        assert!(bytes.len() < 600, "{} bytes", bytes.len());
-        assert_eq!(unpack_entry(&mut packer, &bytes).expect("what was packed"), *checked.entry());
-        assert_eq!(unpack_header(&bytes).expect("what was packed").1, checked.hash());
-        assert!(unpack_entry(&mut packer, &bytes[..150]).is_err());
+        for length in [5_000, 50_000] {
+            let changes = vec![b"short".to_vec(), vec![b'x'; length]];
+            let checked = Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("small");
+            let journaled = pack_entry(&mut packer, checked.entry());
+            let stored = compress_entry(&mut packer, &journaled).unwrap_or(journaled.clone());
+            assert!(stored.len() < 600, "{} bytes", stored.len());
+            assert_eq!(compress_entry(&mut packer, &stored), None, "once is enough");
+            for bytes in [journaled, stored] {
+                assert_eq!(unpack_entry(&mut packer, &bytes).expect("what was packed"), *checked.entry());
+                assert_eq!(unpack_header(&bytes).expect("what was packed").1, checked.hash());
+                assert!(unpack_entry(&mut packer, &bytes[..150]).is_err());
+            }
+        }
     }
 }

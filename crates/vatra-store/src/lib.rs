@@ -5,6 +5,7 @@
 //! not know what an entry or a document contains.
 
 mod commit;
+mod compressing;
 mod damage;
 mod directory;
 mod durable_file;
@@ -25,6 +26,7 @@ mod store;
 mod testing;
 
 pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES};
+pub use compressing::CompressEntry;
 pub use damage::{Damage, DamageKind};
 pub use directory::{FORMAT_VERSION, OpenError, StoreLock};
 pub use durable_file::replace as replace_file;

@@ -8,6 +8,7 @@ use thiserror::Error;
 use vatra_model::{Position, RecordId};
 
 use crate::commit::{COMMIT_CHANGES_MAX, Commit, CommitError};
+use crate::compressing::{CompressEntry, CompressingEngine};
 use crate::damage::unseal;
 use crate::directory::{OpenError, StoreDirectory};
 use crate::engine::fault::reason;
@@ -25,17 +26,19 @@ use crate::space::Space;
 pub const CACHE_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 
 /// How to open a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
     /// The engine; a store stays with the one it was made with.
     pub engine: EngineKind,
     /// Memory for the engine's cache, in bytes. Too little makes reads slow; all of it may be resident.
     pub cache_bytes: usize,
+    /// Compresses entries as the engine takes them in, which for small commits is after they were answered.
+    pub compress_entry: CompressEntry,
 }
 
 impl Default for OpenOptions {
     fn default() -> OpenOptions {
-        OpenOptions { engine: EngineKind::default(), cache_bytes: CACHE_BYTES_DEFAULT }
+        OpenOptions { engine: EngineKind::default(), cache_bytes: CACHE_BYTES_DEFAULT, compress_entry: |_, _| None }
     }
 }
 
@@ -273,11 +276,12 @@ fn as_engine_error(error: ReadError) -> EngineError {
 fn open_engine(directory: &StoreDirectory, options: OpenOptions) -> Result<Box<dyn Engine>, OpenError> {
     let opened: Result<Box<dyn Engine>, EngineError> = match options.engine {
         EngineKind::Redb => RedbEngine::open(&directory.data_path(), options.cache_bytes)
+            .map(|engine| CompressingEngine::new(engine, options.compress_entry))
             .and_then(|engine| JournaledEngine::open(Box::new(engine), directory.path()))
             .map(|engine| Box::new(engine) as Box<dyn Engine>),
         #[cfg(feature = "sled")]
         EngineKind::Sled => crate::engine::sled_engine::SledEngine::open(&directory.data_path(), options.cache_bytes)
-            .map(|engine| Box::new(engine) as Box<dyn Engine>),
+            .map(|engine| Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>),
         engine => return Err(OpenError::EngineNotBuilt { engine }),
     };
     opened.map_err(|source| OpenError::Engine { dir: directory.path().to_path_buf(), source })

@@ -199,6 +199,7 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store>
             EngineKind::Memory => vatra_store::EngineKind::Memory,
         },
         cache_bytes: config.store.cache_mib << 20,
+        compress_entry: vatra_projection::packing::compress_entry,
     };
     if config.store.engine == EngineKind::Memory {
         return Ok(Store::open_memory(&MemoryDisk::new())?);

@@ -24,7 +24,7 @@ pub(super) fn engines() -> Vec<EngineKind> {
 }
 
 pub(super) fn open(dir: &Path, engine: EngineKind) -> Result<Store, OpenError> {
-    Store::open(dir, OpenOptions { engine, cache_bytes: 8 * 1024 * 1024 })
+    Store::open(dir, OpenOptions { engine, ..OpenOptions::default() })
 }
 
 /// Entry `seq` creates 1, 16 or 64 records; each third also edits the record it created first.

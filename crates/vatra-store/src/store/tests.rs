@@ -12,7 +12,7 @@ fn engines() -> Vec<EngineKind> {
 }
 
 fn open(dir: &Path, engine: EngineKind) -> Store {
-    Store::open(dir, OpenOptions { engine, cache_bytes: 8 * 1024 * 1024 }).unwrap()
+    Store::open(dir, OpenOptions { engine, ..OpenOptions::default() }).unwrap()
 }
 
 fn filled(store: &mut Store) {
