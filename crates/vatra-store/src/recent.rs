@@ -30,11 +30,12 @@ const BUCKETS: u16 = 1 << 12;
 /// state holds a megabyte of buckets that no other shares.
 const VERSIONS_MAX: usize = 8;
 
-/// Buckets that a new state shares together, so that a commit of one change copies little.
-const GROUP_BUCKETS: u16 = 1 << 6;
+/// Buckets are the leaves of a tree of three levels, each node with so many children: a commit of one change copies three nodes.
+const FAN_OUT: usize = 1 << 4;
+const _: () = assert!(FAN_OUT.pow(3) == BUCKETS as usize);
 
 type Bucket = Vec<(RecordId, IdRow)>;
-type Group = Vec<Arc<Bucket>>;
+type Node<T> = [Arc<T>; FAN_OUT];
 
 /// The recent id rows after one commit. Cloning shares the buckets.
 #[derive(Clone, Debug)]
@@ -43,7 +44,7 @@ pub(crate) struct RecentIds {
     stage: u64,
     /// Records that have a position.
     record_count: u64,
-    groups: Vec<Arc<Group>>,
+    buckets: Node<Node<Node<Bucket>>>,
     row_count: usize,
     /// The bucket that the sweep comes to next.
     next_bucket: u16,
@@ -68,9 +69,7 @@ impl RecentIds {
         RecentIds {
             stage: 0,
             record_count: 0,
-            groups: (0..BUCKETS / GROUP_BUCKETS)
-                .map(|_| Arc::new(vec![Arc::default(); usize::from(GROUP_BUCKETS)]))
-                .collect(),
+            buckets: Default::default(),
             row_count: 0,
             next_bucket: 0,
             sweep_stage: 0,
@@ -200,6 +199,8 @@ impl RecentIds {
             match bucket.binary_search_by_key(record, |(record, _)| *record) {
                 Ok(place) => bucket[place].1 = *id,
                 Err(place) => {
+                    // A copy has no room to spare, and would double its memory for one row.
+                    bucket.reserve_exact(1);
                     bucket.insert(place, (*record, *id));
                     self.row_count += 1;
                 }
@@ -208,12 +209,13 @@ impl RecentIds {
     }
 
     fn bucket(&self, bucket: u16) -> &Bucket {
-        &self.groups[usize::from(bucket / GROUP_BUCKETS)][usize::from(bucket % GROUP_BUCKETS)]
+        let [top, middle, leaf] = path_to(bucket);
+        &self.buckets[top][middle][leaf]
     }
 
     fn bucket_mut(&mut self, bucket: u16) -> &mut Arc<Bucket> {
-        let group = Arc::make_mut(&mut self.groups[usize::from(bucket / GROUP_BUCKETS)]);
-        &mut group[usize::from(bucket % GROUP_BUCKETS)]
+        let [top, middle, leaf] = path_to(bucket);
+        &mut Arc::make_mut(&mut Arc::make_mut(&mut self.buckets[top])[middle])[leaf]
     }
 
     /// A few at a time: a commit of one change must not pay for thousands.
@@ -265,6 +267,12 @@ pub(crate) fn ids_of(value: &[u8]) -> Option<Vec<(RecordId, IdRow)>> {
 
 pub(crate) fn put(batch: &mut Batch, space: Space, key: &[u8], value: &[u8]) {
     batch.put_parts(space, key, &[value, &checksum(space, key, value)]);
+}
+
+/// Which child leads to a bucket, on each level.
+fn path_to(bucket: u16) -> [usize; 3] {
+    let bucket = usize::from(bucket);
+    [bucket / FAN_OUT / FAN_OUT, bucket / FAN_OUT % FAN_OUT, bucket % FAN_OUT]
 }
 
 fn bucket_of(record: RecordId) -> u16 {

@@ -22,11 +22,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use redb::backends::FileBackend;
-use redb::{
-    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata, TableDefinition,
-};
+use redb::{Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableDefinition};
 
-use crate::engine::fault::{caught, from_io, from_panic, guarded, reason};
+use crate::engine::fault::{caught, from_io, from_panic, reason};
 use crate::engine::gate::Gate;
 use crate::engine::memory::bound;
 use crate::engine::{
@@ -97,7 +95,7 @@ impl RedbEngine {
     /// One try; on failure the handle is dead afterwards.
     fn attempt(&self, batch: &Batch) -> Result<(), EngineError> {
         let handle = self.shared.writable()?;
-        let failed = match caught(|| write(handle.database(), batch)) {
+        let failed = match caught(|| handle.write(batch)) {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failed)) => failed,
             // A panic may have come at any point; it shuts the gate for good, so nothing needs taking back.
@@ -131,11 +129,9 @@ impl Engine for RedbEngine {
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
         let handle = self.shared.live()?;
-        let begun = guarded("the whole file", || handle.database().begin_read().map_err(classify));
-        match begun {
-            Ok(transaction) => Ok(Box::new(RedbSnapshot {
-                transaction,
-                tables: Default::default(),
+        match handle.reading() {
+            Ok(reading) => Ok(Box::new(RedbSnapshot {
+                reading,
                 shared: Arc::clone(&self.shared),
                 generation: handle.generation,
                 _reader: handle.readers.clone(),
@@ -172,9 +168,14 @@ impl fmt::Debug for RedbEngine {
     }
 }
 
-struct RedbSnapshot {
+/// A read transaction with the tables that were opened in it. Snapshots between two commits share one.
+struct Reading {
     transaction: ReadTransaction,
     tables: [OnceLock<Table>; Space::COUNT],
+}
+
+struct RedbSnapshot {
+    reading: Arc<Reading>,
     shared: Arc<RedbFile>,
     generation: u64,
     _reader: Arc<()>,
@@ -198,11 +199,11 @@ impl RedbSnapshot {
     }
 
     fn table(&self, space: Space) -> Result<&Table, redb::Error> {
-        let cell = &self.tables[space.slot()];
+        let cell = &self.reading.tables[space.slot()];
         if let Some(table) = cell.get() {
             return Ok(table);
         }
-        let table = self.transaction.open_table(table(space))?;
+        let table = self.reading.transaction.open_table(table(space))?;
         Ok(cell.get_or_init(|| table))
     }
 }

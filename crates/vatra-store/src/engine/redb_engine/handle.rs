@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use redb::{Database, ReadableDatabase};
 
-use super::{classify, table, write};
+use super::{Failed, Reading, classify, table, write};
 use crate::engine::fault::{caught, guarded};
 use crate::engine::{Batch, EngineError};
 use crate::space::Space;
@@ -41,6 +41,9 @@ pub(super) struct Handle {
     pub(super) generation: u64,
     /// Each snapshot holds a clone.
     pub(super) readers: Arc<()>,
+    /// What snapshots read until the next commit. With a journal before the engine that is a second away, and opening the
+    /// tables anew for each alert takes longer than reading them.
+    reading: Mutex<Option<Arc<Reading>>>,
 }
 
 impl RedbFile {
@@ -48,8 +51,7 @@ impl RedbFile {
     pub(super) fn open(open: Opener, access: Access) -> Result<RedbFile, (Opener, EngineError)> {
         match open_database(&open, access) {
             Ok(database) => {
-                let handle =
-                    RwLock::new(Handle { database: Some(database), access, generation: 1, readers: Arc::default() });
+                let handle = RwLock::new(Handle::new(database, access, 1));
                 Ok(RedbFile { open, handle, dead_generation: AtomicU64::new(0), owed: Mutex::default() })
             }
             Err(error) => Err((open, error)),
@@ -112,12 +114,7 @@ impl RedbFile {
     ) -> Result<Handle, EngineError> {
         let mut handle = self.write();
         rename()?;
-        let next = Handle {
-            database: Some(copy),
-            access: Access::Write,
-            generation: handle.generation + 1,
-            readers: Arc::default(),
-        };
+        let next = Handle::new(copy, Access::Write, handle.generation + 1);
         Ok(std::mem::replace(&mut handle, next))
     }
 
@@ -129,7 +126,7 @@ impl RedbFile {
     fn roll_back(&self, handle: &Handle) -> Result<(), EngineError> {
         let owed = self.owed();
         let Some(inverse) = &*owed else { return Ok(()) };
-        let taken_back = guarded("the whole file", || write(handle.database(), inverse).map_err(|failed| failed.error));
+        let taken_back = guarded("the whole file", || handle.write(inverse).map_err(|failed| failed.error));
         if taken_back.is_err() {
             self.mark_dead(handle.generation);
         }
@@ -155,15 +152,43 @@ impl RedbFile {
 }
 
 impl Handle {
+    fn new(database: Database, access: Access, generation: u64) -> Handle {
+        Handle { database: Some(database), access, generation, readers: Arc::default(), reading: Mutex::default() }
+    }
+
+    /// A transaction that reads all that was committed.
+    pub(super) fn reading(&self) -> Result<Arc<Reading>, EngineError> {
+        // Held while the transaction begins: one that began before a commit must not be kept after it.
+        let mut kept = self.kept_reading();
+        if let Some(reading) = &*kept {
+            return Ok(Arc::clone(reading));
+        }
+        let transaction = guarded("the whole file", || self.database().begin_read().map_err(classify))?;
+        Ok(Arc::clone(kept.insert(Arc::new(Reading { transaction, tables: Default::default() }))))
+    }
+
+    /// Writes a batch; snapshots that are taken from then on see it.
+    pub(super) fn write(&self, batch: &Batch) -> Result<(), Failed> {
+        let written = write(self.database(), batch);
+        self.kept_reading().take();
+        written
+    }
+
+    fn kept_reading(&self) -> MutexGuard<'_, Option<Arc<Reading>>> {
+        self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The database of a handle that [`RedbFile`] gave out.
-    pub(super) fn database(&self) -> &Database {
+    fn database(&self) -> &Database {
         self.database.as_ref().expect("a usable handle has a database")
     }
 
     /// Closes the file and releases its lock; snapshots of it answer `Reopened` from now on.
     fn close(&mut self) {
+        let reading = self.kept_reading().take();
         let old = self.database.take();
         // redb may panic while closing a file that it failed on.
+        let _ = caught(move || drop(reading));
         let _ = caught(move || drop(old));
     }
 
