@@ -2,8 +2,10 @@
 //!
 //! Rebuilt from the stream rows at start, so that a commit need not write filter indexes.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 
+use hashbrown::{DefaultHashBuilder, HashTable};
 use vatra_model::schema::words::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, WallMs};
@@ -44,7 +46,9 @@ pub struct ListRow {
 #[derive(Default)]
 pub struct Listing {
     rows: Vec<ListRow>,
-    places: HashMap<RecordId, usize>,
+    /// Places in `rows`, by the hash of their record. A map would hold each id once more, and take five times the memory.
+    places: HashTable<u32>,
+    hasher: DefaultHashBuilder,
     /// What is added to a position for [`ListRow::added`]; it only grows.
     offset_ms: u64,
 }
@@ -52,9 +56,11 @@ pub struct Listing {
 impl Listing {
     /// Reads the whole stream once.
     pub fn load(views: &Views) -> Result<Listing> {
-        let mut listing = Listing::default();
-        let mut retracted = BTreeSet::new();
         let snapshot = views.reader.snapshot()?;
+        let counts = snapshot.counts()?;
+        let records = usize::try_from(counts.records.min(counts.changes)).unwrap_or(0);
+        let mut listing = Listing { places: HashTable::with_capacity(records), ..Listing::default() };
+        let mut retracted = BTreeSet::new();
         let ends = ended_places(&snapshot)?;
         let told_to = expiry::told_to(&snapshot)?;
         let logs: BTreeSet<LogId> = snapshot.log_rows()?.rows.into_iter().map(|(log, _)| log).collect();
@@ -114,6 +120,21 @@ impl Listing {
         WallMs(self.offset_ms.saturating_add(position.0))
     }
 
+    /// Where the row of a record is, unless that is pruned.
+    fn place(&self, record: &RecordId) -> Option<usize> {
+        let found =
+            self.places.find(self.hasher.hash_one(record), |place| self.rows[*place as usize].record == *record);
+        found.map(|place| *place as usize)
+    }
+
+    /// Adds the row of a record that has none.
+    fn push(&mut self, row: ListRow) {
+        let place = u32::try_from(self.rows.len()).expect("no machine has memory for so many rows");
+        self.rows.push(row);
+        let hash_of = |place: &u32| self.hasher.hash_one(self.rows[*place as usize].record);
+        self.places.insert_unique(hash_of(&place), place, hash_of);
+    }
+
     /// All rows, hidden ones too.
     pub fn all(&self) -> impl Iterator<Item = &ListRow> {
         self.rows.iter().filter(|row| !row.is_pruned)
@@ -121,27 +142,28 @@ impl Listing {
 
     /// A record is pruned. Rows are moved together once most of them are.
     pub fn remove(&mut self, record: &RecordId) {
-        let Some(place) = self.places.remove(record) else { return };
+        let is_its = |place: &u32| self.rows[*place as usize].record == *record;
+        let Ok(found) = self.places.find_entry(self.hasher.hash_one(record), is_its) else { return };
+        let place = found.remove().0 as usize;
         (self.rows[place].is_hidden, self.rows[place].is_pruned) = (true, true);
         if self.places.len() < self.rows.len() / 4 {
-            self.rows = self.all().copied().collect();
-            self.places = self.rows.iter().enumerate().map(|(place, row)| (row.record, place)).collect();
+            self.places = HashTable::with_capacity(self.places.len());
+            std::mem::take(&mut self.rows).into_iter().filter(|row| !row.is_pruned).for_each(|row| self.push(row));
         }
     }
 
     /// A record was created or changed at a position. Positions come in order.
     pub fn note(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
         let added = self.added(position, at);
-        match self.places.get(&record) {
-            Some(&place) => {
+        match self.place(&record) {
+            Some(place) => {
                 let row = &mut self.rows[place];
                 (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
                 (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
             }
             None => {
-                self.places.insert(record, self.rows.len());
                 let (created, latest, latest_at, is_hidden) = (position, position, at, false);
-                self.rows.push(ListRow {
+                self.push(ListRow {
                     created,
                     latest,
                     latest_at,
@@ -158,21 +180,21 @@ impl Listing {
 
     /// What a record is now, whatever its last change was told as.
     fn describe(&mut self, record: &RecordId, summary: Summary) {
-        if let Some(place) = self.places.get(record) {
-            self.rows[*place].summary = summary;
+        if let Some(place) = self.place(record) {
+            self.rows[place].summary = summary;
         }
     }
 
     /// A record is shown no longer. Should it be again, it stands where it stood, as it would after a restart.
     pub fn hide(&mut self, record: &RecordId) {
-        if let Some(place) = self.places.get(record) {
-            self.rows[*place].is_hidden = true;
+        if let Some(place) = self.place(record) {
+            self.rows[place].is_hidden = true;
         }
     }
 
     /// One record, if it is shown.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
-        self.places.get(&record).map(|place| &self.rows[*place]).filter(|row| !row.is_hidden)
+        self.place(&record).map(|place| &self.rows[place]).filter(|row| !row.is_hidden)
     }
 
     /// Rows created before a position, newest first.
@@ -185,5 +207,29 @@ impl Listing {
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let start = after.map_or(0, |after| self.rows.partition_point(|row| row.created <= after));
         self.rows[start..].iter().filter(|row| !row.is_hidden)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_found_while_the_table_grows_and_after_most_are_pruned() {
+        let mut bytes = [0; vatra_model::view::SUMMARY_BYTES];
+        bytes[0] = (vatra_model::RecordKind::Alert as u8) << 4;
+        bytes[8..10].copy_from_slice(b"UA");
+        let summary = Summary::from_bytes(&bytes).expect("an alert of UA");
+        let record = |number: u64| RecordId(u128::from(number).to_be_bytes());
+        let mut listing = Listing::default();
+        (1..=1_000).for_each(|number| listing.note(record(number), Position(number), WallMs(0), summary));
+        (1..=1_000).filter(|number| number % 10 != 0).for_each(|number| listing.remove(&record(number)));
+        listing.note(record(500), Position(1_001), WallMs(0), summary);
+        listing.note(record(7), Position(1_002), WallMs(0), summary);
+
+        assert!(listing.rows.len() < 400, "{} rows are left", listing.rows.len());
+        let places = |number| listing.get(record(number)).map(|row| (row.created.0, row.latest.0));
+        assert_eq!([10, 11, 500, 7].map(places), [Some((10, 10)), None, Some((500, 1_001)), Some((1_002, 1_002))]);
+        assert_eq!(listing.oldest_first(None).count(), 101);
     }
 }

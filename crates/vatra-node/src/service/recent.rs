@@ -7,8 +7,8 @@ use std::sync::{PoisonError, RwLock};
 use vatra_model::Position;
 use vatra_stream::{EventType, StoredEvent};
 
-/// Events kept.
-const EVENTS_MAX: usize = 8_192;
+/// Events kept: as many as the stream's ring, which is fed from here, holds.
+const EVENTS_MAX: usize = 4_096;
 /// Bytes of views kept.
 const BYTES_MAX: usize = 16 << 20;
 
