@@ -83,6 +83,8 @@ pub struct CrashMarker {
     /// The change under work: log, entry, place in the entry. A panic leaves it here.
     pub(crate) at: Option<(LogId, Seq, u16)>,
     file: Option<File>,
+    /// What the file says now.
+    noted: Note,
     path: PathBuf,
     boot: [u8; BOOT_BYTES],
     suspects: BTreeMap<EntryHash, u8>,
@@ -94,7 +96,16 @@ pub struct CrashMarker {
 impl Default for CrashMarker {
     fn default() -> CrashMarker {
         let (path, boot) = (PathBuf::new(), [0; BOOT_BYTES]);
-        CrashMarker { at: None, file: None, path, boot, suspects: BTreeMap::new(), unattributed_crashes: 0, careful: 0 }
+        CrashMarker {
+            at: None,
+            file: None,
+            noted: Note::Idle,
+            path,
+            boot,
+            suspects: BTreeMap::new(),
+            unattributed_crashes: 0,
+            careful: 0,
+        }
     }
 }
 
@@ -123,9 +134,9 @@ impl CrashMarker {
         self.note(Note::Entry(entry));
     }
 
-    /// All entries of a part are under work together from now on, unless the part has but one.
+    /// All entries of a part are under work together from now on, unless the part has but one, or none was noted.
     pub fn join(&mut self, entries_count: usize) {
-        if entries_count > 1 {
+        if entries_count > 1 && self.noted != Note::Idle {
             self.note(Note::Several);
         }
     }
@@ -172,7 +183,8 @@ impl CrashMarker {
     }
 
     fn note(&mut self, note: Note) {
-        let Some(file) = &self.file else { return };
+        let is_news = std::mem::replace(&mut self.noted, note) != note;
+        let Some(file) = self.file.as_ref().filter(|_| is_news) else { return };
         if let Err(error) = file.write_all_at(&encode(note, self.boot), NOTE_AT) {
             tracing::warn!(file = %self.path.display(), %error, "what is under work cannot be noted any more");
             self.file = None;
@@ -181,6 +193,7 @@ impl CrashMarker {
 
     /// Writes the file anew, durably, with nothing under work.
     fn renew(&mut self) {
+        self.noted = Note::Idle;
         self.file = match self.rewrite() {
             Ok(file) => Some(file),
             Err(error) => {
@@ -339,6 +352,17 @@ mod tests {
         assert_eq!(held, [false, false, false, false, false, true], "six ends over one entry are no chance");
         let crash_marker = after_kill(&path, |crash_marker| crash_marker.stored([GOOD].into_iter()));
         assert!(!crash_marker.is_held(&GOOD));
+    }
+
+    #[test]
+    fn a_crash_over_entries_that_were_never_noted_counts_against_no_other() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let crash_marker = after_crash(&dir.path().join("crash-marker"), |crash_marker| {
+            crash_marker.begin(GOOD);
+            crash_marker.end();
+            crash_marker.join(2);
+        });
+        assert_eq!((crash_marker.unattributed_crashes, crash_marker.suspects.len()), (0, 0));
     }
 
     #[test]

@@ -342,7 +342,8 @@ impl Projector {
         let header = *checked.header();
         let hash = checked.hash();
         let origin = self.views.origins.get(&header.log).context("an accepted entry's log is described")?;
-        let held = self.begin_entry(round, &origin, hash);
+        // What was just signed here is gone after a crash, so it cannot cause a second one.
+        let held = if round.batch.is_just_signed { None } else { self.begin_entry(round, &origin, hash) };
         let bytes = pack_entry(&mut self.packer, checked.entry());
         round.bytes += bytes.len();
         let is_stray = round.batch.strays.contains(&hash);

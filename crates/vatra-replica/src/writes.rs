@@ -158,11 +158,24 @@ impl Replica {
         let (strays, mended) = (placed(Placement::Beside).collect(), placed(Placement::Again).collect());
         let identity = &self.identity;
         let incarnation = writes.incarnation.take().map(|why| (identity.incarnation(), identity.opened(), why));
+        let is_just_signed = staged.iter().all(|staged| staged.source == EntrySource::Local);
         let (source, entries) =
             staged.into_iter().map(|staged| (staged.source, self.logs.stripped(staged.entry))).unzip();
         writes.last_batch += 1;
         let (id, hlc) = (writes.last_batch, identity.latest_stamp());
-        let batch = Arc::new(Batch { id, entries, strays, mended, forks, logs, charter, forgotten, incarnation, hlc });
+        let batch = Arc::new(Batch {
+            id,
+            entries,
+            is_just_signed,
+            strays,
+            mended,
+            forks,
+            logs,
+            charter,
+            forgotten,
+            incarnation,
+            hlc,
+        });
         effects.push(Effect::Persist(batch.clone()));
         writes.in_flight = Some(InFlight { batch, source, tokens });
     }

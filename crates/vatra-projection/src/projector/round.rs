@@ -74,11 +74,12 @@ impl<'b> Round<'b> {
         state: &StateRow,
         skipped: &'b BTreeSet<At>,
     ) -> Round<'b> {
+        let changes = batch.entries[from..].iter().map(|entry| usize::from(entry.header().change_count));
         Round {
             now: WallMs(0),
             snapshot,
             entries: Vec::with_capacity(batch.entries.len() - from),
-            working: HashMap::new(),
+            working: HashMap::with_capacity(changes.sum::<usize>().min(PART_CHANGES)),
             next,
             digest: Digest(state.digest),
             me,
