@@ -36,9 +36,10 @@ pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     if is_preview {
         return Ok(to_json_response(StatusCode::OK, &call.service().preview_alert(&call.caller, draft).await?));
     }
-    let receipt =
-        create_one(call.service(), &call.caller, NewAlert { draft, nonce, known: Known::Keep }, IfMatch::default())
-            .await?;
+    let receipt = call
+        .service()
+        .create_alert(&call.caller, NewAlert { draft, nonce, known: Known::Keep }, IfMatch::default())
+        .await?;
     Ok(created(&receipt, "/api/v1/alerts"))
 }
 
@@ -53,20 +54,11 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
     }
     draft.external_id = Some(external_id);
     draft.check()?;
-    let receipt =
-        create_one(call.service(), &call.caller, NewAlert { draft, nonce: None, known: Known::Update }, if_match)
-            .await?;
+    let receipt = call
+        .service()
+        .create_alert(&call.caller, NewAlert { draft, nonce: None, known: Known::Update }, if_match)
+        .await?;
     Ok(created(&receipt, "/api/v1/alerts"))
-}
-
-pub(crate) async fn create_one<S: Service>(
-    service: &S,
-    caller: &Caller,
-    alert: NewAlert,
-    if_match: IfMatch,
-) -> Result<Receipt, Problem> {
-    let answers = service.create_alerts(caller, vec![alert], if_match).await;
-    Ok(answers.into_iter().next().ok_or_else(|| Problem::fault("the node gave no answer"))??)
 }
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {

@@ -132,6 +132,10 @@ pub(crate) fn require_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), 
 
 /// Whether JSON nests deeper than a bound; a text that is no JSON may say anything.
 pub(crate) fn is_deeper(json: &[u8], depth_max: usize) -> bool {
+    // Most bodies have too few brackets to begin with, and counting them is vector code.
+    if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() <= depth_max {
+        return false;
+    }
     let (mut depth, mut in_text, mut is_escaped) = (0_usize, false, false);
     for byte in json {
         match byte {

@@ -35,7 +35,7 @@ use crate::limits::{
     BULK_LINES_MAX, JSON_DEPTH_MAX,
 };
 use crate::problem::Problem;
-use crate::service::{IfMatch, Known, NewAlert, Receipt, Service, idempotent_nonce};
+use crate::service::{Known, NewAlert, Receipt, Service, idempotent_nonce};
 
 const TYPES: &[&str] = &["application/x-ndjson", "application/ndjson", "application/jsonl"];
 
@@ -267,7 +267,7 @@ async fn publish<S: Service>(api: &Api<S>, caller: &Caller, key: Option<&str>, k
     let service = &api.shared.service;
     let receipts = match alerts.is_empty() {
         true => Vec::new(),
-        false => service.create_alerts(caller, alerts, IfMatch::default()).await,
+        false => service.create_alerts(caller, alerts).await,
     };
     let mut receipts = receipts.into_iter();
     let mut text = Vec::with_capacity(outcomes.len() * 80);

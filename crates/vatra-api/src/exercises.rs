@@ -17,7 +17,6 @@ use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};
 
-use crate::alerts::create_one;
 use crate::api::{Call, to_json_response};
 use crate::audit::with_detail;
 use crate::problem::Problem;
@@ -201,7 +200,7 @@ pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Pro
         )
     };
     let alert = NewAlert { draft, nonce: None, known: Known::Keep };
-    create_one(call.service(), &call.caller, alert, IfMatch::default()).await?;
+    call.service().create_alert(&call.caller, alert, IfMatch::default()).await?;
     let started = controlled(call.service(), &name).await?;
     Ok(with_detail(to_json_response(StatusCode::OK, &started), format!("{name} until {until}")))
 }

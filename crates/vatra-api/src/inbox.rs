@@ -289,7 +289,7 @@ pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, P
             .alerts
             .push(service.close_alert(&call.caller, alert.id, Closing::Cancel, reason, IfMatch::default()).await?.id);
     }
-    for receipt in call.service().create_alerts(&call.caller, alerts, IfMatch::default()).await {
+    for receipt in call.service().create_alerts(&call.caller, alerts).await {
         submission.alerts.push(receipt?.id);
     }
     decide(&call.api, submission, SubmissionState::Released, format!("released by {}", call.caller.name())).await

@@ -51,13 +51,20 @@ pub trait Administration {
 
 /// A node as its callers see it. Writes return when they are on the disk.
 pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
-    /// Takes new alerts, committed together where possible; one answer for each, in order. [`NewAlert::known`] says
-    /// what becomes of one whose external id or nonce is known already.
+    /// Takes a new alert. [`NewAlert::known`] says what becomes of one whose external id or nonce is known already.
+    fn create_alert(
+        &self,
+        caller: &Caller,
+        alert: NewAlert,
+        if_match: IfMatch,
+    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+
+    /// Takes a group of an import, committed together where possible; one answer for each alert, in order. Single alerts
+    /// overtake groups.
     fn create_alerts(
         &self,
         caller: &Caller,
         alerts: Vec<NewAlert>,
-        if_match: IfMatch,
     ) -> impl Future<Output = Vec<Result<Receipt, Refusal>>> + Send;
 
     /// Who would be able to read an alert; writes nothing.

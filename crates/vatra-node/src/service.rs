@@ -10,6 +10,7 @@ mod indicators;
 pub(crate) mod lists;
 mod logs;
 mod members;
+mod publishing;
 mod reach;
 pub(crate) mod recent;
 mod reports;
@@ -27,13 +28,13 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
     Archive, AudienceStatus, BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller,
     CharterStatus, Claim, ClaimOrder, ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty,
-    HistoryItem, HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, Known, ListQuery, LogHead, LogsQuery,
+    HistoryItem, HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, ListQuery, LogHead, LogsQuery,
     MeshStatus, NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Readiness,
     Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
 };
 use vatra_mesh::Mesh;
 use vatra_model::charter::CharterMember;
-use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
+use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_parts::TimelineEntry;
 use vatra_model::schema::words::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
@@ -52,7 +53,7 @@ use crate::site::Places;
 use crate::threads::clock::{Clock, wall};
 use crate::threads::drill::Drills;
 use crate::threads::driver::{DriverHandle, Item};
-use crate::threads::mailbox::{Urgency, Weight};
+use crate::threads::mailbox::{Source, Urgency, Weight};
 
 /// Operations of local callers with the driver at a time; further callers wait their turn.
 const OPS_WAITING_MAX: usize = 8_192;
@@ -130,8 +131,13 @@ impl NodeService {
         NodeService { inner: Arc::new(inner) }
     }
 
-    /// Has operations done, together where possible.
-    async fn call(&self, ops: Vec<LocalOp>, terms: Terms) -> Vec<Result<Receipt, Refusal>> {
+    /// Has operations done, together where possible. They wait in a queue of the driver's mailbox, as one of its sources.
+    async fn call(
+        &self,
+        ops: Vec<LocalOp>,
+        terms: Terms,
+        (urgency, source): (Urgency, Source),
+    ) -> Vec<Result<Receipt, Refusal>> {
         let count = ops.len();
         let changes: usize = ops.iter().map(LocalOp::change_count).sum();
         let places = u32::try_from(changes.clamp(1, OPS_WAITING_MAX)).expect("clamped to a small number");
@@ -142,16 +148,13 @@ impl NodeService {
             // For all that is under way: an alert that gets its number later costs a second change.
             self.inner.shared.serials.stock_up(OPS_WAITING_MAX - self.inner.room.available_permits()).await;
         }
-        let urgency = if ops.iter().any(LocalOp::is_urgent) { Urgency::Urgent } else { Urgency::Local };
-        // A bulk group that happens to hold urgent alerts must not overtake single ones.
-        let urgency = if count > 1 { Urgency::Local } else { urgency };
         if let Err(refusal) = self.inner.shared.disk.check() {
             return vec![Err(refusal); count];
         }
         let (reply, answer) = oneshot::channel();
         let item = Item::Call { ops, terms, reply };
         // The number of waiting operations is bounded above, and so is the size of each.
-        let weight = Weight { changes, ..Weight::SMALL };
+        let weight = Weight { changes, ..Weight::small(source) };
         if self.inner.shared.mailbox.try_post(urgency, weight, item).is_err() {
             let busy = Refusal::new(RefusalKind::Busy, "the node has too much to do").with_remedy("try again soon");
             return vec![Err(busy); count];
@@ -163,7 +166,8 @@ impl NodeService {
     }
 
     async fn call_one(&self, op: LocalOp, terms: Terms) -> Result<Receipt, Refusal> {
-        self.call(vec![op], terms).await.pop().unwrap_or_else(|| Err(stopping()))
+        let urgency = if op.is_urgent() { Urgency::Urgent } else { Urgency::Local };
+        self.call(vec![op], terms, (urgency, Source::OURS)).await.pop().unwrap_or_else(|| Err(stopping()))
     }
 
     /// Reads the store off the runtime's threads.
@@ -198,33 +202,12 @@ impl NodeService {
 }
 
 impl Service for NodeService {
-    async fn create_alerts(
-        &self,
-        caller: &Caller,
-        alerts: Vec<NewAlert>,
-        if_match: IfMatch,
-    ) -> Vec<Result<Receipt, Refusal>> {
-        let mut answers: Vec<Option<Result<Receipt, Refusal>>> = vec![None; alerts.len()];
-        let mut ops = Vec::with_capacity(alerts.len());
-        let mut places = Vec::with_capacity(alerts.len());
-        let mut exercises = None;
-        for (place, mut alert) in alerts.into_iter().enumerate() {
-            let joined = self.join_exercise(caller, &mut alert.draft, &mut exercises).await;
-            let allowed = joined
-                .and_then(|_| check_clearance(caller, Some(&alert.draft.tlp)))
-                .and_then(|()| self.resolve(caller, &mut alert.draft.audience));
-            match allowed.and_then(|_| create_op(self.inner.member, alert)) {
-                Ok(op) => {
-                    ops.push(op);
-                    places.push(place);
-                }
-                Err(refused) => answers[place] = Some(Err(refused)),
-            }
-        }
-        for (place, answer) in places.into_iter().zip(self.publish(caller, ops, terms(caller, if_match)).await) {
-            answers[place] = Some(answer);
-        }
-        answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(stopping()))).collect()
+    async fn create_alert(&self, caller: &Caller, alert: NewAlert, if_match: IfMatch) -> Result<Receipt, Refusal> {
+        self.publish_one(caller, alert, terms(caller, if_match)).await
+    }
+
+    async fn create_alerts(&self, caller: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, Refusal>> {
+        self.publish_group(caller, alerts).await
     }
 
     async fn preview_alert(&self, caller: &Caller, draft: AlertDraft) -> Result<Preview, Refusal> {
@@ -496,16 +479,6 @@ impl Service for NodeService {
     async fn frontier_file(&self, _caller: &Caller) -> Result<Vec<u8>, Refusal> {
         self.with_bundles(|bundles| bundles.receipt(None)).await
     }
-}
-
-fn create_op(member: MemberCode, alert: NewAlert) -> Result<LocalOp, Refusal> {
-    let (class, is_partial) = (alert.draft.class(), alert.draft.source_partial);
-    let AlertCreates { alert: create, parts } = alert.draft.into_creates(member, nonce(alert.nonce)?)?;
-    let create = Box::new(create);
-    Ok(match alert.known {
-        Known::Keep => LocalOp::Create { create, parts, class },
-        Known::Update => LocalOp::Follow { create, parts, class, is_partial },
-    })
 }
 
 fn terms(caller: &Caller, IfMatch(versions): IfMatch) -> Terms {

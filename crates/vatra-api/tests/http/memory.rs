@@ -265,7 +265,11 @@ impl EventSource for Memory {
 pub(crate) struct Node(pub(crate) Arc<Memory>);
 
 impl Service for Node {
-    async fn create_alerts(&self, _: &Caller, alerts: Vec<NewAlert>, _: IfMatch) -> Vec<Result<Receipt, Refusal>> {
+    async fn create_alert(&self, caller: &Caller, alert: NewAlert, _: IfMatch) -> Result<Receipt, Refusal> {
+        self.create_alerts(caller, vec![alert]).await.remove(0)
+    }
+
+    async fn create_alerts(&self, _: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, Refusal>> {
         self.0.state().groups.push(alerts.len());
         let mut answers = Vec::new();
         for NewAlert { draft, nonce, .. } in alerts {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use vatra_api::{
-    Act, Administration, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, NodeReach, Receipt, Refusal,
-    RefusalKind, Role, Standing,
+    Act, Administration, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, NodeReach, Refusal, RefusalKind,
+    Role, Standing,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
@@ -137,45 +137,7 @@ impl Administration for NodeService {
     }
 }
 
-/// Alerts on their way into the store. They are logged when this is dropped, so also if the caller hangs up.
-struct Publishing<'s> {
-    service: &'s NodeService,
-    caller: &'s Caller,
-    ids: Vec<RecordId>,
-    outcome: &'static str,
-}
-
-impl Drop for Publishing<'_> {
-    fn drop(&mut self) {
-        if !self.ids.is_empty() {
-            let ids = self.ids.iter().map(ToString::to_string).collect();
-            self.service.audit(Act {
-                outcome: self.outcome,
-                ..Act::done(format!("token {}", self.caller.name()), "publishAlert", ids)
-            });
-        }
-    }
-}
-
 impl NodeService {
-    pub(super) async fn publish(
-        &self,
-        caller: &Caller,
-        ops: Vec<LocalOp>,
-        terms: Terms,
-    ) -> Vec<Result<Receipt, Refusal>> {
-        let mut audited = Publishing {
-            service: self,
-            caller,
-            ids: ops.iter().map(|op| op.record(self.inner.member)).collect(),
-            outcome: "unknown",
-        };
-        let answers = self.call(ops, terms).await;
-        audited.ids = answers.iter().flatten().filter(|receipt| receipt.changed).map(|receipt| receipt.id).collect();
-        audited.outcome = "done";
-        answers
-    }
-
     /// To change the announcement of an exercise is to control it.
     pub(super) async fn check_control(&self, caller: &Caller, id: RecordId) -> Result<(), Refusal> {
         let is_played = self

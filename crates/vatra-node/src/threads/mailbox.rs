@@ -15,7 +15,7 @@ pub(crate) enum Urgency {
     Urgent = 1,
     /// Local changes of other classes.
     Local = 2,
-    /// Everything else.
+    /// Everything else: entries of other classes, catch-up, and what this node imports in bulk.
     Bulk = 3,
 }
 
@@ -24,6 +24,9 @@ const QUEUES: usize = 4;
 const QUEUE_ITEMS_MAX: usize = 4096;
 /// Bytes that one queue holds, not counting the first item.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
+/// Groups of imports that wait, beside those: many times what the API lets callers have under way.
+const IMPORT_ITEMS_MAX: usize = 512;
+
 /// Whose an item is. Sources take turns, so that what one of them sends delays only itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source(NodeKey);
@@ -31,6 +34,9 @@ pub(crate) struct Source(NodeKey);
 impl Source {
     /// This node's own callers.
     pub(crate) const OURS: Source = Source(NodeKey([0; 32]));
+
+    /// Groups of alerts that this node's callers import. They have room of their own.
+    pub(crate) const IMPORTS: Source = Source(NodeKey([0xff; 32]));
 
     /// A peer, or the origin of entries.
     pub(crate) fn of(node: NodeKey) -> Source {
@@ -72,6 +78,8 @@ struct State<T> {
     is_closed: bool,
     /// Senders that wait for room: waking nobody costs a system call too.
     senders: usize,
+    /// The reader waits, and nobody has woken it yet.
+    is_reader_asleep: bool,
 }
 
 /// What waits with one urgency.
@@ -131,7 +139,12 @@ impl<T> Queue<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        let state = State { queues: std::array::from_fn(|_| Queue::default()), is_closed: false, senders: 0 };
+        let state = State {
+            queues: std::array::from_fn(|_| Queue::default()),
+            is_closed: false,
+            senders: 0,
+            is_reader_asleep: false,
+        };
         Mailbox { state: Mutex::new(state), arrived: Condvar::new(), room: Condvar::new() }
     }
 }
@@ -163,8 +176,11 @@ impl<T> Mailbox<T> {
             return false;
         }
         state.queues[urgency as usize].put(weight, item);
+        let must_wake = std::mem::take(&mut state.is_reader_asleep);
         drop(state);
-        self.arrived.notify_one();
+        if must_wake {
+            self.arrived.notify_one();
+        }
         true
     }
 
@@ -177,7 +193,9 @@ impl<T> Mailbox<T> {
             if left == Duration::ZERO {
                 return true;
             }
+            state.is_reader_asleep = true;
             state = self.arrived.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state.is_reader_asleep = false;
         }
         if state.is_empty() {
             return false;
@@ -230,6 +248,10 @@ impl<T> Mailbox<T> {
 impl<T> State<T> {
     fn has_room(&self, urgency: Urgency, weight: Weight) -> bool {
         let queue = &self.queues[urgency as usize];
+        if weight.source == Source::IMPORTS {
+            // Catch-up fills the queue to its end, and an import must not be refused for that.
+            return queue.sources.get(&weight.source).is_none_or(|waiting| waiting.items.len() < IMPORT_ITEMS_MAX);
+        }
         queue.items == 0 || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)
     }
 
@@ -303,6 +325,19 @@ mod tests {
             assert!(mailbox.receive(soon(), 60, &mut items));
         }
         assert_eq!(items, (3..100).collect::<Vec<_>>(), "and what one source sends stays in order");
+    }
+
+    #[test]
+    fn imports_find_room_and_turns_beside_a_catch_up() {
+        let mailbox = Mailbox::default();
+        let (peer, import) = (Weight::small(Source::of(NodeKey([1; 32]))), Weight::small(Source::IMPORTS));
+        while mailbox.try_post(Urgency::Bulk, peer, "fetched").is_ok() {}
+        let taken = std::iter::repeat_with(|| mailbox.try_post(Urgency::Bulk, import, "imported"));
+        assert_eq!(taken.take_while(Result::is_ok).count(), IMPORT_ITEMS_MAX);
+        assert!(mailbox.post(Urgency::Local, Weight::SMALL, "single"));
+        let mut items = Vec::new();
+        assert!(mailbox.receive(soon(), 5, &mut items));
+        assert_eq!(items, ["single", "fetched", "imported", "fetched", "imported"]);
     }
 
     #[test]
