@@ -12,7 +12,7 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Silence after which the end that dialled asks for a sign. The other one waits half as long again, so that one of them does.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 /// The same on a thin line, where each packet counts.
-const ASK_AFTER_THIN: Duration = Duration::from_millis(2_400);
+const ASK_AFTER_THIN: Duration = Duration::from_millis(2_200);
 
 /// Round trips from which on a line is taken for thin: that of a satellite in a high orbit takes half a second.
 pub const THIN_ROUND_TRIP: Duration = Duration::from_millis(400);
@@ -41,12 +41,20 @@ pub(crate) struct Silence {
     packets: u64,
     silence: Duration,
     has_asked: bool,
+    is_thin: bool,
     silent_after: Duration,
 }
 
 impl Silence {
     pub(crate) fn new(dialed_by_us: bool) -> Silence {
-        Silence { dialed_by_us, packets: 0, silence: Duration::ZERO, has_asked: false, silent_after: SILENT_AFTER }
+        Silence {
+            dialed_by_us,
+            packets: 0,
+            silence: Duration::ZERO,
+            has_asked: false,
+            is_thin: false,
+            silent_after: SILENT_AFTER,
+        }
     }
 
     /// Whether the peer was heard so lately that it cannot have given the link up.
@@ -54,10 +62,19 @@ impl Silence {
         self.silence * 3 < self.silent_after * 2
     }
 
+    /// Whether the peer is asked early, because another is asked now. So all links of a node come to ask at one moment, and
+    /// it wakes up once for all of them. A thin line keeps to its own time.
+    pub(crate) fn asks_along(&mut self) -> bool {
+        let asks = self.dialed_by_us && !self.is_thin && !self.has_asked && self.silence >= ASK_AFTER / 2;
+        self.has_asked |= asks;
+        asks
+    }
+
     /// Looks at how much has come so far, after some time. The shortest round trip tells what kind of line it is,
     /// the present one how long an answer may take.
     pub(crate) fn look(&mut self, after: Duration, packets: u64, shortest: Duration, present: Duration) -> Look {
-        let ask_after = if shortest >= THIN_ROUND_TRIP { ASK_AFTER_THIN } else { ASK_AFTER };
+        self.is_thin = shortest >= THIN_ROUND_TRIP;
+        let ask_after = if self.is_thin { ASK_AFTER_THIN } else { ASK_AFTER };
         self.silent_after = SILENT_AFTER.max(ask_after + 4 * present + SPARE);
         if packets != self.packets {
             (self.packets, self.silence, self.has_asked) = (packets, Duration::ZERO, false);
@@ -106,8 +123,8 @@ mod tests {
         assert_eq!(of_a_dead_link(true, 1), (vec![1_000], 2_200));
         assert_eq!(of_a_dead_link(false, 1), (vec![1_600], 2_200));
         assert_eq!(of_a_dead_link(true, 300), (vec![1_000], 2_600));
-        assert_eq!(of_a_dead_link(true, 600), (vec![2_400], 5_200));
-        assert_eq!(of_a_dead_link(false, 600), (vec![3_600], 5_200));
+        assert_eq!(of_a_dead_link(true, 600), (vec![2_200], 5_000));
+        assert_eq!(of_a_dead_link(false, 600), (vec![3_400], 5_000));
     }
 
     #[test]
@@ -123,6 +140,19 @@ mod tests {
             silence.look(2 * LOOK_EVERY, 99, MS, MS);
         }
         assert!(!silence.is_short());
+    }
+
+    #[test]
+    fn a_link_that_is_half_due_asks_along_once_unless_it_is_thin() {
+        let asks_along = |dialed_by_us, rtt_ms: u32, looks| {
+            let mut silence = Silence::new(dialed_by_us);
+            (0..=looks).for_each(|_| assert_eq!(silence.look(LOOK_EVERY, 7, rtt_ms * MS, rtt_ms * MS), Look::Wait));
+            [silence.asks_along(), silence.asks_along()]
+        };
+        assert_eq!(asks_along(true, 1, 3), [true, false]);
+        for (dialed_by_us, rtt_ms, looks) in [(true, 1, 2), (false, 1, 3), (true, 600, 9)] {
+            assert_eq!(asks_along(dialed_by_us, rtt_ms, looks), [false, false]);
+        }
     }
 
     #[test]

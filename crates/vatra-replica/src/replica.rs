@@ -198,7 +198,7 @@ impl Replica {
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let (shows, announces) = self.peers.due_now(now);
             shows.into_iter().for_each(|peer| self.gossiper().show(now, peer, effects));
-            announces.into_iter().for_each(|peer| self.send_announcements(peer, effects));
+            announces.into_iter().for_each(|peer| self.send_announcements(now, peer, effects));
             if self.peers.next_stall().is_some_and(|due| due <= now.mono) {
                 self.fetch.plan_again();
             }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, Class, LogId, NodeKey};
+use vatra_model::{CheckedEntry, Class, LogId, MonoMs, NodeKey};
 
 use crate::gossip::{Cost, Topology};
 use crate::input::{Effect, Now};
 use crate::log::Logs;
-use crate::peer::Peers;
+use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::writes::EntrySource;
 
@@ -22,6 +22,10 @@ pub(crate) use beyond_gap::{EntriesBeyondGaps, SentUpTo};
 const ANNOUNCE_MS: u64 = 250;
 const ANNOUNCE_METERED_MS: u64 = 2_000;
 const ANNOUNCE_URGENT_MS: u64 = 50;
+/// Least time between two announcements to a peer, in milliseconds; for urgent entries. While alerts keep coming, each would
+/// otherwise cost three announcements beside its one push.
+const ANNOUNCE_GAP_MS: u64 = 1_000;
+const ANNOUNCE_URGENT_GAP_MS: u64 = 250;
 /// Heights that one announcement names at most.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
@@ -64,16 +68,17 @@ impl Replica {
         let Some(peer) = self.peers.get(&key) else { return };
         let lacking = self.logs.iter().filter(|(log, held)| peer.heights.of(log) < held.durable().height);
         let lacking: Vec<LogId> = lacking.map(|(log, _)| *log).collect();
-        let due = now.mono.plus(announce_ms(Class::Routine, peer.path.cost()));
+        let due = announcement_due(now, Class::Routine, peer);
         self.peers.announce(&lacking, |other, _| (*other == key).then_some(due));
     }
 
-    pub(crate) fn send_announcements(&mut self, key: NodeKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_announcements(&mut self, now: Now, key: NodeKey, effects: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(&key) else { return };
         let logs = peer.outgoing.take_announced().into_iter();
         let heights = logs.map(|log| (log, self.logs.durable_height(&log)));
         let lacking: Vec<_> = heights.filter(|(log, height)| *height > peer.heights.of(log)).collect();
         for heights in lacking.chunks(ANNOUNCE_LOGS_MAX) {
+            peer.outgoing.announced_at = Some(now.mono);
             effects.push(Effect::Send { peer: key, message: Message::Have { heights: heights.to_vec() } });
         }
     }
@@ -135,7 +140,7 @@ impl Spreader<'_> {
             let lacks = !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
             let class = if is_pushed { Class::Routine } else { class };
             (peer.greeted && is_told && Some(*key) != source.peer() && lacks)
-                .then(|| now.mono.plus(announce_ms(class, peer.path.cost())))
+                .then(|| announcement_due(now, class, peer))
         });
     }
 
@@ -159,18 +164,19 @@ impl Spreader<'_> {
             self.peers.announce(&[log], |key, peer| {
                 let is_reached = givers.iter().any(|giver| giver != key && topology.linked(giver, key));
                 let is_told = !peer.outgoing.is_told_by_others || !is_reached;
-                (peer.greeted && peer.heights.of(&log) < height && is_told)
-                    .then(|| now.mono.plus(announce_ms(class, peer.path.cost())))
+                (peer.greeted && peer.heights.of(&log) < height && is_told).then(|| announcement_due(now, class, peer))
             });
         }
     }
 }
 
-/// How long the announcement of an entry may be collected with others, in milliseconds.
-fn announce_ms(class: Class, cost: Cost) -> u64 {
-    match (class.is_urgent(), cost) {
-        (true, _) => ANNOUNCE_URGENT_MS,
-        (false, Cost::Metered) => ANNOUNCE_METERED_MS,
-        (false, _) => ANNOUNCE_MS,
-    }
+/// Until when the announcement of an entry may be collected with others.
+fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
+    let (collect_ms, gap_ms) = match (class.is_urgent(), peer.path.cost()) {
+        (true, _) => (ANNOUNCE_URGENT_MS, ANNOUNCE_URGENT_GAP_MS),
+        (false, Cost::Metered) => (ANNOUNCE_METERED_MS, ANNOUNCE_GAP_MS),
+        (false, _) => (ANNOUNCE_MS, ANNOUNCE_GAP_MS),
+    };
+    let rested = peer.outgoing.announced_at.map_or(now.mono, |last| last.plus(gap_ms));
+    now.mono.plus(collect_ms).max(rested)
 }

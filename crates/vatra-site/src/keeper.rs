@@ -21,6 +21,8 @@ use crate::state::{Command, SiteState};
 
 /// Time between looks at the group.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The same while this node leads a site that has no other.
+const LOOK_ALONE_EVERY: Duration = Duration::from_secs(1);
 /// Time between questions to all siblings how they stand, once this node is in a group.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// Time that a node gives siblings that it does not know yet to show up, before it founds a group alone.
@@ -172,7 +174,15 @@ impl Keeper {
             }
             let siblings = self.shared.host.siblings();
             watch.follow_links(&siblings);
-            if siblings.is_empty() && now.elapsed() < LOOK_EVERY {
+            let leads_alone = siblings.is_empty()
+                && metrics.current_leader == Some(watch.member.id)
+                && metrics.membership_config.nodes().count() == 1
+                && self.shared.agreed.read(|state| state.founded.is_some());
+            // Without others there are neither heartbeats nor elections to be timed.
+            watch.member.raft.runtime_config().tick(!leads_alone);
+            if leads_alone {
+                ticks.reset_after(LOOK_ALONE_EVERY);
+            } else if siblings.is_empty() && now.elapsed() < LOOK_EVERY {
                 // The start of a site's only node waits for its group.
                 ticks.reset_after(LOOK_EVERY / 20);
             }

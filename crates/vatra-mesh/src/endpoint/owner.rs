@@ -205,7 +205,7 @@ impl Owner {
     /// Looks whether the peers are still heard.
     fn look_at_all(&mut self, now: Instant) {
         let after = now.saturating_duration_since(std::mem::replace(&mut self.looked_at, now));
-        let mut silent = Vec::new();
+        let (mut silent, mut has_asked) = (Vec::new(), false);
         for (id, held) in &mut self.held {
             // Packets themselves are counted before it is known whose they are.
             let (heard, present) = (held.connection.stats().frame_rx, held.connection.rtt());
@@ -213,9 +213,16 @@ impl Owner {
             held.link.set_rtt(present);
             match held.silence.look(after, packets, held.connection.min_rtt(), present) {
                 Look::Wait => {}
-                // Where it finds no room, something else is on its way.
-                Look::Ask => drop(held.connection.send_datagram(Bytes::from_static(&[0]))),
+                Look::Ask => {
+                    ask_for_sign(&held.connection);
+                    has_asked = true;
+                }
                 Look::Silent(silence) => silent.push((*id, silence)),
+            }
+        }
+        for held in self.held.values_mut() {
+            if has_asked && held.silence.asks_along() {
+                ask_for_sign(&held.connection);
             }
         }
         for (id, silence) in silent {
@@ -399,4 +406,9 @@ impl Owner {
         self.dialer.disconnected(Instant::now(), held.link.node, held.healthy);
         Some(held)
     }
+}
+
+/// Sends a datagram, which the peer acknowledges. Where it finds no room, something else is on its way.
+fn ask_for_sign(connection: &Connection) {
+    drop(connection.send_datagram(Bytes::from_static(&[0])));
 }

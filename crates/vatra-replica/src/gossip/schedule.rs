@@ -21,7 +21,7 @@ use crate::peer::{METERED_MS, Peers};
 const BEACON_MS: (u64, u64) = (100, 3_000);
 /// Bytes a second that a node should hear of beacons while links everywhere keep changing.
 const BEACON_BYTES_PER_S: u64 = 64 * 1024;
-/// Least time between beacons when nothing changes, in milliseconds; over metered links only.
+/// Least time between beacons when nothing changes, in milliseconds; over a metered link.
 const REFRESH_MS: u64 = 60_000;
 const REFRESH_METERED_MS: u64 = 600_000;
 /// Bytes a second that a node should hear of beacons when nothing changes.
@@ -57,6 +57,8 @@ pub(crate) struct BeaconSchedule {
     beacon_due: MonoMs,
     last_beacon: Option<MonoMs>,
     last_complete: Option<MonoMs>,
+    /// When a beacon last went over metered links too; `None` if something has changed since.
+    last_over_metered: Option<MonoMs>,
     pulse_due: MonoMs,
     last_pulse: MonoMs,
     /// The links that the last beacon told, with round trip and cost: what others compute trees from.
@@ -84,6 +86,7 @@ impl BeaconSchedule {
     /// Links changed, or a new incarnation is durable: a beacon is due as soon as one may be sent.
     pub(crate) fn beacon_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now);
+        self.last_over_metered = None;
     }
 
     /// The node can be reached elsewhere.
@@ -98,6 +101,12 @@ impl BeaconSchedule {
     /// The round trip of a link has clearly changed.
     pub(crate) fn round_trip_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now.plus(ROUND_TRIP_NEWS_MS));
+        self.last_over_metered = None;
+    }
+
+    /// Another charter is in force: the next beacon is no mere repetition.
+    pub(crate) fn charter_changed(&mut self) {
+        self.last_over_metered = None;
     }
 
     /// A link as the last beacon told it.
@@ -234,9 +243,16 @@ impl Gossiper<'_> {
             let frontier = self.logs.frontier();
             self.gossip.schedule.told_heights = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
         }
-        self.gossip.schedule.beacon = Some(beacon);
+        let schedule = &mut self.gossip.schedule;
+        schedule.beacon = Some(beacon);
+        // The cost is the link's: a node that has fast links too does not repeat itself over a thin one at their pace.
+        let is_repeat = schedule.last_over_metered.is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
+        if !is_repeat {
+            schedule.last_over_metered = Some(now.mono);
+        }
         let me = self.identity.key();
-        for peer in self.peers.iter().map(|(key, _)| *key).collect::<Vec<_>>() {
+        let told = self.peers.iter().filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
+        for peer in told.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.peers.pass_on(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
             if self.peers.get(&peer).and_then(|peer| peer.outgoing.show_at()).is_some_and(|at| at <= now.mono) {
                 self.show(now, peer, effects);

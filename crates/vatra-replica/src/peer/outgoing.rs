@@ -16,6 +16,8 @@ pub(crate) struct Outgoing {
     pub(crate) is_told_by_others: bool,
     announce: BTreeSet<LogId>,
     announce_at: Option<MonoMs>,
+    /// When it was last sent an announcement.
+    pub(crate) announced_at: Option<MonoMs>,
     /// Nodes whose beacons, and whose pulses, are to be passed on.
     pub(crate) beacons: BTreeSet<NodeKey>,
     pub(crate) pulses: BTreeSet<NodeKey>,

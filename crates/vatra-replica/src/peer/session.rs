@@ -262,6 +262,7 @@ impl Replica {
         self.fetch.paces.retain(|member| named.iter().any(|named| named.code == *member));
         self.apply_charter_to_logs();
         self.writes.stage_charter(bytes);
+        self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
         // Before links end to those that it no longer admits: they may not have it yet.
         let lacks = |key: &NodeKey| Some(*key) != peer || merged.is_news_there;

@@ -66,6 +66,38 @@ fn of_what_is_fetched_only_the_urgent_is_pushed_on() {
 }
 
 #[test]
+fn a_stream_of_alerts_is_announced_four_times_a_second_and_the_first_at_once() {
+    let (mut node, mut writer) = between();
+    let log = writer.replica.own_log();
+    writer.publish(Class::Flash, 50);
+    // 3 is not on the map: it is pushed nothing, and told everything.
+    node.greet(3, &Frontier::default());
+    let mut told_at_ms = Vec::new();
+    for seq in 0..=50 {
+        let pushed = writer.sent(&node, 1, None, &[(log, seq)]);
+        let mut effects = node.act([pushed]);
+        effects.extend(node.run_for(20));
+        told_at_ms.extend(told_heights(&effects).contains(&key(3)).then_some((seq + 1) * 20));
+    }
+    assert_eq!(told_at_ms, [60, 300, 560, 800]);
+    assert!(told_heights(&node.run_for(250)).contains(&key(3)), "the last ones are told too");
+}
+
+#[test]
+fn a_node_with_fast_links_repeats_its_beacon_over_a_thin_one_seldom() {
+    let mut node = Node::new(0);
+    node.greet(1, &Frontier::default());
+    node.act([Input::LinkUp { peer: key(2), cost: Cost::Metered }]);
+    node.greet_linked(2, &Frontier::default());
+    node.run_for(90_000);
+    let sent_to =
+        |effects: &[Effect]| [1, 2].map(|to| beacons(effects).iter().filter(|(peer, _)| *peer == key(to)).count());
+    assert_eq!(sent_to(&node.run_for(1_200_000)), [20, 2]);
+    node.greet(3, &Frontier::default());
+    assert_eq!(sent_to(&node.run_for(59_000)), [1, 1], "a new link is news for both");
+}
+
+#[test]
 fn nobody_is_pushed_what_it_says_that_it_holds() {
     let (mut node, mut writer) = between();
     let log = writer.replica.own_log();
