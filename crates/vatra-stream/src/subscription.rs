@@ -6,13 +6,14 @@ mod unheard;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::pending;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use vatra_model::{LogId, Position, WallMs};
 use vatra_store::ReadError;
 
@@ -137,6 +138,8 @@ pub struct Subscription {
     /// When the last item was given; a reader that is not slow asks for the next at once.
     given_at: Option<Instant>,
     checkpoint_at: Instant,
+    /// Ends at that time. It is kept from wait to wait: a thousand subscribers would set a thousand timers for each event.
+    checkpoint_timer: Option<Pin<Box<Sleep>>>,
     /// What the reader heard of items, if it wants to hear of each once.
     items: Option<ToldItems>,
     /// Whether what is held may end alerts that stand for others.
@@ -178,6 +181,7 @@ impl Subscription {
             given_at: None,
             // The first item is a checkpoint, so that a reader has a cursor before anything happens.
             checkpoint_at: Instant::now(),
+            checkpoint_timer: None,
             items: None,
             looks_for_others: false,
             lost,
@@ -315,6 +319,7 @@ impl Subscription {
         };
         if !matches!(item, Item::Event(_)) {
             self.checkpoint_at = now + self.shared.config.checkpoint_every;
+            self.checkpoint_timer = None;
         }
         self.given_at = Some(now);
         Ok(Some(item))
@@ -341,9 +346,11 @@ impl Subscription {
             }
             RingRead::Events(..) | RingRead::TooOld => self.read_store().await,
             RingRead::UpToDate => {
+                let checkpoint = self.checkpoint_timer.get_or_insert_with(|| Box::pin(sleep_until(self.checkpoint_at)));
                 tokio::select! {
+                    biased;
                     () = self.wake.notified() => {}
-                    () = sleep_until(self.checkpoint_at) => {}
+                    () = checkpoint => {}
                     () = changed(self.node_changes.as_mut()) => {}
                 }
                 let passed_to = self.shared.window().sleepers.remove(self.number);
