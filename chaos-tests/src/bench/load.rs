@@ -1,6 +1,6 @@
 //! Throughput: many alerts through the bulk routes of all nodes at once, until all hold all.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
@@ -16,8 +16,13 @@ const HELD_SECONDS_MAX: u64 = 300;
 /// With fewer alerts a tenth of them is too few requests to tell a rate.
 const TENTHS_FROM_ALERTS: u64 = 500_000;
 
-/// When a request was answered, and how many alerts it had.
-type Answer = (Instant, usize);
+/// A request that was answered.
+#[derive(Clone, Copy)]
+struct Answer {
+    sent: Instant,
+    took: Duration,
+    alerts: usize,
+}
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
     let shares = shares(alerts, lab.len() as u64);
@@ -57,22 +62,23 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
         (Figure::Disk, disk as f64 / per),
     ];
     if alerts >= TENTHS_FROM_ALERTS {
-        figures.push((Figure::LastTenth, last_tenth_over_first(begin, answers.concat())));
+        figures.push((Figure::LastTenth, last_tenth_over_first(begin, &answers.concat())));
     }
     figures.extend(wire_figures(Figure::Wire, Figure::WireInterface, wire, per));
     Ok(figures)
 }
 
-/// The rate at which the last tenth of all alerts was acknowledged, over that of the first.
-fn last_tenth_over_first(begin: Instant, mut answers: Vec<Answer>) -> f64 {
-    answers.sort();
-    let tenth = answers.len() / 10;
-    let rate = |from: Instant, answers: &[Answer]| {
-        let took = answers.last().map_or(f64::NAN, |(at, _)| at.duration_since(from).as_secs_f64());
-        answers.iter().map(|(_, alerts)| alerts).sum::<usize>() as f64 / took
+/// The rate at which the last tenth of all alerts was acknowledged, over that of the first. The alerts of a request count
+/// evenly from when it was sent until it was answered.
+fn last_tenth_over_first(begin: Instant, answers: &[Answer]) -> f64 {
+    let done_by = |ms: u32| -> f64 {
+        let at = begin + Duration::from_millis(ms.into());
+        let share = |answer: &Answer| at.saturating_duration_since(answer.sent).div_duration_f64(answer.took).min(1.0);
+        answers.iter().map(|answer| share(answer) * answer.alerts as f64).sum()
     };
-    let (before, last) = answers.split_at(answers.len() - tenth);
-    rate(before.last().map_or(begin, |(at, _)| *at), last) / rate(begin, &answers[..tenth])
+    let all = answers.iter().map(|answer| answer.alerts).sum::<usize>() as f64;
+    let ms_until = |alerts: f64| (0..).find(|ms| done_by(*ms) >= alerts).map_or(f64::NAN, f64::from);
+    ms_until(0.1 * all) / (ms_until(all) - ms_until(0.9 * all))
 }
 
 /// Splits alert numbers into one range for each node.
@@ -95,19 +101,36 @@ fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<Answer>> 
     let mut answered = Vec::new();
     for lines in requests {
         let sent = lines.iter().filter(|byte| **byte == b'\n').count();
+        let begin = Instant::now();
         let answers = client.bulk(lines)?;
         ensure!(answers.len() == sent, "{sent} lines sent, {} answered", answers.len());
         if let Some(refused) = answers.iter().find(|answer| !answer["id"].is_string()) {
             anyhow::bail!("bulk refused a line: {refused}");
         }
-        answered.push((Instant::now(), sent));
+        answered.push(Answer { sent: begin, took: begin.elapsed(), alerts: sent });
     }
     Ok(answered)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::shares;
+    use super::*;
+
+    #[test]
+    fn an_even_rate_is_even_and_one_that_halves_is_a_half() {
+        let begin = Instant::now();
+        // Three senders in step, as they are; the second half of their requests may take longer.
+        let ratio = |later_ms: u64| {
+            let (mut sent, mut answers) = (begin, Vec::new());
+            for turn in 0..34 {
+                let took = Duration::from_millis(if turn < 17 { 100 } else { later_ms });
+                answers.extend([Answer { sent, took, alerts: 5_000 }; 3]);
+                sent += took;
+            }
+            (last_tenth_over_first(begin, &answers) * 100.0).round()
+        };
+        assert_eq!([ratio(100), ratio(200)], [100.0, 50.0]);
+    }
 
     #[test]
     fn every_number_has_one_node() {

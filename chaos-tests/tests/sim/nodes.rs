@@ -240,7 +240,7 @@ fn hostile_lines_cost_time_only() {
     for seed in seeds(600, 4) {
         let mut world = World::new(Setup { shape: Shape::HOSTILE, ..Setup::new(seed, 4) });
         world.run_for(1_000);
-        world.work_for(60, 60);
+        world.work_for(180, 60);
         world.converge(30_000);
         for fault in ["burst_losses", "corrupt_packets", "corrupt_frames", "reordered", "duplicates"] {
             assert!(bit(&world, fault) > 0, "seed {seed}: {fault} never bit, {:?}", world.bites());

@@ -77,10 +77,11 @@ fn announcements_grow_with_the_mesh_and_not_with_its_square() {
         let (world, _) = busy_mesh(402, nodes, Topology::Full, false, 60);
         let per_node = world.tally.control_bytes / nodes as u64;
         println!("{nodes} nodes: {per_node} control bytes a node in 3 s of 20 alerts a second");
-        per_node
+        (world.tally.messages_of("have") as f64 / nodes as f64, per_node)
     };
-    let (small, large) = (control(8), control(24));
-    assert!(large <= 4 * small, "three times the nodes: {small} and {large} bytes");
+    let ((small, _), (large, bytes)) = (control(8), control(24));
+    assert!(large <= 2.0 * small, "three times the nodes: {small} and {large} announcements of each");
+    assert!(bytes <= 23_000, "with their pulses, each of 24 nodes sent {bytes} bytes");
 }
 
 fn holds(world: &World, node: usize, log: LogId, seq: u64) -> bool {

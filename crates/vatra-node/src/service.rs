@@ -55,7 +55,7 @@ use crate::threads::drill::Drills;
 use crate::threads::driver::{DriverHandle, Item};
 use crate::threads::mailbox::{Source, Urgency, Weight};
 
-/// Operations of local callers with the driver at a time; further callers wait their turn.
+/// Operations of local callers with the driver at a time, of imports and of others each; further callers wait their turn.
 const OPS_WAITING_MAX: usize = 8_192;
 
 /// The node's side of the API.
@@ -78,6 +78,8 @@ struct Inner {
     config: watch::Receiver<Arc<NodeConfig>>,
     reloads: mpsc::Sender<ReloadReply>,
     room: Semaphore,
+    /// Apart from that, so that no alert waits for an import to make room.
+    import_room: Semaphore,
     /// How far named subscriptions have come.
     places: Places,
     /// The generation in which each was last opened here.
@@ -121,6 +123,7 @@ impl NodeService {
             site: config.site.clone(),
             member: config.member,
             room: Semaphore::new(OPS_WAITING_MAX),
+            import_room: Semaphore::new(OPS_WAITING_MAX),
             places: Places::default(),
             opened: Mutex::default(),
             store_id: node.store_id,
@@ -141,12 +144,13 @@ impl NodeService {
         let count = ops.len();
         let changes: usize = ops.iter().map(LocalOp::change_count).sum();
         let places = u32::try_from(changes.clamp(1, OPS_WAITING_MAX)).expect("clamped to a small number");
-        let Ok(_room) = self.inner.room.acquire_many(places).await else {
+        let room = if source == Source::IMPORTS { &self.inner.import_room } else { &self.inner.room };
+        let Ok(_room) = room.acquire_many(places).await else {
             return vec![Err(stopping()); count];
         };
         if count > 1 {
             // For all that is under way: an alert that gets its number later costs a second change.
-            self.inner.shared.serials.stock_up(OPS_WAITING_MAX - self.inner.room.available_permits()).await;
+            self.inner.shared.serials.stock_up(OPS_WAITING_MAX - room.available_permits()).await;
         }
         if let Err(refusal) = self.inner.shared.disk.check() {
             return vec![Err(refusal); count];

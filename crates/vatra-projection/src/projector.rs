@@ -342,8 +342,7 @@ impl Projector {
         let header = *checked.header();
         let hash = checked.hash();
         let origin = self.views.origins.get(&header.log).context("an accepted entry's log is described")?;
-        // What was just signed here is gone after a crash, so it cannot cause a second one.
-        let held = if round.batch.is_just_signed { None } else { self.begin_entry(round, &origin, hash) };
+        let held = self.begin_entry(round, &origin, hash);
         let bytes = pack_entry(&mut self.packer, checked.entry());
         round.bytes += bytes.len();
         let is_stray = round.batch.strays.contains(&hash);
@@ -375,7 +374,10 @@ impl Projector {
         if origin.node != round.me && self.quarantine.is_origin_held(&origin.node) {
             return Some(Reason::OriginHeld);
         }
-        self.crash_marker.begin(hash);
+        // What was just signed here is gone after a crash, so it cannot cause a second one.
+        if !round.batch.is_just_signed {
+            self.crash_marker.begin(hash);
+        }
         None
     }
 

@@ -189,7 +189,7 @@ pub struct Batch {
     pub id: u64,
     /// New entries, in the order in which they were accepted.
     pub entries: Vec<Arc<CheckedEntry>>,
-    /// This node has just signed all of them: unless the batch is stored, they never come again.
+    /// There are some, and this node has just signed them all: unless the batch is stored, they never come again.
     pub is_just_signed: bool,
     /// Those of them that are kept beside their log, under [`vatra_model::fork::stray_log`].
     pub strays: BTreeSet<EntryHash>,

@@ -22,10 +22,10 @@ pub(crate) use beyond_gap::{EntriesBeyondGaps, SentUpTo};
 const ANNOUNCE_MS: u64 = 250;
 const ANNOUNCE_METERED_MS: u64 = 2_000;
 const ANNOUNCE_URGENT_MS: u64 = 50;
-/// Least time between two announcements to a peer, in milliseconds; for urgent entries. While alerts keep coming, each would
+/// Least time between two announcements to a peer, in milliseconds; for flash entries. While alerts keep coming, each would
 /// otherwise cost three announcements beside its one push.
 const ANNOUNCE_GAP_MS: u64 = 1_000;
-const ANNOUNCE_URGENT_GAP_MS: u64 = 250;
+const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
 /// Heights that one announcement names at most.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
@@ -172,11 +172,12 @@ impl Spreader<'_> {
 
 /// Until when the announcement of an entry may be collected with others.
 fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
-    let (collect_ms, gap_ms) = match (class.is_urgent(), peer.path.cost()) {
-        (true, _) => (ANNOUNCE_URGENT_MS, ANNOUNCE_URGENT_GAP_MS),
-        (false, Cost::Metered) => (ANNOUNCE_METERED_MS, ANNOUNCE_GAP_MS),
-        (false, _) => (ANNOUNCE_MS, ANNOUNCE_GAP_MS),
+    let collect_ms = match (class.is_urgent(), peer.path.cost()) {
+        (true, _) => ANNOUNCE_URGENT_MS,
+        (false, Cost::Metered) => ANNOUNCE_METERED_MS,
+        (false, _) => ANNOUNCE_MS,
     };
+    let gap_ms = if class == Class::Flash { ANNOUNCE_FLASH_GAP_MS } else { ANNOUNCE_GAP_MS };
     let rested = peer.outgoing.announced_at.map_or(now.mono, |last| last.plus(gap_ms));
     now.mono.plus(collect_ms).max(rested)
 }

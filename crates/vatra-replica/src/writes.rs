@@ -158,7 +158,7 @@ impl Replica {
         let (strays, mended) = (placed(Placement::Beside).collect(), placed(Placement::Again).collect());
         let identity = &self.identity;
         let incarnation = writes.incarnation.take().map(|why| (identity.incarnation(), identity.opened(), why));
-        let is_just_signed = staged.iter().all(|staged| staged.source == EntrySource::Local);
+        let is_just_signed = !staged.is_empty() && staged.iter().all(|staged| staged.source == EntrySource::Local);
         let (source, entries) =
             staged.into_iter().map(|staged| (staged.source, self.logs.stripped(staged.entry))).unzip();
         writes.last_batch += 1;

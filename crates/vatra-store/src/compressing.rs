@@ -1,14 +1,14 @@
 //! Entries are compressed on their way into the engine, not on their way into the journal before it.
 //!
 //! Compressing one small entry with cold caches takes longer than signing it. Below the journal nobody waits for it, and the
-//! entries of a second share the warm dictionary. Readers get either form, and unpack both.
+//! entries of some seconds share the warm dictionary. Readers get either form, and unpack both.
 
 use std::sync::{Mutex, PoisonError};
 
 use vatra_model::pack::Packer;
 
 use crate::damage::unseal;
-use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Health};
+use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Health, OpRef};
 use crate::recent::put;
 use crate::space::Space;
 
@@ -28,16 +28,17 @@ impl<E> CompressingEngine<E> {
         CompressingEngine { below, compress, packer: Mutex::default() }
     }
 
-    /// The batch with its entries compressed; `None` if none of them gains.
-    fn compressed(&self, batch: &Batch) -> Option<Batch> {
+    /// The batch with its entries compressed.
+    fn compressed(&self, batch: &Batch) -> Batch {
         let mut packer = self.packer.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut compressed = None;
-        for op in batch.sorted().into_iter().filter(|op| op.space == Space::Entries) {
+        let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
+        for OpRef { space, key, value } in batch.sorted() {
             // A damaged row must not get a checksum that fits it.
-            let whole = op.value.and_then(|stored| unseal(op.space, op.key, stored).ok());
-            if let Some(shorter) = whole.and_then(|entry| (self.compress)(&mut packer, entry)) {
-                // Of two puts of a row the later one counts.
-                put(compressed.get_or_insert_with(|| batch.clone()), op.space, op.key, &shorter);
+            let entry = value.filter(|_| space == Space::Entries).and_then(|stored| unseal(space, key, stored).ok());
+            match (entry.and_then(|entry| (self.compress)(&mut packer, entry)), value) {
+                (Some(shorter), _) => put(&mut compressed, space, key, &shorter),
+                (None, Some(stored)) => compressed.put(space, key, stored),
+                (None, None) => compressed.delete(space, key),
             }
         }
         compressed
@@ -46,7 +47,7 @@ impl<E> CompressingEngine<E> {
 
 impl<E: Engine> Engine for CompressingEngine<E> {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.below.commit(self.compressed(batch).as_ref().unwrap_or(batch))
+        self.below.commit(&self.compressed(batch))
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {

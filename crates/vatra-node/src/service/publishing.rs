@@ -27,7 +27,12 @@ impl NodeService {
         let audited = Audited::begin(self, caller, &ops);
         // Groups take turns with the entries of others. If they went first, a node that imports would drop what is pushed to it
         // meanwhile, and fetch and check all of that again.
-        let answers = self.call(ops, Terms::cleared_for(caller.clearance()), (Urgency::Bulk, Source::IMPORTS)).await;
+        let queue = match ops.as_slice() {
+            // Such as a submission that somebody has just released.
+            [only] if only.is_urgent() => (Urgency::Urgent, Source::OURS),
+            _ => (Urgency::Bulk, Source::IMPORTS),
+        };
+        let answers = self.call(ops, Terms::cleared_for(caller.clearance()), queue).await;
         audited.end(&answers);
         let mut answers = answers.into_iter();
         let answer =

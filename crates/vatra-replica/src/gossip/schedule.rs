@@ -57,7 +57,7 @@ pub(crate) struct BeaconSchedule {
     beacon_due: MonoMs,
     last_beacon: Option<MonoMs>,
     last_complete: Option<MonoMs>,
-    /// When a beacon last went over metered links too; `None` if something has changed since.
+    /// When a complete beacon last went over metered links too; `None` if something has changed since.
     last_over_metered: Option<MonoMs>,
     pulse_due: MonoMs,
     last_pulse: MonoMs,
@@ -247,7 +247,7 @@ impl Gossiper<'_> {
         schedule.beacon = Some(beacon);
         // The cost is the link's: a node that has fast links too does not repeat itself over a thin one at their pace.
         let is_repeat = schedule.last_over_metered.is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
-        if !is_repeat {
+        if complete && !is_repeat {
             schedule.last_over_metered = Some(now.mono);
         }
         let me = self.identity.key();

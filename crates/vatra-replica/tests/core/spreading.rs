@@ -66,12 +66,14 @@ fn of_what_is_fetched_only_the_urgent_is_pushed_on() {
 }
 
 #[test]
-fn a_stream_of_alerts_is_announced_four_times_a_second_and_the_first_at_once() {
-    let (mut node, mut writer) = between();
+fn a_stream_of_flash_alerts_is_announced_four_times_a_second_and_the_first_at_once() {
+    let (mut node, mut writer) = (Node::new(0), Node::new(9));
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 50);
-    // 3 is not on the map: it is pushed nothing, and told everything.
-    node.greet(3, &Frontier::default());
+    // The writer is not on the map, so it has no tree: 3 is pushed nothing, and told everything.
+    for peer in [1, 3] {
+        node.greet(peer, &Frontier::default());
+    }
     let mut told_at_ms = Vec::new();
     for seq in 0..=50 {
         let pushed = writer.sent(&node, 1, None, &[(log, seq)]);
@@ -93,8 +95,9 @@ fn a_node_with_fast_links_repeats_its_beacon_over_a_thin_one_seldom() {
     let sent_to =
         |effects: &[Effect]| [1, 2].map(|to| beacons(effects).iter().filter(|(peer, _)| *peer == key(to)).count());
     assert_eq!(sent_to(&node.run_for(1_200_000)), [20, 2]);
-    node.greet(3, &Frontier::default());
-    assert_eq!(sent_to(&node.run_for(59_000)), [1, 1], "a new link is news for both");
+    let mut effects = node.greet(3, &Frontier::default());
+    effects.extend(node.run_for(59_000));
+    assert_eq!(sent_to(&effects), [1, 1], "a new link is news for both");
 }
 
 #[test]

@@ -34,8 +34,9 @@ const NAMES: [&str; 2] = ["journal-a", "journal-b"];
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 /// Bytes in a file at which the engine takes it in at once.
 const GATHERED_BYTES: u64 = JOURNAL_BYTES / 4;
-/// Time that commits are gathered before the engine takes them in.
-const GATHER_FOR: Duration = if cfg!(test) { Duration::from_millis(3) } else { Duration::from_secs(1) };
+/// Time that commits are gathered before the engine takes them in. That costs three flushes, and an alert that comes just then
+/// shares the disk with them.
+const GATHER_FOR: Duration = if cfg!(test) { Duration::from_millis(3) } else { Duration::from_secs(5) };
 
 /// An engine with a journal before it.
 pub(crate) struct JournaledEngine {

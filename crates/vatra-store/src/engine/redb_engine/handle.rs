@@ -41,7 +41,7 @@ pub(super) struct Handle {
     pub(super) generation: u64,
     /// Each snapshot holds a clone.
     pub(super) readers: Arc<()>,
-    /// What snapshots read until the next commit. With a journal before the engine that is a second away, and opening the
+    /// What snapshots read until the next commit. With a journal before the engine that is seconds away, and opening the
     /// tables anew for each alert takes longer than reading them.
     reading: Mutex<Option<Arc<Reading>>>,
 }
