@@ -295,7 +295,8 @@ impl Replica {
     }
 
     /// The heights that a node has told, in its beacons and over a link. Empty for a node that was not heard since
-    /// this one started.
+    /// this one started. A log of which it seems to hold another chain is left out until the fork is found: what it holds
+    /// there may be other entries than ours, and pruning their places would lose them.
     #[must_use]
     pub fn heights_of(&self, node: &NodeKey) -> BTreeMap<LogId, u64> {
         let mut heights = self.gossip.beacons().get(node).map(|heard| heard.heights.clone()).unwrap_or_default();
@@ -303,6 +304,7 @@ impl Replica {
             let height = heights.entry(*log).or_insert(0);
             *height = (*height).max(*known);
         }
+        heights.retain(|log, _| !self.forks.is_bisecting_with(*log, *node));
         heights
     }
 

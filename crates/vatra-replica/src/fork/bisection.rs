@@ -43,6 +43,11 @@ impl Forks {
         bisections_of(&self.bisections, *log).next().is_some()
     }
 
+    /// The same with one peer.
+    pub(crate) fn is_bisecting_with(&self, log: LogId, peer: NodeKey) -> bool {
+        self.bisections.contains_key(&(log, peer))
+    }
+
     /// The peers whose header at a place of a log is to be compared with ours.
     pub(super) fn compared_with(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
         let at_place = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;

@@ -279,3 +279,18 @@ fn a_peer_that_missed_a_fork_at_the_beginning_is_shown_the_proof() {
     effects.extend(node.act([message(2, Message::Frontier(FrontierDigest { complete: true, heads }))]));
     assert_eq!(proofs(&effects), [key(2)]);
 }
+
+/// Pruning goes by what others hold, and names places: on the word of a peer with another chain it would drop that chain.
+#[test]
+fn a_peer_with_another_chain_of_the_same_height_does_not_count_as_holding_ours() {
+    let mut node = Node::new(0);
+    let log = node.replica.own_log();
+    node.publish(Class::Routine, 2);
+    let ours = node.replica.head(&log);
+    for (peer, head) in [(1, ours.head), (2, GARBAGE)] {
+        node.greet(peer, &Frontier::default());
+        let heads = vec![(log, ours.height, head)];
+        node.act([message(peer, Message::Frontier(FrontierDigest { complete: true, heads }))]);
+    }
+    assert_eq!([1, 2].map(|peer| node.replica.heights_of(&key(peer)).get(&log).copied()), [Some(3), None]);
+}
