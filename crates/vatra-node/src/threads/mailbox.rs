@@ -87,6 +87,8 @@ struct Queue<T> {
     sources: BTreeMap<Source, Waiting<T>>,
     /// Sources of which something waits; the first is next.
     turns: VecDeque<Source>,
+    /// Imports have left their last turn to others.
+    have_imports_yielded: bool,
     items: usize,
     bytes: usize,
 }
@@ -98,7 +100,7 @@ struct Waiting<T> {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Queue { sources: BTreeMap::new(), turns: VecDeque::new(), items: 0, bytes: 0 }
+        Queue { sources: BTreeMap::new(), turns: VecDeque::new(), have_imports_yielded: false, items: 0, bytes: 0 }
     }
 }
 
@@ -115,6 +117,11 @@ impl<T> Queue<T> {
     }
 
     fn pop(&mut self) -> Option<(Weight, T)> {
+        // Imports take every other turn. Their callers wait, while pushes keep coming and would have to be dropped.
+        if self.turns.front() == Some(&Source::IMPORTS) {
+            self.have_imports_yielded = !self.have_imports_yielded;
+            self.turns.rotate_left(usize::from(self.have_imports_yielded));
+        }
         let source = self.turns.pop_front()?;
         let waiting = self.sources.get_mut(&source)?;
         let (weight, item) = waiting.items.pop_front()?;
@@ -336,8 +343,8 @@ mod tests {
         assert_eq!(taken.take_while(Result::is_ok).count(), IMPORT_ITEMS_MAX);
         assert!(mailbox.post(Urgency::Local, Weight::SMALL, "single"));
         let mut items = Vec::new();
-        assert!(mailbox.receive(soon(), 5, &mut items));
-        assert_eq!(items, ["single", "fetched", "imported", "fetched", "imported"]);
+        assert!(mailbox.receive(soon(), 7, &mut items));
+        assert_eq!(items, ["single", "fetched", "fetched", "imported", "fetched", "fetched", "imported"]);
     }
 
     #[test]
