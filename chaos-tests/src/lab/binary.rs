@@ -38,7 +38,7 @@ fn profile_dir(program: &Path) -> Option<&Path> {
 
 /// Whether the binary was built for speed, as far as its place tells.
 pub fn is_release(binary: &Path) -> bool {
-    binary.parent().is_some_and(|dir| dir.ends_with("release"))
+    binary.parent().is_some_and(|dir| dir.ends_with("release") || dir.ends_with("dist"))
 }
 
 #[cfg(test)]
