@@ -45,7 +45,9 @@ fn an_erased_alert_leaves_views_streams_and_files_and_no_backup_brings_it_back()
     lab.node_mut(PL).stop()?;
     let (backup, stored) = (lab.dir().join("backup"), last_entry(&lab.node(PL).dir().join("store"))?);
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
-    assert!(files_hold(lab.node(LT).dir(), &stored));
+    // The journal has the entry as it is, the engine compresses it later: both forms must go.
+    let forms = [b"Home address of the dispatcher".as_slice(), &stored];
+    lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_hold(lab.node(LT).dir(), form))))?;
     lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
 
     lab.cli(LT).run(["erase", &id, "--reason", "not ours"])?.expect_code(1)?;
@@ -65,7 +67,7 @@ fn an_erased_alert_leaves_views_streams_and_files_and_no_backup_brings_it_back()
     for node in [UA, LT, PL] {
         lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("the store was compacted")))?;
         lab.node_mut(node).kill()?;
-        assert!(!files_hold(lab.node(node).dir(), &stored));
+        assert!(!forms.iter().any(|form| files_hold(lab.node(node).dir(), form)));
         vatra(&lab, node, "fsck")?;
     }
 
