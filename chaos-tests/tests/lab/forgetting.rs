@@ -33,6 +33,8 @@ fn last_entry(store: &Path) -> Result<Vec<u8>> {
     let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
     let row = store.reader().snapshot()?.stream_before(None, 1)?.rows[0];
     let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
+    let shorter = vatra_projection::packing::compress_entry(&mut vatra_model::pack::Packer::default(), &bytes);
+    anyhow::ensure!(shorter.is_none(), "the node has left the entry uncompressed");
     Ok(bytes[bytes.len() - 32..].to_vec())
 }
 
