@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Lab, Plan};
-use chaos_tests::sim::forgetful::Mesh;
+use chaos_tests::sim::erasure_mesh::Mesh;
 use serde_json::{Value, json};
 use vatra_model::charter::Retention;
 use vatra_model::{WallMs, codec};
@@ -12,7 +12,7 @@ use vatra_model::{WallMs, codec};
 const DAY_MS: u64 = 86_400_000;
 
 fn alert(number: u64, severity: &str, expires: Option<WallMs>) -> Value {
-    let body = hex::encode(chaos_tests::sim::chance::bytes(number, "body")).repeat(4);
+    let body = hex::encode(chaos_tests::sim::rng::bytes(number, "body")).repeat(4);
     json!({"kind": "outage", "title": format!("Substation {number} tripped"), "body": body, "severity": severity,
         "sectors": ["energy"], "tlp": "green", "expires": expires})
 }

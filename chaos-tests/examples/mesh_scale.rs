@@ -3,8 +3,8 @@
 
 use std::time::Instant;
 
+use chaos_tests::sim::link_delays::Spans;
 use chaos_tests::sim::signatures::Fidelity;
-use chaos_tests::sim::spans::Spans;
 use chaos_tests::sim::{Setup, Shape, Topology, World};
 use vatra_model::Class;
 use vatra_replica::Cost;

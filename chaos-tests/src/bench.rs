@@ -3,17 +3,17 @@
 //! Each scenario has a file and a lab of its own; `figure` names the figures and their targets.
 
 mod callers;
+mod concurrency;
 mod console;
-mod crowds;
 mod figure;
 mod heal;
+mod host;
 mod latency;
-mod load;
-mod machine;
 mod members;
 mod outputs;
 mod report;
 mod restart;
+mod throughput;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -92,7 +92,7 @@ pub fn run(order: &Order) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let parent = order.dir.clone().unwrap_or_else(std::env::temp_dir);
     ensure!(parent.is_dir(), "--dir {}: no such folder", parent.display());
-    let machine = machine::Machine::look(&parent)?;
+    let machine = host::Machine::look(&parent)?;
     println!("{machine}");
     let mut values = Values::new();
     for run in 1..=order.runs {
@@ -126,12 +126,12 @@ impl Bench<'_> {
             figures.extend(self.in_a_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Publishers) {
-            println!("publishers: one client, then {}, without a pause", crowds::PUBLISHERS);
-            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| crowds::measure_publishers(lab, self.corpus))?);
+            println!("publishers: one client, then {}, without a pause", concurrency::PUBLISHERS);
+            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| concurrency::measure_publishers(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Subscribers) {
-            println!("subscribers: {} at one node", crowds::SUBSCRIBERS);
-            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| crowds::measure_subscribers(lab, self.corpus))?);
+            println!("subscribers: {} at one node", concurrency::SUBSCRIBERS);
+            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| concurrency::measure_subscribers(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Members) {
             println!("members: {} nodes, idle and at {} alerts a second", ALL_MEMBERS.len(), members::PACE.per_second);
@@ -161,7 +161,7 @@ impl Bench<'_> {
     }
 
     fn load_and_restart(&self, lab: &mut Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
-        let mut figures = load::measure(lab, self.corpus, self.order.alerts)?;
+        let mut figures = throughput::measure(lab, self.corpus, self.order.alerts)?;
         if !self.order.scenario.includes(Scenario::Throughput) {
             figures.clear();
         }

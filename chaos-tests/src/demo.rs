@@ -5,7 +5,7 @@
 
 mod feed;
 mod screen;
-mod verdict;
+mod summary;
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::feed::{Fed, Feed};
 use self::screen::Screen;
-use self::verdict::Verdict;
+use self::summary::Verdict;
 use crate::corpus::{Corpus, extracts_dir};
 use crate::lab::{Lab, Plan, text, wire};
 

@@ -5,7 +5,7 @@
 
 pub mod format;
 pub mod library;
-pub mod lines;
+pub mod network;
 pub mod trace;
 
 pub mod plan;

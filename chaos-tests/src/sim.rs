@@ -7,27 +7,27 @@
 
 pub mod world;
 
-pub mod chance;
-pub mod delays;
 pub mod disk;
+pub mod erasure_mesh;
 pub mod federation;
-pub mod forgetful;
 pub mod hostile;
+pub mod injected_bugs;
+pub mod latencies;
+pub mod link_delays;
 pub mod network;
 pub mod node;
-pub mod planted;
-pub mod records;
+pub mod oracle;
+pub mod rng;
 pub mod signatures;
 pub mod sizes;
-pub mod spans;
 pub mod workload;
 
-mod readings;
+mod changes;
 
 pub mod checks;
-pub mod kept;
+pub mod event_log;
+pub mod monitor;
 pub mod tally;
-pub mod watch;
 
 pub use federation::Federation;
 pub use network::Shape;

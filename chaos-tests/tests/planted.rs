@@ -3,11 +3,11 @@
 //!
 //! `cargo nextest run --offline -p chaos-tests --features planted --test planted`
 
-use chaos_tests::sim::chance::Chance;
 use chaos_tests::sim::checks::{code_of, l3_no_storm, r4_traffic};
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::hostile::Act;
-use chaos_tests::sim::planted::Bug;
+use chaos_tests::sim::injected_bugs::Bug;
+use chaos_tests::sim::rng::Chance;
 use chaos_tests::sim::{Fidelity, Setup, Shape, World};
 use vatra_model::charter::Revocation;
 use vatra_model::{Class, Seq};

@@ -54,7 +54,7 @@ pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyho
 
 /// Sector and severity that one sink alone wants.
 fn addressee(sink: u64) -> (&'static str, &'static str) {
-    use vatra_model::schema::words::{Sector, Severity};
+    use vatra_model::schema::enums::{Sector, Severity};
     (Sector::ALL[sink as usize / 5].as_str(), Severity::ALL[sink as usize % 5].as_str())
 }
 

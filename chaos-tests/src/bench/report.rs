@@ -8,7 +8,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
 use super::figure::Target;
-use super::machine::Machine;
+use super::host::Machine;
 use super::{Order, Values};
 
 /// Prints every figure beside its targets.

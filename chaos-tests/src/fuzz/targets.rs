@@ -16,7 +16,7 @@ use vatra_model::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, FRAME_INFLATED_BYTES_MAX,
 };
 use vatra_model::pack::Packer;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{Beacon, Message, SignedBeacon};
 use vatra_model::{ChangeId, Entry, EntryHeader, Hlc, Public, Realm, SectionId, codec};
 use vatra_record::{Applied, AuthoredChange, Record};

@@ -14,8 +14,8 @@ use anyhow::Context;
 use super::lock;
 use crate::scenario::format::line::{LineChange, Rate};
 use crate::scenario::format::quantity::Share;
-use crate::scenario::lines::{Direction, Network};
-use crate::sim::chance::Chance;
+use crate::scenario::network::{Direction, Network};
+use crate::sim::rng::Chance;
 
 /// How often a waiting thread looks whether the network is still there.
 const LOOK: Duration = Duration::from_millis(200);

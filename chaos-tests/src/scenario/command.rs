@@ -1,11 +1,11 @@
 //! The verbs of the command line that are about scenarios.
 
+mod chaos;
 mod compare;
-mod either;
-mod many;
-mod one;
+mod describe;
 mod out;
-mod words;
+mod run;
+mod seeds;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use crate::scenario::simulated;
 use crate::scenario::verdict::HARNESS_EXIT_CODE;
 
-pub use self::either::Chaos;
+pub use self::chaos::Chaos;
 
 /// What the simulator does.
 #[derive(Debug, Subcommand)]
@@ -73,7 +73,7 @@ pub struct Run {
 #[derive(Debug, Args)]
 pub struct Seeds {
     /// Seeds from A up to but not including B, as in Rust.
-    #[arg(value_name = "A..B", value_parser = many::range)]
+    #[arg(value_name = "A..B", value_parser = seeds::range)]
     pub seeds: std::ops::Range<u64>,
     /// The scenario; without, each seed draws its own mesh, lines, work and faults.
     #[arg(long, value_name = "FILE")]
@@ -194,15 +194,15 @@ pub struct Explain {
 #[must_use]
 pub fn execute(verb: Verb) -> ExitCode {
     let done = match verb {
-        Verb::Run(order) => one::run(&order),
-        Verb::Seeds(order) => many::seeds(&order),
-        Verb::Swarm(order) => many::swarm(&order),
-        Verb::Replay(order) => one::replay(&order),
-        Verb::Shrink(order) => one::shrink(&order),
+        Verb::Run(order) => run::run(&order),
+        Verb::Seeds(order) => seeds::seeds(&order),
+        Verb::Swarm(order) => seeds::swarm(&order),
+        Verb::Replay(order) => run::replay(&order),
+        Verb::Shrink(order) => run::shrink(&order),
         Verb::Diff(order) => compare::diff(&order),
         Verb::Why(order) => compare::why(&order),
-        Verb::List(order) => words::list(&order),
-        Verb::Explain(order) => words::explain(&order),
+        Verb::List(order) => describe::list(&order),
+        Verb::Explain(order) => describe::explain(&order),
     };
     exit_code(done)
 }
@@ -210,7 +210,7 @@ pub fn execute(verb: Verb) -> ExitCode {
 /// The same of what serves both backends.
 #[must_use]
 pub fn execute_chaos(command: Chaos) -> ExitCode {
-    exit_code(either::execute(command))
+    exit_code(chaos::execute(command))
 }
 
 fn exit_code(done: anyhow::Result<u8>) -> ExitCode {

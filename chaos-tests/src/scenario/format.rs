@@ -5,15 +5,15 @@
 pub mod error;
 pub mod quantity;
 
-pub mod choice;
 pub mod compare;
 pub mod line;
 pub mod mesh;
+pub mod selector;
 pub mod step;
 pub mod text;
 pub mod verbs;
 
-mod sense;
+mod validate;
 
 use std::fmt;
 
@@ -22,12 +22,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::scenario::format::choice::{Links, Nodes};
 use crate::scenario::format::compare::Comparison;
 use crate::scenario::format::error::{FileError, Keys, line_at, read};
 use crate::scenario::format::line::LineChange;
 use crate::scenario::format::mesh::{Mesh, Workload};
 use crate::scenario::format::quantity::{Between, Share, Span};
+use crate::scenario::format::selector::{Links, Nodes};
 use crate::scenario::format::step::Step;
 use crate::scenario::format::text::{Count, in_order};
 

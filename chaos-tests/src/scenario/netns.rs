@@ -4,16 +4,16 @@
 //! A run is a second process of this program, in new namespaces for networks, mounts and processes. Whatever it makes is in
 //! them, so the kernel removes it however the run ends. It only writes a [`history`]; [`judge()`] makes the verdict of that.
 
-mod able;
+mod checker;
 mod clients;
 mod director;
 mod disk;
 mod federation;
 pub mod history;
-mod judge;
 mod machine;
 mod run;
 mod steps;
+mod support;
 mod system;
 
 use std::fs::{self, File};
@@ -27,9 +27,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use indicatif::ProgressBar;
 
-pub use self::able::{Injector, check};
+pub use self::checker::{CHECKED, judge};
 pub use self::director::inside;
-pub use self::judge::{CHECKED, judge};
+pub use self::support::{Injector, check};
 use super::batch::Order;
 
 /// What the second process is told.

@@ -4,15 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::scenario::format::choice::{Links, Nodes};
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::mesh::Topology;
 use crate::scenario::format::quantity::{Between, Offset, Share, Span};
+use crate::scenario::format::selector::{Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::verbs::{Action, Open};
 use crate::scenario::format::{Core, Scenario};
 use crate::scenario::swarm;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 /// Things that happen in one run.
 pub const OCCURRENCES_MAX: usize = 20_000;

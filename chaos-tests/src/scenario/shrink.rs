@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::scenario::format::choice::Nodes;
 use crate::scenario::format::mesh::Topology;
 use crate::scenario::format::quantity::{Between, Pace, Share, Span};
+use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::verbs::{Action, Open};
 use crate::scenario::format::{Core, Scenario};

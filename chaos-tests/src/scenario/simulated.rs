@@ -1,17 +1,17 @@
 //! The simulator as a backend of scenarios.
 
-mod able;
-mod ailing;
-mod calm;
 mod charter;
 mod counters;
-mod perform;
+mod deadlines;
+mod node_faults;
 mod phases;
 mod setup;
-mod stage;
+mod simulation;
+mod steady_state;
+mod steps;
+mod support;
 mod untested;
-mod watch;
-mod work;
+mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -22,13 +22,13 @@ use crate::scenario::simulated::phases::Agreed;
 use crate::scenario::timings::Timings;
 use crate::scenario::verdict::{Bite, Outcome, Verdict, Violation};
 use crate::sim::checks;
-use crate::sim::kept::Kept;
+use crate::sim::event_log::Kept;
 
-pub(crate) use able::counters as check_counters;
-pub use able::{PROCESSES, REFUSED, check};
-pub use calm::Traffic;
 pub use counters::{COUNTERS, NODE_COUNTERS};
-pub use stage::Stage;
+pub use simulation::Stage;
+pub use steady_state::Traffic;
+pub(crate) use support::counters as check_counters;
+pub use support::{PROCESSES, REFUSED, check};
 
 /// What no run in the simulator shows.
 const NOT_SHOWN: [&str; 5] = [

@@ -1,16 +1,16 @@
 //! Faults by chance: what `[swarm]` draws from, and whole scenarios made from nothing but a seed.
 
-use crate::scenario::format::choice::{Groups, Label, Links, Nodes};
 use crate::scenario::format::line::{LineChange, Profile};
 use crate::scenario::format::mesh::{Mesh, SizeLaw, Topology, Workload};
 use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
+use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::text::Count;
 use crate::scenario::format::verbs::{Action, DiskFault, Rows, Unsynced};
 use crate::scenario::format::{Backend, Core, Expect, SCHEMA, Scenario, Swarm, SwarmKind};
 use crate::scenario::plan::{draw, share_of};
-use crate::sim::chance::Chance;
 use crate::sim::hostile::Act;
+use crate::sim::rng::Chance;
 
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;

@@ -1,7 +1,7 @@
 //! Invariants, one in each file, named by their codes. Those of a step or a second are checked while a world runs;
 //! [`all`] checks what needs a look at everything, whenever it is asked.
 
-pub mod told;
+pub mod p2_durability;
 
 pub mod s11_revocation;
 pub mod s12_clocks;
@@ -25,10 +25,10 @@ pub mod r2_disk;
 pub mod r3_queues;
 pub mod r4_traffic;
 
-pub mod o1_damage;
+pub mod o1_corruption;
 pub mod o4_no_panic;
 
-mod held;
+mod stored;
 
 use crate::sim::world::World;
 

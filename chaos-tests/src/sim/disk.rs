@@ -4,8 +4,8 @@
 //! what was durable before. So a batch is never believed in part, and of several that were not synced the first ones
 //! may be there.
 
+pub(crate) mod corruption;
 mod crash;
-pub(crate) mod damage;
 
 pub use crash::{Keep, Lost};
 

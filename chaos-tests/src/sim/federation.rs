@@ -5,7 +5,7 @@ use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Own
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
 
-use crate::sim::chance;
+use crate::sim::rng;
 
 /// A federation with one node for each member.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Federation {
 
     /// A member replaces its sealing key; gives the new secret.
     pub fn rekey(&mut self, site: usize) -> [u8; 32] {
-        let secret = chance::bytes(self.seed, &hex::encode(self.charter.state_hash()));
+        let secret = rng::bytes(self.seed, &hex::encode(self.charter.state_hash()));
         let root = root(&self.name, self.seed, site);
         self.charter.rekey(code(site), public_key(&secret), &root, WallMs(0)).expect("the member's root signs");
         secret
@@ -110,7 +110,7 @@ impl Federation {
 }
 
 fn root(name: &str, seed: u64, index: usize) -> Secret {
-    Secret::from_seed(&chance::bytes(seed, &format!("{name} root {index}")))
+    Secret::from_seed(&rng::bytes(seed, &format!("{name} root {index}")))
 }
 
 impl Site {
@@ -122,7 +122,7 @@ impl Site {
 }
 
 fn sealing_secret(name: &str, seed: u64, index: usize) -> [u8; 32] {
-    chance::bytes(seed, &format!("{name} sealing {index}"))
+    rng::bytes(seed, &format!("{name} sealing {index}"))
 }
 
 fn code(index: usize) -> MemberCode {
@@ -149,7 +149,7 @@ fn signed(name: &str, seed: u64, members: usize, epoch: CharterEpoch) -> SignedE
 }
 
 fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
-    let secret = chance::bytes(seed, &format!("{name} node {index}"));
+    let secret = rng::bytes(seed, &format!("{name} node {index}"));
     let key = Secret::from_seed(&secret).node_key();
     let certificate = NodeCertificate {
         member: code(index),

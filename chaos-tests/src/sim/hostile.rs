@@ -3,8 +3,8 @@
 //! An [`Act`] either makes something of its own now and then, or rewrites or swallows what its replica says. What
 //! its key signs goes into the ledger like everything signed; the honest nodes must cope.
 
-mod craft;
-mod lies;
+mod entries;
+mod messages;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use vatra_model::wire::{EntriesFrame, Message, SignedBeacon, WireSlot};
 use vatra_model::{CheckedEntry, LogId, Secret};
 
-use crate::sim::chance::Chance;
 use crate::sim::checks::l2_convergence;
+use crate::sim::rng::Chance;
 use crate::sim::world::{Event, World};
 
 /// Time between two acts, from and to, in microseconds.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vatra_model::wire::Message;
 
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 /// Lanes of a connection: control and one for each class.
 pub const LANES: usize = 5;

@@ -16,14 +16,14 @@ use vatra_replica::{Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
 use vatra_stream::StoreId;
 
-use crate::sim::chance::{self, Chance};
-use crate::sim::checks::told::BeforeHello;
+use crate::sim::changes;
+use crate::sim::checks::p2_durability::BeforeHello;
 use crate::sim::disk::{Disk, IncarnationRow};
 use crate::sim::federation::Site;
+use crate::sim::injected_bugs::Bug;
 use crate::sim::network::LANES;
-use crate::sim::planted::Bug;
-use crate::sim::readings;
-use crate::sim::records::Views;
+use crate::sim::oracle::Views;
+use crate::sim::rng::{self, Chance};
 use crate::sim::world::{Event, Setup};
 
 /// What the simulated wall clocks show at the start of a run.
@@ -163,7 +163,7 @@ impl Node {
         if setup.is_planted(Bug::StampsGoBack) {
             forget_stamps(&mut store);
         }
-        let mut config = core_config(&self.site, certificates, chance::bytes(seed, &format!("{name} core")));
+        let mut config = core_config(&self.site, certificates, rng::bytes(seed, &format!("{name} core")));
         config.secret = config.secret.with_scheme(setup.scheme());
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
@@ -268,7 +268,7 @@ impl Node {
         if let Some((member, origin)) = disk.origin(&header.log)
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
-            readings::read(entry, member, origin).iter().for_each(|reading| self.views.apply(reading));
+            changes::read(entry, member, origin).iter().for_each(|reading| self.views.apply(reading));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::sim::kept::Kept;
+use crate::sim::event_log::Kept;
 
 /// What is counted.
 #[derive(Clone, Debug, Default)]

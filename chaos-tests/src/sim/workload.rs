@@ -1,14 +1,14 @@
 //! What people at a node do: new alerts of all classes, edits of alerts that they see, answers to others'.
 
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft, SetPatch};
-use vatra_model::schema::alert_parts::Indicator;
-use vatra_model::schema::words::{AlertKind, Sector, Severity, Tlp};
+use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::view::View;
 use vatra_model::{Class, MemberCode, RecordId};
 use vatra_node::core::local::LocalOp;
 
-use crate::sim::chance::Chance;
-use crate::sim::records::Views;
+use crate::sim::oracle::Views;
+use crate::sim::rng::Chance;
 
 /// A new alert of this class.
 #[must_use]

@@ -1,14 +1,14 @@
 //! The world: nodes, links and the queue of what happens next.
 
+pub(crate) mod connections;
 mod control;
-mod cuts;
+mod corruption;
+pub(crate) mod driver;
 mod faults;
-pub(crate) mod lines;
 mod links;
-pub(crate) mod perform;
+mod partitions;
 mod queue;
 mod receive;
-mod rot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,16 +17,16 @@ use vatra_model::{EntryHash, LogId, NodeKey};
 use vatra_node::core::CoreInput;
 use vatra_replica::{Cost, Event as Note, Input};
 
-use crate::sim::chance::Chance;
-use crate::sim::delays::Delays;
 use crate::sim::federation::{Federation, Site};
 use crate::sim::hostile::Hostile;
+use crate::sim::injected_bugs::Bug;
+use crate::sim::latencies::Delays;
+use crate::sim::monitor::Watch;
 use crate::sim::network::{Flying, Shape};
 use crate::sim::node::Node;
-use crate::sim::planted::Bug;
+use crate::sim::rng::Chance;
 use crate::sim::signatures::Fidelity;
 use crate::sim::tally::{History, Tally};
-use crate::sim::watch::Watch;
 use crate::sim::world::links::{Link, Links};
 use crate::sim::world::queue::Queue;
 

@@ -5,7 +5,7 @@ use chaos_tests::lab::{Lab, Plan, Start, Topology};
 use serde_json::json;
 use ureq::http::Method;
 
-use crate::forgetting::{alert, vatra};
+use crate::erasure::{alert, vatra};
 
 const UA: usize = 0;
 const PL: usize = 1;

@@ -1,15 +1,14 @@
 //! Real nodes as separate processes: what their users and their faults do to them.
 
+mod automerge_boundary;
 mod bad_input;
-mod boundary;
 mod chaos;
 mod clients;
 mod clocks;
-mod cuts;
+mod erasure;
 mod exercises;
 mod failing_disk;
 mod flood;
-mod forgetting;
 mod forks;
 mod founding;
 mod full_disk;
@@ -19,6 +18,7 @@ mod joining;
 mod large_events;
 mod meshes;
 mod outputs;
+mod partitions;
 mod poison;
 mod relays;
 mod reload;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, Plan, Topology, Wan};
-use chaos_tests::scenario::lines::{Direction, Network};
+use chaos_tests::scenario::network::{Direction, Network};
 
-use crate::cuts::{check_everywhere, publish};
+use crate::partitions::{check_everywhere, publish};
 
 const SECONDS_MAX: u64 = 30;
 /// Both ends of a `wan` link know within 3 seconds that it is dead; the rest is for a busy machine.

@@ -12,7 +12,7 @@ use ureq::http::Method;
 use vatra_bundle::{BundleReader, Part, ReadLimits};
 use vatra_model::pack::Packer;
 use vatra_model::{Position, Seq};
-use vatra_projection::packing::unpack_entry;
+use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::views::DocumentRow;
 use vatra_store::{OpenOptions, PageLimits, Store};
 

@@ -49,11 +49,11 @@ fn what_is_told_too_early_is_seen() {
     let log = world.nodes[0].replica().expect("it runs").own_log();
     let height = world.nodes[0].disk.durable().height(&log);
     let have = |height| Message::Have { heights: vec![(log, height)] };
-    assert_eq!(checks::told::in_message(&world.nodes[0], &have(height)), None);
-    assert!(checks::told::in_message(&world.nodes[0], &have(height + 1)).is_some());
+    assert_eq!(checks::p2_durability::in_message(&world.nodes[0], &have(height)), None);
+    assert!(checks::p2_durability::in_message(&world.nodes[0], &have(height + 1)).is_some());
     let fresh = World::new(Setup::new(2, 1));
     let entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
-    assert!(checks::told::in_entries(&fresh.nodes[0], &entries).is_some());
+    assert!(checks::p2_durability::in_entries(&fresh.nodes[0], &entries).is_some());
 }
 
 #[test]

@@ -2,17 +2,17 @@
 
 mod catch_up;
 mod checks;
+mod erasure;
 mod faults;
-mod forgetting;
 mod forks;
 mod hostile;
 mod library;
 mod meshes;
 mod nodes;
 mod parts;
+mod push_tree;
 mod scenarios;
 mod sealing;
-mod spread;
 mod thin;
 mod trust;
 mod verdicts;

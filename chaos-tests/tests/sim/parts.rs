@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chaos_tests::sim::chance::Chance;
+use chaos_tests::sim::rng::Chance;
 use chaos_tests::sim::{Setup, World, seeds, workload};
 use vatra_model::charter::Revocation;
 use vatra_model::{Class, RecordId, Seq};

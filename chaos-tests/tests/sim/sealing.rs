@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chaos_tests::sim::chance::Chance;
 use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
+use chaos_tests::sim::rng::Chance;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
 use vatra_model::change::{LogOpen, LogSealing};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
-use vatra_model::schema::words::{AlertKind, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::view::View;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{

@@ -1,6 +1,6 @@
 //! Simulated catch-up over the thinnest links, before liars, and of urgent entries past a backlog on every hop.
 
-use chaos_tests::sim::chance;
+use chaos_tests::sim::rng;
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::wire::{Hello, Message, PROTOCOL_VERSION};
 use vatra_model::{Class, LogId, MonoMs};
@@ -52,7 +52,7 @@ fn a_flash_overtakes_a_hundred_megabytes_on_every_hop() {
         for number in 0..1_600_u64 {
             // Bytes that do not compress.
             let change: Vec<u8> =
-                (0..2_000_u64).flat_map(|part| chance::bytes(seed ^ (number << 20) ^ part, "bulk")).collect();
+                (0..2_000_u64).flat_map(|part| rng::bytes(seed ^ (number << 20) ^ part, "bulk")).collect();
             let publication =
                 Input::Publish { readers: None, token: (1 << 40) | number, class: Class::Bulk, changes: vec![change] };
             world.feed(0, publication);

@@ -316,7 +316,7 @@ fn duplicates_and_disorder_are_harmless() {
         // The entries of the one world come to the other in any order, one by one, some of them twice.
         let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
         entries.extend(entries.clone().into_iter().step_by(3));
-        let mut chance = chaos_tests::sim::chance::Chance::new(seed, "disorder");
+        let mut chance = chaos_tests::sim::rng::Chance::new(seed, "disorder");
         chance.shuffle(&mut entries);
         let descriptors: Vec<_> =
             world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();

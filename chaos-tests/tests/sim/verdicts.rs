@@ -1,9 +1,9 @@
 //! What verdicts rest on: faults that really happened and that the steps made, and invariants that something tried.
 
 use chaos_tests::scenario::format::Scenario;
-use chaos_tests::scenario::format::choice::Nodes;
 use chaos_tests::scenario::format::mesh::Topology;
 use chaos_tests::scenario::format::quantity::Share;
+use chaos_tests::scenario::format::selector::Nodes;
 use chaos_tests::scenario::format::verbs::Action;
 use chaos_tests::scenario::library::LIBRARY;
 use chaos_tests::scenario::plan::Plan;

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft, json};
-use vatra_model::schema::texts::Line;
+use vatra_model::schema::string_schemas::Line;
 use vatra_model::view::with_field;
 use vatra_model::{RecordId, RecordKind};
 use vatra_stream::FILTER_KEYS;
@@ -15,10 +15,10 @@ use vatra_stream::FILTER_KEYS;
 use crate::api::{Api, Call, json_response, to_json_response};
 use crate::audiences::refuse_patch;
 use crate::auth::Caller;
+use crate::error::{Refusal, RefusalKind};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_PIECE_BYTES, REASON_CHARS_MAX};
 use crate::pages::{self, Piece, ReadPiece};
 use crate::problem::Problem;
-use crate::refusal::{Refusal, RefusalKind};
 use crate::service::{
     Closing, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, Known, ListQuery, NewAlert, Page, Receipt, Service,
     ViewJson, idempotent_nonce,

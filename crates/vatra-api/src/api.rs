@@ -20,21 +20,21 @@ use futures::future::{BoxFuture, ready};
 use http_body_util::BodyExt as _;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_stream::Hub;
 
 use crate::audit::Audited;
 use crate::auth::{Authenticator, Caller, Rate, Role, Token};
+use crate::cors::Origins;
 use crate::health::LatestReadiness;
 use crate::limits::{BULK_LARGE_GROUPS_IN_FLIGHT, SMALL_ANSWER_BYTES};
 use crate::login::Logins;
 use crate::metrics::ApiMetrics;
-use crate::origins::Origins;
+use crate::pool::{Pool, Share};
 use crate::problem::Problem;
 use crate::routes::{Access, Operation, Pace, ROUTES, Route, TREES};
 use crate::server::Connection;
 use crate::service::Service;
-use crate::shares::{Pool, Share};
 use crate::{
     Steering, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, erasures, exercises, feeds,
     health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,

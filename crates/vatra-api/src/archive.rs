@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vatra_formats::export::{History, Publication, Publisher, RECORD_PREFIX_BYTES};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Summary, View};
 use vatra_model::{RecordId, RecordKind, WallMs};
 

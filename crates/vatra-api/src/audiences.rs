@@ -6,16 +6,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::draft::{DraftError, json};
 use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::schema::texts::{Line, Token};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::string_schemas::{Line, Token};
 use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode};
 
 use crate::alerts::{check_reason, if_match};
 use crate::api::{Call, to_json_response};
 use crate::audit::with_detail;
+use crate::error::{Refusal, RefusalKind};
 use crate::problem::Problem;
-use crate::refusal::{Refusal, RefusalKind};
 use crate::service::{Receipt, Service};
 
 /// Who would be able to read an alert. Nothing was written.

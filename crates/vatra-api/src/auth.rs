@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConditionallySelectable, ConstantTimeEq};
 use tokio::sync::watch;
 use vatra_model::MemberCode;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use crate::problem::Problem;
 

@@ -12,9 +12,9 @@ use vatra_model::draft::json;
 
 use crate::api::Call;
 use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
+use crate::pool::Share;
 use crate::problem::Problem;
 use crate::service::Service;
-use crate::shares::Share;
 
 impl<S: Service> Call<S> {
     /// The whole body, which must be JSON. An absent body is refused.

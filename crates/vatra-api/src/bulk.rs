@@ -4,8 +4,8 @@
 //! caller to take answers: a caller that sends everything before it reads gets everything afterwards. What bounds
 //! memory instead is the number of lines of a request and the bytes of answers that wait.
 
-mod answers;
 mod lines;
+mod results;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use serde::Serialize;
 use vatra_model::draft::AlertDraft;
 use vatra_model::{MemberCode, RecordId};
 
-use self::answers::{AnswerSender, answer_queue};
 use self::lines::{Line, Splitter};
+use self::results::{AnswerSender, answer_queue};
 use crate::alerts::idempotency_key;
 use crate::api::{Api, Call};
 use crate::auth::Caller;

@@ -21,9 +21,9 @@ use vatra_model::{MemberCode, NodeKey, WallMs};
 use crate::api::{Api, Call};
 use crate::auth::Caller;
 use crate::body::{refuse_declared_length, refuse_encoding, require_type};
+use crate::error::{Refusal, RefusalKind};
 use crate::limits::BUNDLE_PIECES_WAITING;
 use crate::problem::Problem;
-use crate::refusal::{Refusal, RefusalKind};
 use crate::service::Service;
 
 /// Media type of a bundle.

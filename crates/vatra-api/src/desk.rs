@@ -7,8 +7,8 @@ use axum::response::Response;
 use futures::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Serialize;
-use vatra_model::schema::contact_parts::Phone;
-use vatra_model::schema::words::{Assessment, Severity, Tlp};
+use vatra_model::schema::contact_elements::Phone;
+use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::api::{Api, Call, to_json_response};

@@ -5,7 +5,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::draft::json;
-use vatra_model::schema::texts::Line;
+use vatra_model::schema::string_schemas::Line;
 use vatra_model::{MemberCode, RecordId, WallMs};
 
 use crate::alerts::check_reason;

@@ -11,9 +11,9 @@ use vatra_model::draft::json;
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise, NAME_PATTERN};
 use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::schema::alert_parts::TimelineEntry;
-use vatra_model::schema::texts::Token;
-use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::string_schemas::Token;
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};
 

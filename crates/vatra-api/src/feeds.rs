@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, vcard};
-use vatra_model::schema::words::{AlertKind, ContactStatus, Tlp};
+use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use crate::api::Call;

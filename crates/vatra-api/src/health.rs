@@ -10,10 +10,10 @@ use axum::response::Response;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 
-use crate::answers::{StatusAnswer, StreamsStatus};
 use crate::api::{Api, Call, json_response, to_json_response};
 use crate::metrics::text::{self, Format};
 use crate::problem::Problem;
+use crate::responses::{StatusAnswer, StreamsStatus};
 use crate::service::{Readiness, Service};
 
 /// Longest time that a probe waits for the node.

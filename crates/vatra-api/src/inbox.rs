@@ -1,6 +1,6 @@
 //! What tools submit over TAXII: drafts that stay at this node until a person releases or rejects them.
 
-mod folder;
+mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 use vatra_formats::export::named_uuid;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, import};
 use vatra_model::draft::json;
-use vatra_model::schema::texts::Line;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::string_schemas::Line;
 use vatra_model::view::{AlertView, WallUs};
 use vatra_model::{RecordId, WallMs};
 use vatra_stream::Filter;
 
-pub(crate) use self::folder::Folder;
+pub(crate) use self::storage::Folder;
 use crate::api::{Call, to_json_response};
 use crate::archive::blocking;
 use crate::limits::PAGE_ITEMS_MAX;

@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use vatra_model::MemberCode;
 use vatra_model::schema::ID_CHARS_MAX;
-use vatra_model::schema::alert_parts::Indicator;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::schema::enums::Tlp;
 
 use crate::api::{Call, to_json_response};
 use crate::problem::Problem;

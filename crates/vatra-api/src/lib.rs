@@ -11,7 +11,6 @@ mod auth;
 mod server;
 
 mod alerts;
-mod answers;
 mod archive;
 mod audiences;
 mod audit;
@@ -32,15 +31,16 @@ mod links;
 mod login;
 mod logs;
 mod reload;
+mod responses;
 mod streams;
 mod subscriptions;
 mod taxii;
 
+mod cors;
 mod openapi;
-mod origins;
 
+mod error;
 mod members;
-mod refusal;
 mod service;
 mod status;
 
@@ -49,8 +49,8 @@ pub mod limits;
 mod metrics;
 mod pages;
 mod parameters;
+mod pool;
 mod problem;
-mod shares;
 
 pub use api::{Api, ApiConfig};
 pub use archive::{Archive, Listed, Published, Selection};
@@ -68,6 +68,7 @@ pub use desk::{
 };
 pub use doctor::{Diagnosis, Finding, Gravity, RunState};
 pub use erasures::{Erasure, ErasureReceipt};
+pub use error::{Refusal, RefusalKind};
 pub use exercises::{Control, ExerciseStatus};
 pub use indicators::{IndicatorCursor, Indicators, IndicatorsQuery, ParseIndicatorCursorError};
 pub use logs::{LogEntry, LogHead, LogsQuery};
@@ -78,7 +79,6 @@ pub use members::{
 pub use metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
 pub use problem::Problem;
-pub use refusal::{Refusal, RefusalKind};
 pub use reload::Reloaded;
 pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use vatra_model::MemberCode;
 use vatra_model::draft::json;
-use vatra_model::schema::texts::Line;
+use vatra_model::schema::string_schemas::Line;
 
 use crate::alerts::check_reason;
-use crate::answers::Healed;
 use crate::api::{Call, to_json_response};
 use crate::audit::with_detail;
 use crate::limits::{CUT_MEMBERS_MAX, CUT_SECONDS_MAX};
 use crate::problem::Problem;
+use crate::responses::Healed;
 use crate::service::{CutOrder, CutTarget, Service};
 
 /// A drill that cuts links.

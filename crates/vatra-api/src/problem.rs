@@ -15,7 +15,7 @@ use vatra_model::view::View;
 use vatra_stream::{CursorError, FilterError, SubscribeError};
 
 use crate::alerts::etag;
-use crate::refusal::{Refusal, RefusalKind};
+use crate::error::{Refusal, RefusalKind};
 
 /// Media type of a problem document.
 const PROBLEM_TYPE: &str = "application/problem+json";

@@ -1,7 +1,7 @@
 //! Accepting connections and speaking HTTP/1.1 on them, with a bound on everything a client may hold.
 
-mod guests;
-mod refusals;
+mod connections;
+mod head_errors;
 mod stall;
 mod tls;
 
@@ -23,9 +23,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub(crate) use self::guests::Connection;
-use self::guests::Guests;
-use self::refusals::Explained;
+pub(crate) use self::connections::Connection;
+use self::connections::Guests;
+use self::head_errors::Explained;
 use self::stall::StallGuard;
 pub use self::tls::{Tls, TlsFiles};
 use crate::api::Api;

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{
     ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, RecordPrefix, SectionId, Seq, Value, WallMs,
@@ -20,10 +20,10 @@ use crate::bundles::{BundleDownload, BundleIntake, BundleOrder, BundleProgress, 
 use crate::claims::{Claim, ClaimOrder, ClaimedAlert};
 use crate::desk::{CharterStatus, ConflictWriters, Duty, Identity, MeshStatus};
 use crate::doctor::Diagnosis;
+use crate::error::Refusal;
 use crate::indicators::{Indicators, IndicatorsQuery};
 use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
-use crate::refusal::Refusal;
 use crate::reload::Reloaded;
 use crate::status::Status;
 use crate::{Act, Archive, Erasure, ExerciseStatus, Subscriptions};

@@ -8,13 +8,13 @@ use futures::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_model::draft::json;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
 use vatra_sinks::{Failure, Sink, SinkConfig, SinkKind};
 use vatra_stream::{Cursor, Filter, Start};
 
-use crate::answers::CursorText;
 use crate::api::{Call, to_json_response};
+use crate::responses::CursorText;
 use crate::{Caller, Problem, Refusal, Role, Service};
 
 /// Bytes of a name.

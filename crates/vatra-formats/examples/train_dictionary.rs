@@ -19,7 +19,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use vatra_formats::{ImportDefaults, ImportedItem, detect, import};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, MemberCode};
 
 /// Bytes of the dictionary.

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use uuid::{Builder, Uuid};
-use vatra_model::schema::alert_parts::Indicator;
-use vatra_model::schema::words::{AlertStatus, Handling, Sector, Tlp};
+use vatra_model::schema::alert_elements::Indicator;
+use vatra_model::schema::enums::{AlertStatus, Handling, Sector, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
 

@@ -24,9 +24,9 @@
 //!   `[cut]` mark; whatever else is left out is counted in the body's last lines or in [`Importer::left_out`].
 //! - **Exercises** are refused: an import makes real alerts.
 
+mod builder;
 mod csaf;
 mod detect;
-mod finding;
 mod json;
 mod kev;
 mod label;
@@ -36,7 +36,7 @@ pub(crate) mod patterns;
 mod sectors;
 mod stix;
 mod text;
-mod times;
+mod timestamps;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,7 +44,7 @@ use std::fmt;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::{Sector, Tlp};
+use vatra_model::schema::enums::{Sector, Tlp};
 use vatra_model::{Class, MemberCode, WallMs};
 
 pub use detect::{DETECT_HEAD_BYTES, detect};

@@ -13,7 +13,7 @@ use crate::exercise::Exercise;
 use crate::ids::{MemberCode, Realm, digest16};
 use crate::limits::MEMBERS_MAX;
 use crate::schema::check::{self, Checked};
-use crate::schema::words::Tlp;
+use crate::schema::enums::Tlp;
 
 /// Names every member and observer of today; the record is sealed for them.
 pub const ALL: &str = "@all";

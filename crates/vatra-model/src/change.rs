@@ -4,18 +4,18 @@
 //! the bytes are hashed and kept as they came; nothing here is ever re-encoded by a receiver.
 //! `docs/protocol.md` describes every key.
 
+mod decode;
+mod encode;
 mod keys;
-mod read;
-mod write;
 
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
 use thiserror::Error;
 
+use decode::Parts;
+use encode::{encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
-use read::Parts;
-use write::{encode_create, encode_edit, encode_open};
 
 use crate::audience::Audience;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};

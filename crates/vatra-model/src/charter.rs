@@ -4,25 +4,25 @@
 //! full members of the epoch before it. Signatures are collected offline, in any order. Beside the epochs stand
 //! revocations that members signed alone, for nodes of their own ([`OwnRevocation`]).
 
-mod ended;
 mod epoch;
-mod merging;
-mod own;
+mod merge;
+mod own_revocation;
 mod rekey;
+mod revoked;
 
 use minicbor::Encoder;
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
-use self::own::Room;
+use self::own_revocation::Room;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
 use crate::ids::{LogId, MemberCode, NodeKey};
 
-pub use ended::LogEnd;
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
-pub use merging::Merged;
-pub use own::OwnRevocation;
+pub use merge::Merged;
+pub use own_revocation::OwnRevocation;
+pub use revoked::LogEnd;
 
 /// Longest encoded charter (all epochs) in bytes.
 pub const CHARTER_BYTES_MAX: usize = 1024 * 1024;
@@ -52,7 +52,7 @@ pub struct Charter {
     /// What members revoked alone and no epoch says yet, in order.
     own: Vec<OwnRevocation>,
     /// What all of these say of revoked keys, together.
-    ended: ended::Ended,
+    ended: revoked::Ended,
     /// Sealing keys that members named alone, in order.
     rekeys: Vec<rekey::Rekey>,
 }
@@ -130,7 +130,7 @@ impl Charter {
             return Err(CharterError::Chain { expected_after: 0, found: first.epoch.epoch });
         }
         check_votes(&first, &first.epoch)?;
-        let mut ended = ended::Ended::default();
+        let mut ended = revoked::Ended::default();
         ended.add(&first.epoch);
         Ok(Charter { epochs: vec![first], own: Vec::new(), ended, rekeys: Vec::new() })
     }
@@ -185,12 +185,16 @@ impl Charter {
     }
 
     fn room_for(&self, own: &OwnRevocation) -> Room {
-        if self.ended.covers(&own.revocation, Some(own.member)) { Room::NotNeeded } else { own::room(&self.own, own) }
+        if self.ended.covers(&own.revocation, Some(own.member)) {
+            Room::NotNeeded
+        } else {
+            own_revocation::room(&self.own, own)
+        }
     }
 
     fn add_own(&mut self, own: OwnRevocation) {
         self.ended.add_own(&own);
-        own::add(&mut self.own, own);
+        own_revocation::add(&mut self.own, own);
     }
 
     /// What members revoked alone and no epoch says yet.

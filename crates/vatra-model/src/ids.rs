@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 pub use self::prefix::{ParsePrefixError, RecordPrefix};
-use crate::schema::texts::inline_schema;
+use crate::schema::string_schemas::inline_schema;
 
 /// A text is not the identifier it should be. Nothing was changed; correct the text and try again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -24,8 +24,8 @@ pub mod schema;
 pub mod draft;
 pub mod view;
 
+pub mod erasure;
 pub mod exercise;
-pub mod forgetting;
 pub mod fork;
 pub mod frontier;
 pub mod wire;

@@ -4,12 +4,12 @@
 //! module, so what one node may publish every node of its version shows. Reading JSON is `draft`'s work and
 //! joining values `vatra-record`'s.
 
-pub mod alert_parts;
+pub mod alert_elements;
 pub mod check;
-pub mod contact_parts;
-pub mod response_parts;
-pub mod texts;
-pub mod words;
+pub mod contact_elements;
+pub mod enums;
+pub mod response_elements;
+pub mod string_schemas;
 
 use crate::change::{RecordKind, SectionId};
 

@@ -7,7 +7,7 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::schema::texts::inline_schema;
+use crate::schema::string_schemas::inline_schema;
 
 /// Unix milliseconds, UTC. Serialises as RFC 3339 with three fraction digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]

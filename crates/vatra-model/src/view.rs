@@ -27,7 +27,7 @@ use sha2::{Digest as _, Sha256};
 use crate::audience::Audience;
 use crate::change::RecordKind;
 use crate::ids::{ChangeId, MemberCode, RecordId};
-use crate::schema::texts::inline_schema;
+use crate::schema::string_schemas::inline_schema;
 use crate::time::WallMs;
 
 /// The view of a record. JSON has the variant's name in `record`, beside the fields.

@@ -20,9 +20,9 @@ use vatra_replica::Trust;
 pub(crate) use self::spool::SPARED_BYTES;
 use crate::config::NodeConfig;
 use crate::core::Holdings;
+use crate::runtime::clock::wall;
+use crate::runtime::driver::DriverHandle;
 use crate::service::stopping;
-use crate::threads::clock::wall;
-use crate::threads::driver::DriverHandle;
 
 /// Name of the file beside the store that holds a bundle while it is checked and applied.
 const SPOOL_FILE: &str = "bundle.spool";

@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use vatra_api::Tls;
-use vatra_mesh::DialAddress;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, NodeKey};
+use vatra_transport::DialAddress;
 
 pub use self::admission::NotAdmitted;
 pub use self::changes::Change;

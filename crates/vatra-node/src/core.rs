@@ -7,16 +7,16 @@
 mod backlog;
 pub mod boot;
 mod calls;
+mod commit;
 mod disk;
-mod erasing;
-mod following;
+mod erasure;
 mod imports;
 mod indicators;
 pub mod local;
 mod pruning;
-mod retelling;
+mod reemit;
 mod sealing;
-mod writing;
+mod upsert;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,10 +6,10 @@
 
 pub mod disk_wait;
 mod facts;
-mod here;
+mod local;
 pub mod mesh_metrics;
 pub mod metrics;
-mod others;
+mod peers;
 mod roster;
 mod sealing;
 mod sinks;
@@ -37,8 +37,8 @@ const SETTLING_MS: u64 = 15_000;
 /// Judges a node by its facts.
 pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut found = Findings::default();
-    here::judge(facts, &mut found);
-    others::judge(facts, &mut found);
+    local::judge(facts, &mut found);
+    peers::judge(facts, &mut found);
     roster::judge(facts, &mut found);
     sealing::judge(&facts.sealing, &mut found);
     sinks::judge(&facts.subscriptions, &mut found);

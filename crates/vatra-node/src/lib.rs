@@ -6,11 +6,11 @@ mod bundles;
 pub mod config;
 pub mod core;
 pub mod health;
+pub mod maintenance;
 mod run;
+mod runtime;
 mod service;
 mod site;
-mod threads;
-pub mod upkeep;
 
 #[cfg(test)]
 mod testing;
@@ -19,4 +19,4 @@ mod tests;
 
 pub use self::run::logging::LogFormat;
 pub use self::run::run;
-pub use self::threads::clock::wall;
+pub use self::runtime::clock::wall;

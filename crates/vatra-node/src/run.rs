@@ -4,7 +4,7 @@ mod api;
 pub(crate) mod logging;
 mod reload;
 mod repair;
-mod threads;
+mod supervisor;
 
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, RwLock};
@@ -19,10 +19,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api::Act;
-use vatra_mesh::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 use vatra_projection::crash_marker::{self};
 use vatra_projection::listing::Listing;
 use vatra_stream::StoreId;
+use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
 use self::logging::{LogControl, LogFormat};
 use crate::audit::AuditWriter;
@@ -31,24 +31,24 @@ use crate::core::NodeCore;
 use crate::core::boot::crash_marker_path;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
+use crate::runtime::address_book::Whereabouts;
+use crate::runtime::clock::Clock;
+use crate::runtime::drill::Drills;
+use crate::runtime::driver::{Driver, DriverHandle, Item};
+use crate::runtime::links::Links;
+use crate::runtime::mailbox::Mailbox;
+use crate::runtime::peer_policy::PeerPolicy;
+use crate::runtime::rate_limit::OriginRate;
+use crate::runtime::scrub::Scrub;
+use crate::runtime::serve_queue::ServeQueue;
 use crate::service::recent::Recent;
 use crate::site::{self, SerialNumbers, SiteHost};
-use crate::threads::clock::Clock;
-use crate::threads::drill::Drills;
-use crate::threads::driver::{Driver, DriverHandle, Item};
-use crate::threads::intake::OriginRate;
-use crate::threads::links::Links;
-use crate::threads::mailbox::Mailbox;
-use crate::threads::peer_policy::PeerPolicy;
-use crate::threads::scrub::Scrub;
-use crate::threads::serve_queue::ServeQueue;
-use crate::threads::whereabouts::Whereabouts;
 
 use self::api::ApiTask;
 use self::reload::Reloader;
 pub(crate) use self::reload::Reply as ReloadReply;
 use self::repair::Repairs;
-use self::threads::start_threads;
+use self::supervisor::start_threads;
 
 /// The driver must have done a round within this time, or the watchdog is not told that all is well.
 const PULSE_MAX: Duration = Duration::from_secs(20);
@@ -119,7 +119,7 @@ async fn serve(
         }
         started => Node { version, ..started? },
     };
-    crate::upkeep::remove_snapshots(&config);
+    crate::maintenance::remove_snapshots(&config);
     node.shared.serials.first_block().await;
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());
@@ -180,7 +180,7 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
         listen: config.mesh.listen,
         limits: MeshLimits { links_max: config.limits.links, ..MeshLimits::default() },
     };
-    vatra_mesh::start(mesh).await.context("the mesh address (node.toml, mesh.listen)")
+    vatra_transport::start(mesh).await.context("the mesh address (node.toml, mesh.listen)")
 }
 
 /// A started node.

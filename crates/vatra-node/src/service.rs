@@ -4,20 +4,20 @@ mod administration;
 mod archive;
 mod audiences;
 mod bundles;
-mod desk;
 mod doctor;
+mod duty_desk;
 mod indicators;
 pub(crate) mod lists;
 mod logs;
 mod members;
-mod publishing;
+mod publication;
 mod reach;
 pub(crate) mod recent;
-mod reports;
 mod roster;
 mod sinks;
 mod site;
 pub(crate) mod source;
+mod status;
 mod subscriptions;
 
 use std::collections::BTreeMap;
@@ -32,16 +32,16 @@ use vatra_api::{
     MeshStatus, NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Readiness,
     Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
 };
-use vatra_mesh::Mesh;
 use vatra_model::charter::CharterMember;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
-use vatra_model::schema::alert_parts::TimelineEntry;
-use vatra_model::schema::words::{AlertStatus, Tlp};
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 use vatra_site::{Command, Outcome};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 use vatra_stream::StoreId;
+use vatra_transport::Mesh;
 
 use self::audiences::check_clearance;
 use crate::bundles::Bundles;
@@ -49,11 +49,11 @@ use crate::config::NodeConfig;
 use crate::core::boot::random;
 use crate::core::local::{self, LocalError, LocalOp, Terms};
 use crate::run::{Node, ReloadReply};
+use crate::runtime::clock::{Clock, wall};
+use crate::runtime::drill::Drills;
+use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::site::Places;
-use crate::threads::clock::{Clock, wall};
-use crate::threads::drill::Drills;
-use crate::threads::driver::{DriverHandle, Item};
-use crate::threads::mailbox::{Source, Urgency, Weight};
 
 /// Operations of local callers with the driver at a time, of imports and of others each; further callers wait their turn.
 const OPS_WAITING_MAX: usize = 8_192;
@@ -382,7 +382,7 @@ impl Service for NodeService {
     async fn write_snapshot(&self) -> Result<(), Refusal> {
         let config = self.inner.config.borrow().clone();
         let written =
-            self.read(move |inner| Ok(crate::upkeep::write_snapshot(&config, &inner.shared.views.reader))).await?;
+            self.read(move |inner| Ok(crate::maintenance::write_snapshot(&config, &inner.shared.views.reader))).await?;
         written.map_err(|error| Refusal::new(RefusalKind::Conflict, format!("no snapshot was written: {error:#}")))
     }
 

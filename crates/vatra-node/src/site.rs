@@ -1,7 +1,7 @@
 //! This node's part in its site: what the agreement of the site's nodes needs of this one, and what it gives.
 
+mod cursors;
 mod host;
-mod places;
 mod serials;
 
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use vatra_projection::rows::IncarnationRow;
 use vatra_site::{Site, StoreHistory};
 use vatra_store::Reader;
 
+pub(crate) use self::cursors::{Moment, Places};
 pub(crate) use self::host::{SiteHost, is_sibling};
-pub(crate) use self::places::{Moment, Places};
 pub(crate) use self::serials::SerialNumbers;
 use self::serials::year_and_minute;
-use crate::threads::clock::wall;
-use crate::threads::driver::DriverHandle;
+use crate::runtime::clock::wall;
+use crate::runtime::driver::DriverHandle;
 
 /// Takes part in the agreement of a node's site.
 pub(crate) fn start(host: SiteHost, incarnation: IncarnationRow, reader: &Reader) -> anyhow::Result<Arc<Site>> {

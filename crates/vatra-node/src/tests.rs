@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use prometheus_client::registry::Registry;
 use tokio::sync::oneshot;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use crate::config::{NodeConfig, PeerSource};
 use crate::core::local::{LocalError, LocalOp, LocalResult, Terms};
 use crate::run::{Node, start_mesh};
-use crate::threads::driver::Item;
-use crate::threads::mailbox::{Urgency, Weight};
+use crate::runtime::driver::Item;
+use crate::runtime::mailbox::{Urgency, Weight};
 
-mod damage;
-mod revoked;
+mod corruption;
+mod revocation;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{Summary, View};
 use vatra_model::{RecordId, WallMs, codec};
 use vatra_store::{Commit, MetaKey, ReadError, SmallRows, Snapshot};

@@ -4,6 +4,7 @@
 //! durable. [`views::Views`] reads what was written. Neither has a thread of its own.
 
 pub mod crash_marker;
+pub mod entry_codec;
 mod error;
 pub mod expiry;
 pub mod incarnations;
@@ -11,11 +12,10 @@ pub mod listing;
 pub mod metrics;
 mod offline;
 pub mod origins;
-pub mod packing;
 pub mod pending;
 pub mod projector;
 pub mod quarantine;
-pub mod retelling;
+pub mod reemit;
 pub mod rows;
 pub mod sealed;
 pub mod strays;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, WallMs};
 use vatra_store::PAGE_ROWS_MAX;

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
-use vatra_model::forgetting::{ChangeRef, Forgotten};
+use vatra_model::erasure::{ChangeRef, Forgotten};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};

@@ -3,16 +3,16 @@
 //! Most alerts are never edited; they go straight from their fields to a view, and only an edited record gets a
 //! document row. Within one batch a record may be touched several times, so what was worked out is kept at hand.
 
-mod applying;
-mod expiring;
-mod forgetting;
+mod apply;
+mod backlog;
+mod erasure;
+mod notices;
 mod parts;
-mod retracting;
+mod record_state;
+mod retraction;
 mod round;
 mod rows;
-mod unsealing;
-mod waiting;
-mod working;
+mod sealed_logs;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
-use vatra_model::forgetting::Forgotten;
+use vatra_model::erasure::Forgotten;
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
@@ -31,23 +31,23 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
-use self::forgetting::{Forgetting, Step};
-use self::unsealing::{Unsealed, Unsealing};
+use self::erasure::{Forgetting, Step};
+use self::sealed_logs::{Unsealed, Unsealing};
 use crate::Result;
 use crate::crash_marker::CrashMarker;
+use crate::entry_codec::pack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::metrics::ProjectorMetrics;
 use crate::origins::{OriginInfo, Origins};
-use crate::packing::pack_entry;
 use crate::pending;
 use crate::quarantine::{Quarantine, QuarantinedChange, Reason, WHOLE_ENTRY};
 use crate::rows::{IncarnationRow, StateRow, stored_state};
 use crate::strays::{self, stray_row};
 use crate::views::{DecodedEntry, Views};
 
-pub use retracting::ended_places;
-use retracting::{RETRACTED_MAX, Retracting};
+pub use retraction::ended_places;
+use retraction::{RETRACTED_MAX, Retracting};
 use round::Round;
 
 /// Changes after which one commit takes no further entry.

@@ -1,6 +1,6 @@
 //! Small rows that every commit or start renews.
 
-use vatra_model::forgetting::Forgotten;
+use vatra_model::erasure::Forgotten;
 use vatra_model::{Hlc, Incarnation, WallMs, codec};
 use vatra_store::{MetaKey, Reader};
 

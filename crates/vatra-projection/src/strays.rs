@@ -13,8 +13,8 @@ use vatra_replica::{AheadRow, CheckedFork};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StrayRow};
 
 use crate::Result;
+use crate::entry_codec::unpack_header;
 use crate::error::Context;
-use crate::packing::unpack_header;
 
 /// What the keys of proofs in the store's index begin with; the log follows.
 const FORK_PREFIX: &[u8] = b"fork/";

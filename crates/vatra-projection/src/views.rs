@@ -1,15 +1,15 @@
 //! Views and events read from the store, for the API, the streams and the driver.
 
 mod documents;
-mod following;
 mod items;
+mod source_states;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use vatra_model::draft::HeldPart;
-use vatra_model::forgetting::{ChangeRef, Statement};
+use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
@@ -21,17 +21,17 @@ use vatra_seal::OpenError;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{EventType, Origin, StoredEvent};
 
+use crate::entry_codec::unpack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::origins::{OriginInfo, Origins};
-use crate::packing::unpack_entry;
 use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
 
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
-pub use following::{SOURCE_STATES, source_state};
 use items::KeptItems;
 pub use items::{Answer, ListItem, SourceEntry, answers, received_at};
+pub use source_states::{SOURCE_STATES, source_state};
 
 /// Decoded entries kept, because neighbours in the stream are mostly of one entry.
 const ENTRIES_KEPT: usize = 8;
@@ -273,7 +273,7 @@ impl Views {
     /// Of more waiting changes than are read at once, some keys outlast their entries, or even their log.
     pub(crate) fn is_pruned(&self, place: &crate::pending::ChangeLocation) -> bool {
         let (forgotten, origin) = (self.origins.forgotten(), self.origins.get(&place.log));
-        let has_pruned = |(member, dropped): (_, &vatra_model::forgetting::Dropped)| {
+        let has_pruned = |(member, dropped): (_, &vatra_model::erasure::Dropped)| {
             dropped.pruned.has_change(place.log, place.seq, place.index)
                 && match &origin {
                     Some(origin) => origin.member == member,

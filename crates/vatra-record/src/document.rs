@@ -9,7 +9,7 @@ use automerge::{ActorId, Automerge, AutomergeError, ChangeHash, ObjId, ROOT, Rea
 use vatra_model::change::Value;
 use vatra_model::{ChangeId, RecordId, SectionId};
 
-use crate::meaning::FieldKey;
+use crate::effect::FieldKey;
 
 /// Actor of every section's first change.
 const GENESIS_ACTOR: &[u8; 16] = b"vatra genesis v1";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
 use crate::document::DerivedHash;

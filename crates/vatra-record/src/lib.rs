@@ -11,13 +11,13 @@ mod record;
 
 mod authority;
 mod history;
-mod saved;
+mod snapshot;
 
 mod graph;
 mod section;
 
 mod document;
-mod meaning;
+mod effect;
 
 mod project;
 mod source;
@@ -26,6 +26,6 @@ mod unedited;
 pub use authority::RefuseReason;
 pub use history::{HistoryField, HistoryItem};
 pub use record::{Applied, AuthoredChange, MissingDependency, QuarantineReason, Record};
-pub use saved::LoadError;
+pub use snapshot::LoadError;
 pub use source::SourceChanges;
 pub use unedited::view_of_create;

@@ -4,22 +4,22 @@
 
 mod alert;
 mod contact;
+mod merger;
 mod part;
-mod reader;
 mod response;
 
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Naming, RecordKind, Value, wall_time};
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::time::WallMs;
 use vatra_model::view::{View, WallUs};
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId, SectionId};
 
 use crate::authority::Identity;
+use crate::effect::FieldKey;
 use crate::graph::Standing;
-use crate::meaning::FieldKey;
 use crate::section::Section;
 
 /// A value that stands at a place, with the change that wrote it.

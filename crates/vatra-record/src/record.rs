@@ -10,8 +10,8 @@ use vatra_model::view::View;
 use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::{self, Identity, RefuseReason};
+use crate::effect::Moment;
 use crate::graph::Outcome;
-use crate::meaning::Moment;
 use crate::project;
 use crate::section::{Body, Section};
 

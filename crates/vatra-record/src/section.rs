@@ -9,8 +9,8 @@ use vatra_model::schema::Table;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::document::{DerivedHash, Document, Write};
+use crate::effect::{Meaning, Moment, meaning, only_status, status_given, weight};
 use crate::graph::{Graph, Node, Outcome};
-use crate::meaning::{Meaning, Moment, meaning, only_status, status_given, weight};
 use crate::record::{Applied, QuarantineReason};
 
 /// Changes past the limit of a full section that may still say where the alert stands, so that no alert

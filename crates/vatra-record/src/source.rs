@@ -7,7 +7,7 @@ use vatra_model::SectionId;
 use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, Value};
 use vatra_model::schema::{Join, Rule, SetJoin, Table};
 
-use crate::meaning::{FieldKey, Meaning, Moment, meaning};
+use crate::effect::{FieldKey, Meaning, Moment, meaning};
 use crate::record::Record;
 
 /// What a new state of a source comes to.

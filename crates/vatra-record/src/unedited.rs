@@ -8,8 +8,8 @@ use vatra_model::view::View;
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId};
 
 use crate::authority::Identity;
+use crate::effect::{Meaning, Moment, meaning, status_given};
 use crate::graph::Standing;
-use crate::meaning::{Meaning, Moment, meaning, status_given};
 use crate::project::{self, Cell, CoreFacts, Facts};
 
 /// The view of a record of which there is one create and nothing else; the same as [`crate::Record`] shows.

@@ -1,13 +1,13 @@
 //! Catch-up: what is missing here, and which peer is asked for it. That goes for entries that were never held, for
 //! those that the disk has damaged, and for those that it could not take.
 
-mod answers;
 mod lag;
-mod pace;
 mod planner;
 mod ranges;
+mod rate;
 mod rejected_logs;
 mod repair;
+mod responses;
 mod unsaved;
 mod urgent;
 
@@ -21,9 +21,9 @@ use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::trust::Trust;
 
-use pace::Paces;
 use planner::FetchState;
 pub(crate) use planner::{grows, held_height};
+use rate::Paces;
 use rejected_logs::RejectedLogs;
 pub(crate) use rejected_logs::may_hold_nothing;
 use repair::Repair;

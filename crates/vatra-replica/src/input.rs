@@ -12,7 +12,7 @@ use crate::gossip::Cost;
 use crate::log::{AheadRow, CheckedFork, LogRow};
 use crate::trust::{CheckedBeacon, CheckedLog};
 
-pub use crate::reject::Reject;
+pub use crate::rejection::Reject;
 
 /// The time as the caller's clocks tell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,7 +202,7 @@ pub struct Batch {
     /// A newer charter.
     pub charter: Option<Vec<u8>>,
     /// All that is erased and pruned, if that has grown.
-    pub forgotten: Option<vatra_model::forgetting::Forgotten>,
+    pub forgotten: Option<vatra_model::erasure::Forgotten>,
     /// A new incarnation, when it began, and why.
     pub incarnation: Option<(vatra_model::Incarnation, WallMs, IncarnationReason)>,
     /// The highest stamp given or seen.

@@ -8,28 +8,29 @@
 mod replica;
 
 mod input;
-mod reject;
+mod rejection;
 
 mod identity;
 mod trust;
 
-mod intake;
+mod ingest;
 mod publish;
 mod sealer;
 mod writes;
 
+mod broadcast;
 mod fetch;
 mod fork;
 mod gossip;
 mod log;
 mod peer;
-mod spread;
 
 mod link;
+mod memory_usage;
 mod rng;
 mod status;
-mod weight;
 
+pub use broadcast::UNSOLICITED;
 pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{Received, ReceivedDescriptors, SentDescriptors};
@@ -37,6 +38,5 @@ pub use log::{AheadRow, CheckedFork, LogRow};
 pub use publish::{FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
-pub use spread::UNSOLICITED;
 pub use status::{LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus};
 pub use trust::{CheckedBeacon, CheckedLog, Trust};

@@ -1,29 +1,29 @@
 //! What is held of each log: contiguous heights, entries beyond a gap, and what is staged but not yet durable.
 
-mod ending;
-mod forgetting;
+mod append;
+mod erasure;
 mod fork;
 mod gaps;
 mod growth;
-mod offering;
-mod revoked;
-mod room;
+mod quota;
+mod revocation;
+mod truncation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use vatra_model::charter::MemberRole;
-use vatra_model::forgetting::{Dropped, Forgotten};
+use vatra_model::erasure::{Dropped, Forgotten};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader};
 
 use crate::input::Batch;
 use crate::trust::CheckedLog;
 
+pub(crate) use append::Accepted;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;
-pub(crate) use offering::Accepted;
 
 /// A log as the store keeps it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -75,7 +75,7 @@ pub(crate) struct LogState {
     /// Where the log ends and why, if its origin contradicted itself.
     pub(crate) fork: Option<Fork>,
     /// Where it ends because its key is revoked. A fork lies below that.
-    ended: Option<ending::Ended>,
+    ended: Option<truncation::Ended>,
     /// An entry beyond the gap turned out not to follow; its place.
     broken: Option<u64>,
     /// The descriptor is not yet on disk.

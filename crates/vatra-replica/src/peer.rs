@@ -1,13 +1,13 @@
 //! The other ends of our links: what each holds, what it is asked for, and what it is to be told.
 
-mod allowance;
+mod cache;
 mod frontiers;
 mod heights;
-mod memory;
 mod outgoing;
 mod path;
+mod rate_limit;
 mod requests;
-mod serving;
+mod responder;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::wire::{Hello, Message, Want};
 use vatra_model::{LogId, MonoMs, NodeKey};
 
+use crate::broadcast::SentUpTo;
 use crate::gossip::Cost;
 use crate::input::{Effect, Now};
-use crate::spread::SentUpTo;
 
+use cache::Memory;
+pub(crate) use cache::Shown;
 use heights::ReportedHeights;
-use memory::Memory;
-pub(crate) use memory::Shown;
 pub(crate) use outgoing::METERED_MS;
 use outgoing::Outgoing;
 use path::Path;

@@ -6,6 +6,7 @@ use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{AudienceId, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs};
 
+use crate::broadcast::EntriesBeyondGaps;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
 use crate::gossip::Gossip;
@@ -13,7 +14,6 @@ use crate::identity::Identity;
 use crate::input::{Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 use crate::log::{Fork, Logs};
 use crate::peer::Peers;
-use crate::spread::EntriesBeyondGaps;
 use crate::trust::Trust;
 use crate::writes::Writes;
 

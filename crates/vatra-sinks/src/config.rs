@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 use vatra_model::draft::DraftError;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 /// What a sink speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

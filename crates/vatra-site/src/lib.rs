@@ -5,19 +5,19 @@
 //! order by itself; [`SiteState`] is what a command makes of it. Alerts, answers and streams never wait for it: without a
 //! majority only what needs one order is refused.
 
-mod disk;
-mod group;
-mod keeper;
-mod machine;
+mod log_store;
 mod messages;
 mod network;
 mod site;
 mod state;
+mod state_machine;
+mod supervisor;
+mod voters;
 
 #[cfg(test)]
 mod tests;
 
-pub use self::disk::{Row, RowChange};
+pub use self::log_store::{Row, RowChange};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, PLACE_BYTES_MAX, Place, REPORT_BYTES_MAX,

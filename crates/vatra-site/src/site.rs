@@ -12,12 +12,12 @@ use tokio::time::{sleep, timeout};
 use vatra_model::{Incarnation, NodeKey, WallMs, codec};
 
 use crate::Subscription;
-use crate::disk::{Row, RowChange};
-use crate::keeper::Keeper;
-use crate::machine::Agreed;
+use crate::log_store::{Row, RowChange};
 use crate::messages::{Answer, Group, Node, Packet, Question, Standing, Types};
 use crate::network::Questions;
 use crate::state::{Command, Outcome, SiteState};
+use crate::state_machine::Agreed;
+use crate::supervisor::Keeper;
 
 /// Time for a command to be agreed on: a new leader is there after half of it.
 const AGREED_WITHIN: Duration = Duration::from_secs(2);

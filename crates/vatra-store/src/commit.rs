@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use vatra_model::{LogId, Position, RecordId, Seq};
 
-use crate::damage::{CHECKSUM_BYTES, checksum};
+use crate::corruption::{CHECKSUM_BYTES, checksum};
 use crate::engine::{Batch, EngineError, ReadOnlyReason};
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow, entry_key, history_key, position_key, stray_key};
 use crate::space::Space;

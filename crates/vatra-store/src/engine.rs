@@ -19,7 +19,7 @@ pub use memory::{DiskImage, MemoryDisk, MemoryEngine, Torn};
 mod batch;
 pub(crate) mod fault;
 pub use self::fault::panics_are_errors;
-pub(crate) mod gate;
+pub(crate) mod circuit_breaker;
 pub(crate) mod journal;
 pub(crate) mod memory;
 pub(crate) mod redb_engine;

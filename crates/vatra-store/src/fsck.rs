@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use vatra_model::fork::stray_log;
 use vatra_model::{LogId, Position, RecordId, Seq};
 
-use crate::damage::{DamageKind, unseal};
+use crate::corruption::{DamageKind, unseal};
 use crate::engine::{Direction, KeyRange};
 use crate::reader::Reader;
 use crate::recent;

@@ -5,8 +5,8 @@
 //! not know what an entry or a document contains.
 
 mod commit;
-mod compressing;
-mod damage;
+mod compression;
+mod corruption;
 mod directory;
 mod durable_file;
 pub mod engine;
@@ -26,8 +26,8 @@ mod store;
 mod testing;
 
 pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES};
-pub use compressing::CompressEntry;
-pub use damage::{Damage, DamageKind};
+pub use compression::CompressEntry;
+pub use corruption::{Damage, DamageKind};
 pub use directory::{FORMAT_VERSION, OpenError, StoreLock};
 pub use durable_file::replace as replace_file;
 pub use engine::{EngineKind, Health, MemoryDisk, ReadOnlyReason, panics_are_errors};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vatra_model::RecordId;
 
-use crate::damage::Damage;
+use crate::corruption::Damage;
 use crate::rows::IdRow;
 
 /// Rows that one page may hold; greater limits are cut to this.

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use vatra_model::{Position, RecordId};
 
-use crate::damage::unseal;
+use crate::corruption::unseal;
 use crate::engine::{Direction, KeyRange};
 use crate::rows::{IdRow, StreamRow, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};

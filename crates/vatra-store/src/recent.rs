@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use vatra_model::{Position, RecordId};
 
-use crate::damage::checksum;
+use crate::corruption::checksum;
 use crate::engine::Batch;
 use crate::rows::{Fields, ID_VALUE_BYTES, IdRow};
 use crate::space::Space;

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use vatra_model::{LogId, Seq};
 
-use crate::damage::{Damage, unseal};
+use crate::corruption::{Damage, unseal};
 use crate::engine::{Batch, Direction, KeyRange};
 use crate::fsck::{Check, Why};
 use crate::page::PageLimits;

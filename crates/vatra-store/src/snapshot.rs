@@ -8,7 +8,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use vatra_model::{EntryHash, LogId, RecordId, Seq};
 
-use crate::damage::{Damage, DamageKind, unseal};
+use crate::corruption::{Damage, DamageKind, unseal};
 use crate::engine::{Direction, EngineError, EngineSnapshot, KeyRange};
 use crate::page::{Filling, PAGE_ROWS_MAX, Page, PageLimits, with_recent};
 use crate::recent::RecentIds;

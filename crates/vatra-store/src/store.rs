@@ -8,8 +8,8 @@ use thiserror::Error;
 use vatra_model::{Position, RecordId};
 
 use crate::commit::{COMMIT_CHANGES_MAX, Commit, CommitError};
-use crate::compressing::{CompressEntry, CompressingEngine};
-use crate::damage::unseal;
+use crate::compression::{CompressEntry, CompressingEngine};
+use crate::corruption::unseal;
 use crate::directory::{OpenError, StoreDirectory};
 use crate::engine::fault::reason;
 use crate::engine::journal::JournaledEngine;

@@ -455,7 +455,7 @@ mod tests {
     use serde_json::{Value, json};
     use vatra_model::Class;
     use vatra_model::change::RecordKind;
-    use vatra_model::schema::words::{AlertKind, AlertStatus, Severity, Tlp};
+    use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 
     use super::*;
 

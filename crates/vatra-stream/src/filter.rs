@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use thiserror::Error;
 use vatra_model::change::RecordKind;
 use vatra_model::exercise::Exercise;
-use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::Summary;
 use vatra_model::{Class, MemberCode};
 

@@ -8,14 +8,14 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::{Notify, Semaphore, watch};
 use vatra_model::Position;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};
 use crate::filter::Filter;
+use crate::idle::Sleepers;
 use crate::interest::Interest;
 use crate::ring::Ring;
-use crate::sleepers::Sleepers;
 use crate::source::{EventBatch, EventSource};
 use crate::subscription::{Start, Subscription};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 
 use crate::event::EncodedEvent;

@@ -5,13 +5,13 @@
 //! `vatra-api`'s business; how a record becomes a view is known to the [`EventSource`] alone.
 
 mod cursor;
+mod dedup;
 mod event;
 mod filter;
 mod hub;
+mod idle;
 mod interest;
-mod items;
 mod ring;
-mod sleepers;
 mod source;
 mod subscription;
 

@@ -1,7 +1,7 @@
 //! One subscriber's way through the stream.
 
-mod out_of_turn;
-mod unheard;
+mod out_of_order;
+mod undelivered;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -18,12 +18,12 @@ use vatra_model::{LogId, Position, WallMs};
 use vatra_store::ReadError;
 
 use crate::cursor::{CursorError, ResumePoint};
+use crate::dedup::ToldItems;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
 use crate::interest::Interest;
-use crate::items::ToldItems;
 use crate::ring::RingRead;
-use crate::subscription::unheard::Unheard;
+use crate::subscription::undelivered::Unheard;
 
 /// Events that a subscriber takes from the ring at once.
 const TAKE_EVENTS: usize = 64;
@@ -153,7 +153,7 @@ pub struct Subscription {
     /// What changes about the node, for a reader that wants to know, and what it was told last.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
     /// Flash alerts that overtake the rest, for a reader that wants that.
-    overtaking: Option<out_of_turn::Overtaking>,
+    overtaking: Option<out_of_order::Overtaking>,
     /// A reader that stays away for longer is cut off.
     lag_after: Duration,
     is_over: bool,

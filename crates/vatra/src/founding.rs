@@ -9,7 +9,7 @@ mod charter_file;
 mod lab;
 mod member;
 pub(crate) mod passphrase;
-mod signed_before;
+mod signing_log;
 
 use vatra_store::replace_file;
 
@@ -19,7 +19,7 @@ pub(crate) use self::charter_file::{charter_of, install_charter, write_charter};
 pub(crate) use self::lab::{LabPlan, Topology};
 pub(crate) use self::member::is_request;
 pub(crate) use self::member::{MemberKeys, PublicMember, fingerprint_of};
-pub(crate) use self::signed_before::note_signature;
+pub(crate) use self::signing_log::note_signature;
 use vatra_node::config::directory::{create_private_dir, lock_files, refuse_existing};
 
 #[cfg(test)]

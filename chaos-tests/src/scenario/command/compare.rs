@@ -10,10 +10,10 @@ use vatra_model::change::record_id;
 use vatra_model::{Change, CheckedEntry, EntryHash, LogId};
 
 use crate::scenario::batch::Order;
-use crate::scenario::command::one::order_of;
+use crate::scenario::command::run::order_of;
 use crate::scenario::command::{Diff, Why, load, out};
 use crate::scenario::simulated::{self, Stage};
-use crate::sim::kept::Kept;
+use crate::sim::event_log::Kept;
 
 /// Events that are shown before the one in which runs part.
 const BEFORE_SHOWN: usize = 5;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::scenario::format::choice::is_name;
 use crate::scenario::format::quantity::Misread;
+use crate::scenario::format::selector::is_name;
 
 /// How to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::quantity::Span;
-use crate::scenario::format::choice::Links;
 use crate::scenario::format::quantity::{Between, Bytes, Misread, Pace, Share};
+use crate::scenario::format::selector::Links;
 use crate::scenario::format::text::Count;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 /// Nodes of a scenario, observers included.
 pub const NODES_MAX: usize = 64;

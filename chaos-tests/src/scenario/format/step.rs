@@ -5,11 +5,11 @@ use std::fmt;
 use toml::Spanned;
 use toml::de::DeValue;
 
-use crate::scenario::format::choice::Nodes;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::error::{FileError, Keys};
 use crate::scenario::format::line::LineChange;
 use crate::scenario::format::quantity::{Between, Span};
+use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::verbs::{Action, DiskFault, Lasting, Open};
 
 /// One step.

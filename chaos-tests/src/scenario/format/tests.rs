@@ -4,10 +4,10 @@ use std::str::FromStr;
 
 use proptest::prelude::*;
 
-use super::choice::Links;
 use super::compare::{Comparison, Condition};
 use super::mesh::{SizeLaw, Version};
 use super::quantity::{Between, BitRate, Bytes, Misread, Offset, Pace, Share, Span};
+use super::selector::Links;
 use super::step::When;
 use super::verbs::{Action, Lasting, ROWS};
 use super::*;

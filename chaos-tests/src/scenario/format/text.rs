@@ -10,11 +10,11 @@ use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Spanned;
 
-use crate::scenario::format::choice::{Groups, Label, Links, Nodes};
 use crate::scenario::format::compare::{Comparison, Condition};
 use crate::scenario::format::line::Rate;
 use crate::scenario::format::mesh::SizeLaw;
 use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
+use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::sim::hostile::Act;
 
 /// Reads a text; who wrote something else is told what such a text looks like.

@@ -6,11 +6,11 @@ use toml::Value;
 
 use vatra_model::Class;
 
-use crate::scenario::format::choice::{Groups, Label, Links, Nodes};
 use crate::scenario::format::error::{FileError, Keys, expected};
 use crate::scenario::format::line::LineChange;
 use crate::scenario::format::mesh::Version;
 use crate::scenario::format::quantity::{Between, Bytes, Offset, Share, Span};
+use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::text::Count;
 use crate::sim::hostile::Act;
 

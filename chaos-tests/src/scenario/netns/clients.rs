@@ -13,7 +13,7 @@ use super::run::Run;
 use crate::lab::receiver::Receiver;
 use crate::lab::{Answer, Start, text};
 use crate::scenario::format::verbs::{Action, Reading, Receiving};
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 use crate::sim::workload;
 
 /// What the text of every sealed alert begins with.

@@ -13,12 +13,12 @@ use anyhow::ensure;
 use vatra_model::Class;
 
 use super::Inside;
-use super::able::Injector;
 use super::clients::SECRET;
 use super::federation::{Federation, public_address};
 use super::history::{self, Event, Reader};
 use super::machine::{Machine, own_address};
 use super::run::Run;
+use super::support::Injector;
 use super::system::{Namespace, command, execute, within};
 use crate::lab::client::links_up_in;
 use crate::lab::{Wan, lock, text};
@@ -26,11 +26,11 @@ use crate::scenario::format::Scenario;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::mesh::Version;
 use crate::scenario::format::verbs::Action;
-use crate::scenario::lines::{Lines, Network, Switch, Ticket, largest_linked, switches};
+use crate::scenario::network::{Lines, Network, Switch, Ticket, largest_linked, switches};
 use crate::scenario::plan::{OCCURRENCES_MAX, Occurrence, Plan, links_of};
 use crate::scenario::timings::Band;
 use crate::scenario::trace;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 /// Time for everybody to link at the start and to agree in the end, at least.
 const REUNION: Duration = Duration::from_secs(30);

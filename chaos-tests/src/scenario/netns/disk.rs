@@ -18,7 +18,7 @@ use anyhow::ensure;
 use super::system::{Namespace, command, execute, within};
 use crate::lab::lock;
 use crate::scenario::format::quantity::{Share, Span};
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 const DISK_BYTES: u64 = 4 << 30;
 const SECTOR_BYTES: usize = 512;

@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
-use super::able::Injector;
 use super::disk::{Disk, Faults};
 use super::federation::{Federation, public_address};
 use super::history::{Alert, Event, Reader};
 use super::run::Run;
+use super::support::Injector;
 use super::system::{Namespace, command, execute, faketime, within};
 use crate::lab::wire::metric_sum;
 use crate::lab::{Client, Node, READY_SECONDS_MAX, lock, usage};
 use crate::scenario::format::verbs::{Action, DiskFault};
-use crate::scenario::lines::Ticket;
-use crate::sim::chance::Chance;
+use crate::scenario::network::Ticket;
+use crate::sim::rng::Chance;
 
 /// A client gives a request up after this long.
 const REQUEST_SECONDS_MAX: u64 = 15;

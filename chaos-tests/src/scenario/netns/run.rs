@@ -13,7 +13,7 @@ use super::history::{Event, Record};
 use super::machine::Machine;
 use crate::lab::lock;
 use crate::scenario::format::Scenario;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Chance;
 
 pub(super) struct Run {
     pub scenario: Scenario,

@@ -15,12 +15,12 @@ use super::machine::Machine;
 use super::run::Run;
 use super::system::{command, execute};
 use crate::lab::lock;
-use crate::scenario::format::choice::Label;
 use crate::scenario::format::mesh::Version;
 use crate::scenario::format::quantity::Share;
+use crate::scenario::format::selector::Label;
 use crate::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
-use crate::scenario::lines::Ticket;
-use crate::sim::disk::damage::INDEX;
+use crate::scenario::network::Ticket;
+use crate::sim::disk::corruption::INDEX;
 
 fn label(name: &Option<Label>) -> &str {
     name.as_ref().map_or("", |name| &name.0)

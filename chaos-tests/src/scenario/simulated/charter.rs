@@ -3,7 +3,7 @@
 use vatra_model::Seq;
 use vatra_model::charter::{CharterMember, MemberRole, Revocation};
 
-use crate::scenario::simulated::stage::Stage;
+use crate::scenario::simulated::simulation::Stage;
 use crate::sim::Federation;
 use crate::sim::disk::Keep;
 

@@ -2,7 +2,7 @@
 
 use vatra_replica::Event as Note;
 
-use crate::scenario::simulated::stage::Stage;
+use crate::scenario::simulated::simulation::Stage;
 
 /// Something that is counted.
 pub struct Counter {

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use crate::scenario::format::quantity::Span;
-use crate::scenario::lines::largest_linked;
+use crate::scenario::network::largest_linked;
 use crate::scenario::plan::Plan;
-use crate::scenario::simulated::calm::Traffic;
 use crate::scenario::simulated::counters;
-use crate::scenario::simulated::stage::Stage;
+use crate::scenario::simulated::simulation::Stage;
+use crate::scenario::simulated::steady_state::Traffic;
 use crate::scenario::verdict::Violation;
-use crate::sim::chance::Chance;
 use crate::sim::checks;
+use crate::sim::rng::Chance;
 
 /// Time between looks whether a mesh agrees: times are told rounded up to it.
 const LOOK_MS: u64 = 20;

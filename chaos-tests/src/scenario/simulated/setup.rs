@@ -6,7 +6,7 @@ use vatra_replica::Cost;
 use crate::scenario::format::Scenario;
 use crate::scenario::format::line::{LineChange, LineCost, Rate};
 use crate::scenario::format::quantity::{Bytes, Share};
-use crate::scenario::lines::{Direction, Network, line_between};
+use crate::scenario::network::{Direction, Network, line_between};
 use crate::scenario::plan::{Plan, links_of};
 use crate::sim::checks::l4_recovery::Recovery;
 use crate::sim::disk::{Disk, Keep};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::scenario::simulated::phases::Agreed;
-use crate::scenario::simulated::stage::Stage;
+use crate::scenario::simulated::simulation::Stage;
 use crate::sim::hostile::Act;
 
 /// What this run says nothing of.

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use vatra_model::LogId;
 
-use crate::sim::checks::held::{Held, held, running};
-use crate::sim::checks::o1_damage;
+use crate::sim::checks::o1_corruption;
+use crate::sim::checks::stored::{Held, held, running};
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
@@ -22,7 +22,7 @@ pub fn these_hold_the_same(world: &World, chosen: impl Fn(usize) -> bool) -> boo
     let mut first: Option<&Node> = None;
     for (_, node) in running(world).filter(|(index, _)| chosen(*index)) {
         let disk = node.disk.durable();
-        if !node.pending.is_empty() || !o1_damage::is_whole(node) {
+        if !node.pending.is_empty() || !o1_corruption::is_whole(node) {
             return false;
         }
         match first {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::sim::checks::held::{Held, held, running};
+use crate::sim::checks::stored::{Held, held, running};
 use crate::sim::world::World;
 
 /// Nodes that hold the same entries show the same.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use vatra_model::RecordId;
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 
-use crate::sim::records::Views;
+use crate::sim::oracle::Views;
 
 /// What a node showed when it was last stopped.
 #[derive(Debug, Default)]

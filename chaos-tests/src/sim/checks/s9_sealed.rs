@@ -13,8 +13,8 @@ use vatra_projection::views::{DocumentRow, Views};
 use vatra_record::Record;
 use vatra_seal::SealedLog;
 
+use crate::sim::changes::Reading;
 use crate::sim::node::Node;
-use crate::sim::readings::Reading;
 use crate::sim::world::World;
 
 /// What running nodes show of sealed records otherwise than they must.

@@ -1,7 +1,7 @@
 //! What a test does to a world: publish, cut, heal, crash, start, fill, put back.
 
 use vatra_model::Class;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_node::core::CoreInput;
 use vatra_node::core::local::{LocalOp, Terms};
 use vatra_replica::Input;
@@ -9,8 +9,8 @@ use vatra_store::ReadOnlyReason;
 
 use crate::sim::checks;
 use crate::sim::disk::{Backup, Image, Keep};
+use crate::sim::injected_bugs::Bug;
 use crate::sim::network::Shape;
-use crate::sim::planted::Bug;
 use crate::sim::workload;
 use crate::sim::world::World;
 use crate::sim::world::faults::DISK_GRACE_US;
@@ -18,12 +18,12 @@ use crate::sim::world::faults::DISK_GRACE_US;
 impl World {
     /// Keeps everything that happens from now on, for people to read.
     pub fn keep_history(&mut self) {
-        self.history.kept = Some(crate::sim::kept::Kept::default());
+        self.history.kept = Some(crate::sim::event_log::Kept::default());
     }
 
     /// What happened, if it was kept.
     #[must_use]
-    pub fn kept(&self) -> Option<&crate::sim::kept::Kept> {
+    pub fn kept(&self) -> Option<&crate::sim::event_log::Kept> {
         self.history.kept.as_ref()
     }
 

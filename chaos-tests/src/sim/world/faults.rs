@@ -10,9 +10,9 @@ use vatra_replica::Input;
 
 use crate::sim::checks;
 use crate::sim::disk::{Backup, Disk, Image, Keep};
+use crate::sim::injected_bugs::Bug;
 use crate::sim::network::LineCounts;
 use crate::sim::node::Node;
-use crate::sim::planted::Bug;
 use crate::sim::world::World;
 use crate::sim::world::links::Link;
 

@@ -9,10 +9,10 @@ use vatra_model::wire::Message;
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::sim::checks::o4_no_panic;
+use crate::sim::injected_bugs::Bug;
 use crate::sim::network::{Flying, Frame};
-use crate::sim::planted::Bug;
 use crate::sim::world::World;
-use crate::sim::world::perform::kind;
+use crate::sim::world::driver::kind;
 
 /// Bytes of one frame that are damaged at most.
 const DAMAGED_BYTES_MAX: u64 = 8;

@@ -5,17 +5,14 @@ use serde_json::{Map, Value, json};
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_model::exercise::NAME_PATTERN;
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
-use vatra_model::schema::texts::Token;
-use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::string_schemas::Token;
 use vatra_model::view::ContactView;
 use vatra_model::{Class, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_stream::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
 
 use super::schemas::Schemas;
 use crate::alerts::ClosingBody;
-use crate::answers::{
-    BoardAlert, CursorText, Event, Healed, ListedAlert, PageAnswer, ReadAlert, RosterPage, Shown, StatusAnswer,
-};
 use crate::audiences::{Audiences, Preview, ReaddressOrder, Readdressed};
 use crate::bulk::BulkLine;
 use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
@@ -32,6 +29,9 @@ use crate::login::{LoginBody, LoginCode, LoginToken};
 use crate::logs::Logs;
 use crate::members::Reach;
 use crate::reload::Reloaded;
+use crate::responses::{
+    BoardAlert, CursorText, Event, Healed, ListedAlert, PageAnswer, ReadAlert, RosterPage, Shown, StatusAnswer,
+};
 use crate::routes::{Operation, Route};
 use crate::service::{HistoryItem, Receipt};
 use crate::subscriptions::{

@@ -53,7 +53,7 @@ fn texts_are_described_as_they_are_checked() {
     use proptest::prelude::*;
     use schemars::JsonSchema;
     use vatra_model::schema::check::{self, Checked};
-    use vatra_model::schema::texts::*;
+    use vatra_model::schema::string_schemas::*;
 
     fn agree<T: JsonSchema>(texts: &str, check: impl Fn(&str) -> Checked) {
         let schema = Schemas::new().request::<T>();

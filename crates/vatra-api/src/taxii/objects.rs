@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use uuid::Uuid;
 use vatra_formats::export::{Publisher, stix};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
 use vatra_model::{Audience, RecordKind, WallMs};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::description;
+use crate::conformance;
 
 /// A test that waits this long hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
@@ -141,7 +141,7 @@ impl Client {
 
     pub(crate) fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let answer = self.open(method, path, headers, body).answer();
-        description::check(method, path, &answer);
+        conformance::check(method, path, &answer);
         answer
     }
 

@@ -5,12 +5,12 @@
 mod bulk;
 mod bundles;
 mod client;
-mod description;
+mod conformance;
+mod errors;
+mod fairness;
+mod harness;
 mod lists;
 mod memory;
-mod over_memory;
-mod refusals;
 mod roles;
 mod server;
-mod shares;
 mod streams;

@@ -8,8 +8,8 @@ use vatra_api::Role;
 use vatra_formats::cloudevents::CloudEvent;
 use vatra_stream::HubConfig;
 
+use crate::harness::{Plan, Server};
 use crate::memory::STORE;
-use crate::over_memory::{Plan, Server};
 
 fn numbers(events: &[Value]) -> Vec<String> {
     events.iter().map(|event| event["data"]["title"].as_str().unwrap().to_owned()).collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::WallMs;
-use vatra_model::schema::words::{Action, AlertStatus, Tlp};
+use vatra_model::schema::enums::{Action, AlertStatus, Tlp};
 
 use super::{Publication, Publisher, classification, label, named_uuid, sector_words, time_to, uri};
 

@@ -1,7 +1,7 @@
 //! CSAF 2.0 (OASIS Standard) in its base profile: an alert has no tree of products, which the others need.
 
 use serde_json::{Value, json};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use super::{Publication, is_cve, label, pruned, time_to, uri};
 

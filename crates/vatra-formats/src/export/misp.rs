@@ -2,8 +2,8 @@
 
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
-use vatra_model::schema::alert_parts::{Indicator, Keyed};
-use vatra_model::schema::words::{Handling, Severity};
+use vatra_model::schema::alert_elements::{Indicator, Keyed};
+use vatra_model::schema::enums::{Handling, Severity};
 
 use super::{Publication, classification, named_uuid, pruned, record_uuid, sector_words, time_to};
 use crate::import::patterns::{is_indicator, simple_stix};

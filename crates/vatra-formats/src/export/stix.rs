@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use vatra_model::schema::alert_parts::{Indicator, Keyed};
-use vatra_model::schema::words::{AlertKind, ContactStatus, Handling, Party, SightingKind, Tlp};
+use vatra_model::schema::alert_elements::{Indicator, Keyed};
+use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, SightingKind, Tlp};
 use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordId};
 

@@ -1,7 +1,7 @@
 //! vCard 4.0 (RFC 6350).
 
-use vatra_model::schema::alert_parts::Keyed;
-use vatra_model::schema::words::{ChatService, Party, PhoneUsage};
+use vatra_model::schema::alert_elements::Keyed;
+use vatra_model::schema::enums::{ChatService, Party, PhoneUsage};
 use vatra_model::view::ContactView;
 
 use super::{History, Publisher, label, record_uuid, time_to, uri};

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 use vatra_model::WallMs;
-use vatra_model::schema::alert_parts::Reference;
-use vatra_model::schema::words::{AlertKind, Severity};
+use vatra_model::schema::alert_elements::Reference;
+use vatra_model::schema::enums::{AlertKind, Severity};
 
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{line, paragraph};

@@ -14,7 +14,7 @@ pub(crate) use self::items::Items;
 use self::items::List;
 use crate::import::ImportProblem;
 use crate::import::text::shown;
-use crate::import::times;
+use crate::import::timestamps;
 
 /// How deep an item may nest.
 pub const NESTING_MAX: usize = 64;
@@ -88,7 +88,7 @@ impl<'a> Fields<'a> {
 
     /// A time, however it is written.
     pub(crate) fn time(&self, key: &str) -> Option<WallMs> {
-        times::read(&self.text(key)?)
+        timestamps::read(&self.text(key)?)
     }
 }
 

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 use vatra_model::WallMs;
-use vatra_model::schema::alert_parts::Reference;
-use vatra_model::schema::words::{Action, AlertKind, Severity, Tlp};
+use vatra_model::schema::alert_elements::Reference;
+use vatra_model::schema::enums::{Action, AlertKind, Severity, Tlp};
 
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, Items, number};
 use crate::import::text::{paragraph, shown};
-use crate::import::{Catalogue, ImportDefaults, ImportProblem, Imported, ItemLocation, Source, times};
+use crate::import::{Catalogue, ImportDefaults, ImportProblem, Imported, ItemLocation, Source, timestamps};
 
 /// What the external ids of entries begin with.
 const PREFIX: &str = "kev:";
@@ -35,8 +35,8 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<
     let document = Items::of_document(bytes, "vulnerabilities");
     let place_after = ItemLocation::Item(document.items.len() + 1);
     let end = document.problem("vulnerabilities").map(|problem| Imported::refused(place_after, problem));
-    let version = document.head("catalogVersion").and_then(|version| times::read(&version.replace('.', "-")));
-    let released = document.head("dateReleased").and_then(times::read).or(version);
+    let version = document.head("catalogVersion").and_then(|version| timestamps::read(&version.replace('.', "-")));
+    let released = document.head("dateReleased").and_then(timestamps::read).or(version);
     // An extract has fewer entries than the catalogue counts, or no head at all.
     let count = document.head("count").and_then(number).and_then(|count| usize::try_from(count).ok());
     let is_catalogue = document.head("catalogVersion").is_some() || released.is_some();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::schema::words::{Handling, Tlp};
+use vatra_model::schema::enums::{Handling, Tlp};
 
 use crate::import::text::shown;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};

@@ -19,11 +19,11 @@ mod tags;
 use std::collections::BTreeMap;
 
 use vatra_model::WallMs;
-use vatra_model::schema::alert_parts::Reference;
-use vatra_model::schema::words::{AlertKind, Severity};
+use vatra_model::schema::alert_elements::Reference;
+use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::ImportedItem;
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, Items, elements, inner, scalar};
 use crate::import::label::Label;
 use crate::import::misp::attributes::Contents;

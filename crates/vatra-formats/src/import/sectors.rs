@@ -1,6 +1,6 @@
 //! Sectors as other vocabularies name them.
 
-use vatra_model::schema::words::Sector;
+use vatra_model::schema::enums::Sector;
 
 /// The sector that a MISP tag names, if it is a sector tag: taxonomies `nis2`, `eu-nis-sector-and-subsectors`
 /// and `dhs-ciip-sectors`, galaxy `sector`, and our own `sector:<name>`.

@@ -22,9 +22,9 @@ mod observables;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::{AlertKind, Severity};
+use vatra_model::schema::enums::{AlertKind, Severity};
 
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, Items, inner};
 use crate::import::stix::bundle::Bundle;
 use crate::import::stix::contents::Contents;

@@ -2,7 +2,7 @@
 
 use vatra_formats::{Format, ImportDefaults, ProblemCause, detect};
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::{AlertKind, Severity};
+use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::{all, drafts, problems, unlabelled_is_clear};
 

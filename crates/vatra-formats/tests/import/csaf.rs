@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
-use vatra_model::schema::words::{Action, AlertKind, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
 use crate::{all, drafts, left_out, unlabelled_is_clear};
 

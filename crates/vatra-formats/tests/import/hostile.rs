@@ -5,7 +5,7 @@ use proptest::sample::Index;
 use vatra_formats::import::INPUT_BYTES_MAX;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, detect};
 use vatra_model::Class;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use crate::{EXTRACTS, KEV, all, problems, unlabelled_is_clear};
 

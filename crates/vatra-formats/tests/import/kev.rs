@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ItemLocation, import};
 use vatra_model::Class;
-use vatra_model::schema::words::{Action, AlertKind, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
 use crate::{KEV, all, drafts, good_drafts, problems};
 

@@ -10,7 +10,7 @@ mod stix;
 
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, ItemLocation, detect, import};
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 const KEV: &[u8] = include_bytes!("../../data/kev/kev-extract.json");
 const ALDERAAN: &[u8] = include_bytes!("../../data/misp/alderaan.json");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ProblemCause};
 use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::{AlertKind, Handling, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
 
 use crate::{ALDERAAN, CRUTCH, TELEBOTS, all, drafts, good_drafts, left_out, problems, unlabelled_is_clear};
 

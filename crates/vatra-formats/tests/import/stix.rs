@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, ProblemCause, detect};
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::words::{AlertKind, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 
 use crate::{C2, POISON_IVY, all, drafts, good_drafts, left_out, problems, unlabelled_is_clear};
 

@@ -15,12 +15,12 @@ use crate::draft::{DraftError, json};
 use crate::exercise::{Exercise, NAME_PATTERN, TITLE_PREFIX};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
-use crate::schema::alert_parts::{
+use crate::schema::alert_elements::{
     Attachment, Element, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
 use crate::schema::check::{self, Checked};
-use crate::schema::texts::{Country, Id, Language, Line, Text, Token};
-use crate::schema::words::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
 use crate::view::AlertView;

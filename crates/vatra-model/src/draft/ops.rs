@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::change::{Op, Value};
 use crate::draft::{DraftError, Patched, SetPatch};
 use crate::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
-use crate::schema::alert_parts::{Keyed, write_element};
+use crate::schema::alert_elements::{Keyed, write_element};
 use crate::schema::check::Checked;
 use crate::time::WallMs;
 

@@ -13,7 +13,7 @@ use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
 use crate::part::{NamedPart, PartName};
-use crate::schema::alert_parts::{Indicator, Keyed, write_element};
+use crate::schema::alert_elements::{Indicator, Keyed, write_element};
 use crate::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use crate::view::{AlertView, PartView};
 

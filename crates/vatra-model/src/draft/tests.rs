@@ -3,7 +3,7 @@ use crate::change::{Change, Edit, Naming, Op, SectionId, Value};
 use crate::class::Class;
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::CHANGE_BYTES_MAX;
-use crate::schema::words::{AlertStatus, Severity};
+use crate::schema::enums::{AlertStatus, Severity};
 use crate::time::WallMs;
 
 const SMALLEST: &str = r#"{"kind":"incident","title":"T","severity":"severe","sectors":["energy"],"tlp":"green"}"#;

@@ -55,7 +55,7 @@ fn nobody_can_leave_out_what_an_entry_says() {
         Entry::sign(&draft(0), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small").into_entry();
     entry.changes[0] = Slot::Erased(Sha256::digest(b"one").into());
     assert_eq!(changes_root(&entry.changes), entry.header.changes_root, "hash and signature hold without it");
-    assert!(!crate::forgetting::Dropped::default().excuses(&entry.clone().check(&public()).expect("it holds")));
+    assert!(!crate::erasure::Dropped::default().excuses(&entry.clone().check(&public()).expect("it holds")));
     let again = Entry::decode_changes(&entry.encode_changes(), 2).expect("what was encoded");
     assert_eq!(again, entry.changes);
 }

@@ -10,12 +10,12 @@ use crate::class::Class;
 use crate::exercise::Exercise;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{NamedPart, PartName, part_id};
-use crate::schema::alert_parts::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
-use crate::schema::response_parts::{Acknowledgement, Advisory, Answered, Impact, Sighting};
-use crate::schema::words::{
+use crate::schema::alert_elements::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
+use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector, Severity, Tlp,
     Urgency,
 };
+use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
 use crate::time::WallMs;
 use crate::view::{Conflicts, WallUs, add_record, version_tag};
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
-use crate::schema::contact_parts::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
-use crate::schema::words::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
+use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
+use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
 use crate::time::WallMs;
 use crate::view::{Conflicts, WallUs, add_record};
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-use crate::schema::texts::inline_schema;
+use crate::schema::string_schemas::inline_schema;
 
 use crate::ids::RecordId;
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audience::Audience;
 use crate::ids::{ChangeId, MemberCode, RecordId};
-use crate::schema::alert_parts::Indicator;
+use crate::schema::alert_elements::Indicator;
 use crate::view::{Conflicts, WallUs};
 
 /// Indicators for which an alert's core has no room. People see it as a piece of its alert only.

@@ -8,7 +8,7 @@ use crate::Audience;
 use crate::change::RecordKind;
 use crate::class::Class;
 use crate::ids::MemberCode;
-use crate::schema::words::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
+use crate::schema::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
 use crate::view::{AlertView, ContactView, PartView, View};
 
 /// An index row's worth of a view.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use vatra_api::Act;
 
-use crate::threads::clock::wall;
+use crate::runtime::clock::wall;
 
 /// Acts that wait; more are counted, and a line says how many.
 const WAITING_MAX: usize = 16_384;

@@ -16,14 +16,14 @@ use vatra_model::charter::LogEnd;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{Class, Entry, ForkProof, Frontier, Head, LogId, MemberCode, Seq};
-use vatra_projection::packing::{unpack_entry, unpack_header};
+use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays;
 use vatra_replica::Trust;
 use vatra_store::{PageLimits, Reader};
 
 use super::{Bundles, unreadable};
 use crate::core::Holdings;
-use crate::threads::clock::wall;
+use crate::runtime::clock::wall;
 
 /// Bytes that are handed to the caller at once.
 const PIECE_BYTES: usize = 128 * 1024;

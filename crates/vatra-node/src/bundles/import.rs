@@ -20,9 +20,9 @@ use super::spool::Spool;
 use super::{Bundles, INFLATION_MAX};
 use crate::core::ImportResult;
 use crate::health::metrics::reason_of;
+use crate::runtime::driver::Item;
+use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::service::stopping;
-use crate::threads::driver::Item;
-use crate::threads::mailbox::{Source, Urgency, Weight};
 
 /// Entries that the driver gets at once: it takes alerts of local callers in between.
 const PORTION_ENTRIES: usize = 256;

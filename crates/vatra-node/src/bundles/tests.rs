@@ -20,10 +20,10 @@ use super::*;
 use crate::config::keys::{Key, KeyKind};
 use crate::core::local::LocalOp;
 use crate::run::Node;
+use crate::runtime::driver::Item;
+use crate::runtime::mailbox::{Urgency, Weight};
 use crate::testing::root_key;
 use crate::tests::{call, draft, lab_directory, start, until};
-use crate::threads::driver::Item;
-use crate::threads::mailbox::{Urgency, Weight};
 
 /// UA's node, and what a test needs to speak for LT's.
 struct Desk {
@@ -313,7 +313,7 @@ async fn what_a_revoked_key_wrote_past_its_end_is_neither_shown_nor_carried() {
     drop(bundles);
     node.stop().await;
     let config = NodeConfig::load(&dir.path().join("lab/ua-1")).expect("a lab node's configuration");
-    let checked = crate::upkeep::fsck(&config, |_, _| {}).expect("readable");
+    let checked = crate::maintenance::fsck(&config, |_, _| {}).expect("readable");
     assert!(checked.report.is_clean() && checked.wider.is_empty(), "{:?} {:?}", checked.report, checked.wider);
     let node = start(&dir.path().join("lab/ua-1")).await;
     assert_eq!((node.shared.state.borrow().digest, node.shared.state.borrow().alerts), (digest, 4));

@@ -8,9 +8,9 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
-use vatra_mesh::DialAddress;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name};
 use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_transport::DialAddress;
 
 use vatra_store::replace_file;
 

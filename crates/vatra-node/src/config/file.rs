@@ -10,11 +10,11 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_api::{Tls, TlsFiles};
-use vatra_mesh::ParseAddressError;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::limits::LINKS_MAX;
 use vatra_model::{MemberCode, NodeKey};
+use vatra_transport::ParseAddressError;
 
 use super::error::ConfigError;
 use super::source::Source;

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_model::MemberCode;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::source::{Source, one_of};

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, MonoMs, Position, Public};
-use vatra_projection::packing::unpack_entry;
+use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::pending::ChangeLocation;
 use vatra_projection::quarantine;
 use vatra_replica::{Batch, Now};
 
-use super::erasing::Erasing;
+use super::erasure::Erasing;
 use super::pruning::Pruning;
 use super::{NodeCore, Output, ReaderNews};
 

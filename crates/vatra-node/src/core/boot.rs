@@ -12,8 +12,8 @@ use vatra_model::charter::Charter;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec};
 use vatra_projection::crash_marker::CrashMarker;
+use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations::{self, IncarnationNote, Order};
-use vatra_projection::packing::unpack_header;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, present_incarnation, stored_state};
 use vatra_projection::strays;
@@ -199,7 +199,7 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store>
             EngineKind::Memory => vatra_store::EngineKind::Memory,
         },
         cache_bytes: config.store.cache_mib << 20,
-        compress_entry: vatra_projection::packing::compress_entry,
+        compress_entry: vatra_projection::entry_codec::compress_entry,
     };
     if config.store.engine == EngineKind::Memory {
         return Ok(Store::open_memory(&MemoryDisk::new())?);

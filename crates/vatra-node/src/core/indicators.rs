@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::Change;
 use vatra_model::change::{Op, Value};
 use vatra_model::draft::{AlertPatch, SetPatch};
-use vatra_model::schema::alert_parts::{Indicator, read_element};
+use vatra_model::schema::alert_elements::{Indicator, read_element};
 use vatra_model::view::AlertView;
 use vatra_store::Snapshot;
 

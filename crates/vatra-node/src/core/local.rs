@@ -4,7 +4,7 @@ use thiserror::Error;
 use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, HeldPart, ResponseDraft};
 use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
-use vatra_model::schema::words::{AlertStatus, Tlp};
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs};
 use vatra_record::Record;

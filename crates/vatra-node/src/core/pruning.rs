@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::charter::Retention;
-use vatra_model::forgetting::{Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::erasure::{Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
 use vatra_projection::views::{DecodedEntry, Views, has_position};
@@ -14,7 +14,7 @@ use vatra_replica::{IncarnationReason, Now};
 use vatra_store::Snapshot;
 
 use super::NodeCore;
-use super::erasing::PACE_MS;
+use super::erasure::PACE_MS;
 
 /// Least and most time between two searches, in milliseconds; between these it is an eighth of the retention.
 const EVERY_MS: (u64, u64) = (2_000, 86_400_000);

@@ -2,7 +2,7 @@ use prometheus_client::registry::Registry;
 use vatra_model::WallMs;
 use vatra_model::draft::AlertPatch;
 use vatra_model::pack::Packer;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_store::{Fence, FenceMark, FenceState};
 
 use super::local::{LocalError, Receipt};

@@ -7,7 +7,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use vatra_mesh::{Lane, LaneCounters, Mesh};
+use vatra_transport::{Lane, LaneCounters, Mesh};
 
 /// Shows the mesh's totals under names that begin with `vatra_mesh_`.
 pub(crate) fn register(registry: &mut Registry, mesh: Mesh) {

@@ -11,7 +11,7 @@ use super::{
     ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, Traffic, diagnose, finding, old_copies, space_of,
 };
 use crate::config::NodeConfig;
-use crate::upkeep::{self, StoppedStore};
+use crate::maintenance::{self, StoppedStore};
 use crate::wall;
 
 /// The finding of a node that runs although its directory alone was to be looked at.
@@ -37,14 +37,14 @@ pub fn examine(dir: &Path, silence: Option<&str>) -> anyhow::Result<Diagnosis> {
     let is_held = matches!(is_there, Err(OpenError::Locked { .. }));
     let mut is_lost = false;
     let (stored, trouble) = match is_there {
-        Ok(false) => match upkeep::has_lost_store(&config) {
+        Ok(false) => match maintenance::has_lost_store(&config) {
             Ok(has_lost) => {
                 is_lost = has_lost;
                 (None, None)
             }
             Err(error) => (None, Some(unreadable(dir, &format!("{error:#}")))),
         },
-        Ok(true) => match upkeep::look(&config) {
+        Ok(true) => match maintenance::look(&config) {
             Ok(stored) => (Some(stored), None),
             Err(error) => (None, Some(unreadable(dir, &format!("{error:#}")))),
         },

@@ -14,11 +14,11 @@ use vatra_store::replace_file;
 use crate::config::directory::lock_files;
 use crate::config::{NodeConfig, read_charter};
 use crate::run::logging::LogControl;
+use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::mailbox::{Urgency, Weight};
+use crate::runtime::peer_policy::PeerPolicy;
+use crate::runtime::rate_limit::OriginRate;
 use crate::service::NodeService;
-use crate::threads::driver::{DriverHandle, Item};
-use crate::threads::intake::OriginRate;
-use crate::threads::mailbox::{Urgency, Weight};
-use crate::threads::peer_policy::PeerPolicy;
 
 /// Callers that may wait for a reload.
 pub(super) const WAITING_MAX: usize = 16;

@@ -14,7 +14,7 @@ use vatra_store::{Health, ReadOnlyReason, Reader};
 
 use super::notify;
 use crate::config::NodeConfig;
-use crate::upkeep::{self, Repaired};
+use crate::maintenance::{self, Repaired};
 
 /// Variable of the environment by which a node orders itself to begin with a repair.
 const ORDER: &str = "VATRA_REPAIR";
@@ -51,12 +51,12 @@ impl Repairs {
     /// Whether a store that does not open, or in which a damaged row was met, is to be made anew.
     fn may_help(&self, config: &NodeConfig) -> bool {
         // A disk that goes on to damage what it holds would be filled with copies.
-        !self.has_failed && upkeep::earlier_repair(config).is_none()
+        !self.has_failed && maintenance::earlier_repair(config).is_none()
     }
 
     /// Whether a repair helps a store that does not open.
     pub(super) fn can_open(&self, config: &NodeConfig) -> bool {
-        self.may_help(config) && upkeep::is_damaged_beyond_entries(config)
+        self.may_help(config) && maintenance::is_damaged_beyond_entries(config)
     }
 
     /// Waits until a damaged row was met that is no entry, and a repair is to be tried.
@@ -74,7 +74,7 @@ impl Repairs {
                 return;
             }
             if !is_told {
-                let kept = upkeep::earlier_repair(config);
+                let kept = maintenance::earlier_repair(config);
                 tracing::error!(
                     kept = kept.map(|kept| tracing::field::display(kept.display().to_string())),
                     "more than entries is damaged after a repair: look at the disk, then run `vatra fsck --repair`"
@@ -103,7 +103,7 @@ fn keep_alive() -> Sender<()> {
 fn repair(config: &NodeConfig) -> bool {
     tracing::warn!("the store is made anew from its entries");
     let started = Instant::now();
-    match upkeep::repair(config, crate::wall(), |_, _| ()) {
+    match maintenance::repair(config, crate::wall(), |_, _| ()) {
         Ok(Repaired { kept, entries, lost }) => {
             let (took, kept) = (started.elapsed(), kept.display());
             tracing::warn!(entries, lost, ?took, %kept, "the store was made anew: look at the disk, then remove the old one");

@@ -8,9 +8,9 @@ use vatra_api::{
     Role, Standing,
 };
 use vatra_model::draft::AlertDraft;
+use vatra_model::erasure::Statement;
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
-use vatra_model::forgetting::Statement;
-use vatra_model::schema::words::{AlertKind, Tlp};
+use vatra_model::schema::enums::{AlertKind, Tlp};
 use vatra_model::{LogId, MemberCode, RecordId, Seq, WallMs};
 use vatra_projection::views::Views;
 

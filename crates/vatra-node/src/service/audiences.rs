@@ -8,8 +8,8 @@ use vatra_api::{
     Standing,
 };
 use vatra_model::draft::AlertDraft;
-use vatra_model::schema::alert_parts::TimelineEntry;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 use vatra_seal::Readers;
@@ -17,7 +17,7 @@ use vatra_seal::Readers;
 use super::{Inner, NodeService, refusal, stopping, terms};
 use crate::core::Readdress;
 use crate::core::local::LocalOp;
-use crate::threads::clock::wall;
+use crate::runtime::clock::wall;
 
 impl NodeService {
     /// Puts members in place of the groups that a draft names, if the caller may address them all.

@@ -2,20 +2,20 @@
 
 use prometheus_client::metrics::counter::Counter;
 use vatra_api::{Diagnosis, Refusal, Subscriptions};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
+use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
-use vatra_projection::packing::unpack_header;
 use vatra_projection::views::Views;
 use vatra_replica::{ReplicaStatus, Trust};
 use vatra_store::Health;
 
-use super::{NodeService, reports, roster};
+use super::{NodeService, roster, status};
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
 use crate::health::{self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts, Traffic};
-use crate::threads::clock::wall;
-use crate::upkeep::revoked;
+use crate::maintenance::revoked;
+use crate::runtime::clock::wall;
 
 /// The logs of the node's own key, and how many entries of each are held.
 pub(super) fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
@@ -49,7 +49,7 @@ impl Incarnations {
         Ok(Incarnations {
             here,
             elsewhere,
-            is_unconfirmed: crate::upkeep::is_whole(&views.reader).is_ok_and(|is_whole| !is_whole),
+            is_unconfirmed: crate::maintenance::is_whole(&views.reader).is_ok_and(|is_whole| !is_whole),
         })
     }
 }
@@ -132,7 +132,7 @@ impl NodeService {
             quarantine: self.quarantine(),
             traffic: self.traffic(),
             lacks_site_quorum: !shared.site.status().has_quorum,
-            cuts: inner.drills.present().into_iter().map(reports::cut_status).collect(),
+            cuts: inner.drills.present().into_iter().map(status::cut_status).collect(),
             warnings: config.warnings.clone(),
             unapplied: Ok(Vec::new()),
             stamp: shared.state.borrow().hlc.wall(),
@@ -154,7 +154,7 @@ impl NodeService {
         let keys = self.inner.mesh.shared_keys().into_iter().map(|key| SharedKey {
             node: (key.told_by.is_none()).then(|| name(&key.node)),
             holders: key.holders,
-            since: reports::wall_ms(key.since),
+            since: status::wall_ms(key.since),
         });
         keys.collect()
     }

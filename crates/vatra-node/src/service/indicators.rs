@@ -3,7 +3,7 @@
 use vatra_api::limits::PAGE_BYTES_MAX;
 use vatra_api::{IndicatorCursor, Indicators, IndicatorsQuery};
 use vatra_model::part::NamedPart;
-use vatra_model::schema::alert_parts::{Indicator, write_element};
+use vatra_model::schema::alert_elements::{Indicator, write_element};
 use vatra_model::view::View;
 use vatra_model::{MemberCode, Position, RecordId};
 use vatra_projection::views::Views;

@@ -1,6 +1,6 @@
 //! Lists and histories.
 
-mod same_item;
+mod grouping;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use anyhow::Context;
 use vatra_api::limits::PAGE_ITEMS_MAX;
 use vatra_api::{ConflictWriters, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson, WrittenValue};
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Scalar, View};
 use vatra_model::{Change, ChangeId, Op, Position, RecordId, RecordKind, SectionId, Value};
 use vatra_projection::listing::{ListRow, Listing};
@@ -17,9 +17,9 @@ use vatra_projection::views::{ListItem, Views, WithParts, all_positions, event_t
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
-use self::same_item::Seen;
+use self::grouping::Seen;
 use super::Inner;
-use crate::threads::clock::wall;
+use crate::runtime::clock::wall;
 
 /// Views that one list reads when a condition can only be judged from views: bounds the time of a rare search.
 const VIEWS_READ_MAX: usize = 50_000;
@@ -83,7 +83,7 @@ fn page(
         bytes += item.view.json.len();
         found.push(item);
     }
-    page.items = same_item::joined(listing, views, &snapshot, query, found)?;
+    page.items = grouping::joined(listing, views, &snapshot, query, found)?;
     Ok(page)
 }
 
@@ -138,7 +138,7 @@ fn search(
             }
         }
     }
-    page.items = same_item::joined(listing, views, &snapshot, query, fitting)?;
+    page.items = grouping::joined(listing, views, &snapshot, query, fitting)?;
     if page.next.is_none() && older_count > views_max {
         page.next = end;
     }
@@ -375,6 +375,6 @@ fn changes_in_force(
 }
 
 #[cfg(test)]
-mod histories;
+mod history_tests;
 #[cfg(test)]
 mod tests;

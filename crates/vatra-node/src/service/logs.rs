@@ -6,7 +6,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::{EntryHash, LogId, Seq};
 use vatra_replica::LogStatus;
 
-use vatra_projection::packing::unpack_header;
+use vatra_projection::entry_codec::unpack_header;
 use vatra_store::ReadError;
 
 use super::{Inner, NodeService};

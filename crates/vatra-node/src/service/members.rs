@@ -8,7 +8,7 @@ use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::quarantine::WHOLE_ENTRY;
 use vatra_replica::{ReplicaStatus, Trust};
 
-use super::{NodeService, reports};
+use super::{NodeService, status};
 
 /// Changes without effect that a status shows.
 const QUARANTINE_SHOWN_MAX: usize = 20;
@@ -30,7 +30,7 @@ impl NodeService {
         let members = trust.charter().current().members.iter().map(|member| {
             let nodes = nodes.remove(&member.code).unwrap_or_default();
             let forks = forks.iter().filter(|fork| fork.member == member.code);
-            let behind = replica.behind.get(&member.code).map_or(Behind::default(), reports::behind);
+            let behind = replica.behind.get(&member.code).map_or(Behind::default(), status::behind);
             let status = member_status(member.code, nodes, behind, forks);
             MemberStatus { quarantined: quarantined.get(&member.code).copied().unwrap_or(0), ..status }
         });
@@ -66,7 +66,7 @@ impl NodeService {
                     Standing::Unreachable => ended_at.max(heard_at),
                 },
                 reason: self.why_not_linked(node, ended).filter(|_| !is_linked && node != replica.node),
-                heard_at: if node == replica.node { Some(crate::threads::clock::wall()) } else { heard_at },
+                heard_at: if node == replica.node { Some(crate::runtime::clock::wall()) } else { heard_at },
                 writable: heard.filter(|heard| heard.heard.is_some()).map(|heard| heard.writable),
                 clock_ahead_ms: replica.links.iter().find(|link| link.node == node).map(|link| link.clock_ahead_ms),
             };

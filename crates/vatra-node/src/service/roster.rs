@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::PoisonError;
 
-use vatra_model::schema::words::{ContactStatus, Tlp};
+use vatra_model::schema::enums::{ContactStatus, Tlp};
 use vatra_model::view::{ContactView, View};
 use vatra_model::{MemberCode, RecordKind};
 

@@ -5,7 +5,7 @@ use vatra_model::RecordId;
 use vatra_site::{Command, NoMajority, Outcome};
 
 use super::NodeService;
-use crate::threads::clock::wall;
+use crate::runtime::clock::wall;
 
 impl NodeService {
     pub(super) async fn agree(&self, command: Command) -> Result<Outcome, Refusal> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
 use vatra_model::{Class, LogId, Position, RecordId};
 use vatra_projection::listing::{ListRow, Listing};

@@ -13,8 +13,8 @@ use vatra_stream::{Cursor, Start};
 
 use super::site::refused;
 use super::{NodeService, stopping, unreadable};
+use crate::runtime::clock::wall;
 use crate::site::Moment;
-use crate::threads::clock::wall;
 
 /// Settings that this version cannot read name no token and no sink, so nothing is delivered by them.
 pub(super) fn settings(subscription: &Subscription) -> SubscriptionOrder {

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::oneshot;
-use vatra_mesh::{Lane, Mesh};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
@@ -13,12 +12,13 @@ use vatra_model::{NodeKey, WallMs};
 use vatra_replica::Trust;
 use vatra_site::{Host, Row, RowChange, Sibling};
 use vatra_store::Reader;
+use vatra_transport::{Lane, Mesh};
 
-use crate::threads::clock::wall;
-use crate::threads::driver::Item;
-use crate::threads::ingest::SharedTrust;
-use crate::threads::links::{Links, encode};
-use crate::threads::mailbox::{Mailbox, Urgency, Weight};
+use crate::runtime::clock::wall;
+use crate::runtime::driver::Item;
+use crate::runtime::ingest::SharedTrust;
+use crate::runtime::links::{Links, encode};
+use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
 
 /// The node behind a site.
 pub(crate) struct SiteHost {

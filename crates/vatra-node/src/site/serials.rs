@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::sync::{Notify, oneshot};
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
 use vatra_model::{NodeKey, RecordId, WallMs};
 use vatra_projection::views::Views;
@@ -18,9 +18,9 @@ use vatra_site::{Command, Outcome, Site};
 
 use crate::core::Serials;
 use crate::core::local::{LocalError, LocalOp, LocalResult, Terms};
-use crate::threads::clock::wall;
-use crate::threads::driver::{DriverHandle, Item};
-use crate::threads::mailbox::{Urgency, Weight};
+use crate::runtime::clock::wall;
+use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::mailbox::{Urgency, Weight};
 
 /// Numbers of the smallest block: what a start leaves unused.
 const BLOCK_MIN: u32 = 16;

@@ -12,14 +12,14 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::unsealing::Unsealed;
-use super::working::Working;
+use super::record_state::Working;
+use super::sealed_logs::Unsealed;
 use super::{At, PART_BYTES, PART_CHANGES, Projected, Stored};
 use crate::Result;
 use crate::expiry::Expiry;
 use crate::pending::{self, ChangeLocation};
 use crate::quarantine::{QuarantinedChange, Reason};
-use crate::retelling;
+use crate::reemit;
 use crate::rows::StateRow;
 use crate::views::{DecodedEntry, Views, all_positions, event_kind};
 
@@ -168,7 +168,7 @@ impl<'b> Round<'b> {
             };
             // What became of it last: it may have been taken back, or told again before.
             if let Some(last) = all_positions(&self.snapshot, record)?.into_iter().rev().find(is_of_it) {
-                self.out.commit.index.push((retelling::key(last), Some(Vec::new())));
+                self.out.commit.index.push((reemit::key(last), Some(Vec::new())));
             }
             let is_awaited = self.working.get(&record).is_some_and(|working| working.is_put_off)
                 || !pending::keys(&self.snapshot, record, 1)?.is_empty();

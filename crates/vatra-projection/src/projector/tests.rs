@@ -9,10 +9,10 @@ use crate::testing::*;
 use crate::views::DocumentRow;
 
 mod evidence;
-mod expiring;
 mod hostile;
+mod notices;
 mod parts;
-mod retracting;
+mod retraction;
 
 /// Lets a test see what a panic does.
 pub(super) fn provoke_panic(change: &Change) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use vatra_model::schema::words::Assessment;
+use vatra_model::schema::enums::Assessment;
 use vatra_model::view::{ResponseView, Summary, View, with_field};
 use vatra_model::{Audience, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_store::Snapshot;

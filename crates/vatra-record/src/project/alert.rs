@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use vatra_model::change::Value;
 use vatra_model::exercise::TITLE_PREFIX;
-use vatra_model::schema::alert_parts::{Translation, write_element};
-use vatra_model::schema::words::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::alert_elements::{Translation, write_element};
+use vatra_model::schema::enums::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use vatra_model::view::{AlertView, Scalar};
 use vatra_model::{Class, MemberCode, RecordId};
 
-use crate::meaning::FieldKey;
-use crate::project::reader::{Reader, RemoveWins, language, line, long, shown, structured, time, word};
+use crate::effect::FieldKey;
+use crate::project::merger::{Reader, RemoveWins, language, line, long, shown, structured, time, word};
 use crate::project::response::Answer;
 use crate::project::{Cell, Head};
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use vatra_model::change::Value;
-use vatra_model::schema::alert_parts::write_element;
-use vatra_model::schema::contact_parts::WeekHours;
-use vatra_model::schema::words::{ContactRole, ContactStatus, Party, Tlp};
+use vatra_model::schema::alert_elements::write_element;
+use vatra_model::schema::contact_elements::WeekHours;
+use vatra_model::schema::enums::{ContactRole, ContactStatus, Party, Tlp};
 use vatra_model::schema::{NOTE_BYTES_MAX, check};
 use vatra_model::view::{ContactView, Scalar};
 
-use crate::project::reader::{Reader, RemoveWins, line, long, shown, time, url, word};
+use crate::project::merger::{Reader, RemoveWins, line, long, shown, time, url, word};
 use crate::project::{Cell, Head};
 
 /// The view of a contact.

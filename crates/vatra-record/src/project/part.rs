@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::part::PartName;
 use vatra_model::view::PartView;
 
-use crate::project::reader::{Reader, RemoveWins};
+use crate::project::merger::{Reader, RemoveWins};
 use crate::project::{Cell, Head};
 
 /// The view of a part; `None` if its create does not say of which alert, which nobody takes.

@@ -2,12 +2,12 @@
 
 use vatra_model::Hlc;
 use vatra_model::schema::NOTE_BYTES_MAX;
-use vatra_model::schema::alert_parts::write_element;
-use vatra_model::schema::response_parts::{Acknowledgement, Answered, Impact};
-use vatra_model::schema::words::{Agreement, Assessment, Assistance};
+use vatra_model::schema::alert_elements::write_element;
+use vatra_model::schema::enums::{Agreement, Assessment, Assistance};
+use vatra_model::schema::response_elements::{Acknowledgement, Answered, Impact};
 use vatra_model::view::{ResponseView, Scalar};
 
-use crate::project::reader::{Reader, RemoveWins, line, long, shown, structured, time, word};
+use crate::project::merger::{Reader, RemoveWins, line, long, shown, structured, time, word};
 use crate::project::{Cell, Facts};
 
 /// An answer with what the alert's view needs to know of it.

@@ -3,7 +3,7 @@ use vatra_model::schema::Table;
 use vatra_model::{ChangeId, Hlc, NodeKey, RecordId, SectionId};
 
 use super::{Body, Section};
-use crate::meaning::Moment;
+use crate::effect::Moment;
 use crate::record::{Applied, QuarantineReason};
 
 const ALERT: Option<Table> = Some(Table::Alert);

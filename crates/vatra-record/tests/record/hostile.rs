@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use vatra_model::change::{Change, Edit, Op, Value};
 use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
-use vatra_model::schema::words::{AlertKind, AlertStatus, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
 use vatra_record::{Applied, LoadError, QuarantineReason, Record};
 

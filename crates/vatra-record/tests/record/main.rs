@@ -4,10 +4,10 @@ mod support;
 
 mod authority;
 mod boundary;
+mod convergence;
 mod golden;
 mod hostile;
-mod joins;
-mod order;
+mod merge_rules;
 mod parts;
 mod source;
 mod unedited;

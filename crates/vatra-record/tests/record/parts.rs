@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use vatra_model::change::{Change, Edit, record_id};
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_model::limits::CHANGE_BYTES_MAX;
-use vatra_model::schema::alert_parts::Indicator;
+use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
 use vatra_model::{RecordId, SectionId};
 use vatra_record::{Applied, Record};

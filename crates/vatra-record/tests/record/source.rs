@@ -1,7 +1,7 @@
 //! A record that follows its source: what the source changed comes along, what people changed stays.
 
 use vatra_model::change::{Change, Op};
-use vatra_model::schema::words::Severity;
+use vatra_model::schema::enums::Severity;
 use vatra_model::{Hlc, WallMs};
 
 use crate::support::{add, alert, alert_ops, answer, built, clear, create, edit, member, remove, set};

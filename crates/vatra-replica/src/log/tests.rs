@@ -11,7 +11,7 @@ use vatra_model::{
     AudienceId, CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
 };
 
-use super::room::LOGS_SHARED;
+use super::quota::LOGS_SHARED;
 use super::*;
 use crate::input::Reject;
 

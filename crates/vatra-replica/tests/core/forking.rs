@@ -7,7 +7,7 @@ use vatra_model::wire::{FrontierDigest, Message};
 use vatra_model::{CheckedEntry, Class, EntryHash, Frontier};
 use vatra_replica::{Effect, Event, IncarnationReason, Input};
 
-use crate::liar::*;
+use crate::equivocator::*;
 use crate::support::*;
 
 const GARBAGE: EntryHash = EntryHash([0xaa; 32]);

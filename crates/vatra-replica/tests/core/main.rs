@@ -1,22 +1,22 @@
 //! The core through its inputs and effects, without network or disk.
 
-mod liar;
+mod equivocator;
 mod support;
 
-mod crowding;
-mod flooding;
+mod broadcast;
+mod catch_up;
+mod durability;
+mod exhaustion;
+mod fork_sync;
 mod forking;
+mod frontiers;
 mod mesh;
 mod pair;
-mod parting;
-mod planning;
-mod publishing;
+mod publication;
+mod quotas;
+mod rate_limits;
 mod repair;
-mod resuming;
-mod revoking;
-mod rooms;
-mod seen;
-mod spreading;
-mod trusting;
+mod revocation;
+mod status;
+mod trust;
 mod urgency;
-mod writing;

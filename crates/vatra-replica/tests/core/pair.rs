@@ -7,7 +7,7 @@ use vatra_model::wire::Message;
 use vatra_model::{CheckedEntry, EntryHash, LogId, MonoMs, SignedHeader};
 use vatra_replica::{Cost, Effect, Input};
 
-use crate::liar::log;
+use crate::equivocator::log;
 use crate::support::*;
 
 /// The number of the third peer.

@@ -21,8 +21,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::engine::circuit_breaker::Gate;
 use crate::engine::fault::{from_io, reason};
-use crate::engine::gate::Gate;
 use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Health};
 
 use self::file::{JOURNAL_BYTES, JournalFile, Record};

@@ -24,8 +24,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use redb::backends::FileBackend;
 use redb::{Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableDefinition};
 
+use crate::engine::circuit_breaker::Gate;
 use crate::engine::fault::{caught, from_io, from_panic, reason};
-use crate::engine::gate::Gate;
 use crate::engine::memory::bound;
 use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, ReadOnlyReason, Visitor,

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::files::{SyncedFiles, allocated_bytes, check_free_space, open_database};
+use crate::engine::circuit_breaker::Gate;
 use crate::engine::fault::{caught, from_io, guarded, reason};
-use crate::engine::gate::Gate;
 use crate::engine::undo::Undo;
 use crate::engine::{Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor};
 use crate::space::Space;

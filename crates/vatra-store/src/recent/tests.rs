@@ -13,7 +13,7 @@ fn all(disk: &MemoryDisk, recent: &RecentIds) -> Vec<(RecordId, IdRow)> {
     let mut rows = std::collections::BTreeMap::new();
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
-        let value = crate::damage::unseal(Space::Ids, key, stored).unwrap();
+        let value = crate::corruption::unseal(Space::Ids, key, stored).unwrap();
         rows.insert(RecordId::from_slice(key).unwrap(), IdRow::decode(value).unwrap());
         std::ops::ControlFlow::Continue(())
     };
@@ -26,7 +26,7 @@ fn replayed(disk: &MemoryDisk) -> RecentIds {
     let mut recent = RecentIds::new();
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
-        let value = crate::damage::unseal(Space::Recent, key, stored).unwrap();
+        let value = crate::corruption::unseal(Space::Recent, key, stored).unwrap();
         recent.replay(u64::from_be_bytes(key.try_into().unwrap()), value).unwrap();
         std::ops::ControlFlow::Continue(())
     };

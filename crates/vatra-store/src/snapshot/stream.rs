@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use vatra_model::{Position, RecordId};
 
 use super::{ReadError, Snapshot};
-use crate::damage::unseal;
+use crate::corruption::unseal;
 use crate::engine::{Direction, KeyRange};
 use crate::page::{PAGE_DAMAGED_MAX, PAGE_ROWS_MAX, Page, PageLimits};
 use crate::rows::{StreamRow, history_key, parse_history_key, parse_position_key, position_key};

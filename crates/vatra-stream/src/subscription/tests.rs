@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 use tokio::sync::watch;
 use vatra_model::change::RecordKind;
-use vatra_model::schema::words::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Class, NodeKey, RecordId};
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use serde_json::{Map, Value, json};
-use vatra_model::schema::words::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use vatra_model::{Class, MemberCode, RecordId, WallMs};
 
 use super::exit::usage;

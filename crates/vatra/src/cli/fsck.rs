@@ -6,7 +6,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use vatra_node::config::NodeConfig;
-use vatra_node::upkeep::{self, Checked, Repaired};
+use vatra_node::maintenance::{self, Checked, Repaired};
 use vatra_store::Space;
 
 use super::exit::Exit;
@@ -26,12 +26,12 @@ pub(crate) struct FsckArgs {
 /// Checks a store: checksums, hashes, signatures, indexes, the digest. Makes it anew if that is asked for and needed.
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    let checked = with_progress("rows", |progress| upkeep::fsck(&config, progress))?;
+    let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
     if !args.repair || checked.is_clean() || checked.is_mendable() {
         return tell(&checked, None, out);
     }
-    let repaired = with_progress("entries", |progress| upkeep::repair(&config, vatra_node::wall(), progress))?;
-    let checked = with_progress("rows", |progress| upkeep::fsck(&config, progress))?;
+    let repaired = with_progress("entries", |progress| maintenance::repair(&config, vatra_node::wall(), progress))?;
+    let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
     tell(&checked, Some(&repaired), out)
 }
 

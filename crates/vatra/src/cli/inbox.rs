@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
 use super::audience::To;

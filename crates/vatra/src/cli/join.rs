@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_mesh::DialAddress;
 use vatra_model::MemberCode;
 use vatra_node::config::directory::NodePlan;
 use vatra_node::config::keys::{Purpose, write_new};
 use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource, read_charter};
+use vatra_transport::DialAddress;
 
 use super::charter::{members_json, print_members};
 use super::exit::{Exit, usage};

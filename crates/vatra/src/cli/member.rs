@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_mesh::DialAddress;
 use vatra_model::MemberCode;
 use vatra_node::config::keys::Purpose;
+use vatra_transport::DialAddress;
 
 use super::exit::Exit;
 use super::print::Printer;

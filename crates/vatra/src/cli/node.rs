@@ -14,7 +14,7 @@ use vatra_node::config::directory::{NodePlan, certificate_text};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerSource};
 
-use super::copies::{self, BackupArgs, CloneArgs, RestoreArgs};
+use super::backup::{self, BackupArgs, CloneArgs, RestoreArgs};
 use super::exit::Exit;
 use super::input;
 use super::node_keys::{self, RevokeArgs, RotateArgs};
@@ -134,9 +134,9 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
         NodeCommand::Init(args) => init(&args, out)?,
         NodeCommand::Show(args) => show(&args, out)?,
         NodeCommand::Check(args) => check(&args, out)?,
-        NodeCommand::Backup(args) => copies::backup(&args, target, out)?,
-        NodeCommand::Restore(args) => copies::restore(&args, out)?,
-        NodeCommand::Clone(args) => copies::clone(&args, out)?,
+        NodeCommand::Backup(args) => backup::backup(&args, target, out)?,
+        NodeCommand::Restore(args) => backup::restore(&args, out)?,
+        NodeCommand::Clone(args) => backup::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
         NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
@@ -206,7 +206,7 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }
     }
     let epoch = config.charter.current();
-    match vatra_node::upkeep::not_admitted(&config) {
+    match vatra_node::maintenance::not_admitted(&config) {
         Ok(None) => {}
         Ok(Some(error)) => return Err(anyhow!("{error}, as the charter in the store has it; {}", error.remedy())),
         Err(error) => print::warning(&format!(

@@ -9,7 +9,7 @@ use vatra_model::MemberCode;
 use vatra_model::charter::{Charter, OwnRevocation, Revocation};
 use vatra_node::config::directory::replace_key;
 use vatra_node::config::{ConfigFile, NodeConfig, PeerSource};
-use vatra_node::upkeep;
+use vatra_node::maintenance;
 
 use super::charter::{Found, RevokedNode, revocation_of};
 use super::exit::Exit;
@@ -60,7 +60,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     let name = format!("{} of {}, before its new key", before.node, before.member);
     check_root(&config.charter, &keys)?;
     let is_revoked = config.charter.is_revoked(config.member, &before.key);
-    let last_valid = upkeep::leave_key(&config, args.force || is_revoked)?;
+    let last_valid = maintenance::leave_key(&config, args.force || is_revoked)?;
     // Before it has the new key: should this end half way, the old one is of no use, and the command can be given again.
     if !is_revoked {
         let revocation = Revocation { key: before.key, name, only_of: None, last_valid };

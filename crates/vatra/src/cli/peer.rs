@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_mesh::DialAddress;
 use vatra_model::NodeKey;
 use vatra_model::certificate::NodeCertificate;
 use vatra_node::config::directory::{PeerAddition, add_peer, read_certificate, remove_peer, set_peer};
 use vatra_node::config::{ConfigFile, PeerConfig};
+use vatra_transport::DialAddress;
 
 use super::exit::{Exit, usage};
 use super::print::{self, Printer};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
 use super::exit::Exit;

@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use vatra_mesh::DialAddress;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{MEMBER_ADDRESSES_MAX, MemberRole};
 use vatra_model::limits::MEMBERS_MAX;
@@ -13,6 +12,7 @@ use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::keys::{Purpose, write_new};
 use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource};
+use vatra_transport::DialAddress;
 
 use super::{CharterDraft, MemberKeys, create_private_dir};
 

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use vatra_mesh::DialAddress;
 use vatra_model::charter::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
 };
@@ -14,6 +13,7 @@ use vatra_model::{MemberCode, Public, RootKey};
 use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, write_new};
 use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
 use vatra_store::replace_file;
+use vatra_transport::DialAddress;
 
 use super::{create_private_dir, passphrase, refuse_existing};
 

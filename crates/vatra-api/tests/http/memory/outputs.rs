@@ -3,7 +3,7 @@
 use vatra_api::*;
 use vatra_api::{Act, Administration, Erasure, ExerciseStatus};
 use vatra_model::RecordId;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_stream::Start;
 
 fn no_site<T>() -> Result<T, Refusal> {

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use vatra_model::MemberCode;
-use vatra_model::schema::words::{Handling, Sector, Tlp};
+use vatra_model::schema::enums::{Handling, Sector, Tlp};
 
 use crate::export::{Publisher, label, named_uuid, pruned, sector_words};
 

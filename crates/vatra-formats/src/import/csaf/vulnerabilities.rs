@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use vatra_model::schema::words::{Action, Severity};
+use vatra_model::schema::enums::{Action, Severity};
 
+use crate::import::builder::Finding;
 use crate::import::csaf::external;
 use crate::import::csaf::products::Products;
-use crate::import::finding::Finding;
 use crate::import::json::{Fields, texts};
 use crate::import::text::{line, paragraph};
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use vatra_model::WallMs;
-use vatra_model::schema::alert_parts::{Indicator, Reference};
+use vatra_model::schema::alert_elements::{Indicator, Reference};
 
 use crate::import::ImportDefaults;
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, elements, inner};
 use crate::import::label::Label;
 use crate::import::misp::entries::Event;

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 use vatra_model::WallMs;
-use vatra_model::schema::words::Handling;
+use vatra_model::schema::enums::Handling;
 
 use crate::import::json::{Fields, ITEMS_MAX, elements_up_to, texts};
 use crate::import::label::Label;
 use crate::import::stix::marking::{self, Meaning};
 use crate::import::stix::observables;
-use crate::import::times;
+use crate::import::timestamps;
 use crate::import::{ImportDefaults, ImportProblem};
 
 /// Types that are alerts of their own when no container refers to them.
@@ -160,7 +160,7 @@ impl<'a> Bundle<'a> {
                 meanings.push(meaning);
             }
         }
-        let modified = fields.text("modified").and_then(|text| Some((times::read(&text)?, text)));
+        let modified = fields.text("modified").and_then(|text| Some((timestamps::read(&text)?, text)));
         let gathers = |kind: &str| !REMARKS.contains(&kind) && !NO_CONTAINERS.contains(&kind);
         let refers = fields.get("object_refs").is_some_and(|refs| refs.get().starts_with('['));
         let is_container = matches!(&*kind, "report" | "grouping") || (refers && gathers(&kind));

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use vatra_model::schema::alert_parts::{Indicator, Reference};
+use vatra_model::schema::alert_elements::{Indicator, Reference};
 
-use crate::import::finding::Finding;
+use crate::import::builder::Finding;
 use crate::import::json::{Fields, inner};
 use crate::import::stix::bundle::{Bundle, REMARKS};
 use crate::import::stix::observables;

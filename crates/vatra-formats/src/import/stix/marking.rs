@@ -1,6 +1,6 @@
 //! What markings allow: TLP in all the ways it is written, statements, and what is not known here.
 
-use vatra_model::schema::words::{Handling, Tlp};
+use vatra_model::schema::enums::{Handling, Tlp};
 
 use crate::import::json::{Fields, elements, inner, scalar};
 use crate::import::label::{self, Label};

@@ -1,6 +1,6 @@
 //! Observables (STIX 2.1 section 6) and observations of them, made into what an alert's readers look for.
 
-use vatra_model::schema::alert_parts::Indicator;
+use vatra_model::schema::alert_elements::Indicator;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::patterns;

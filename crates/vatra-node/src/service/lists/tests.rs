@@ -1,6 +1,6 @@
 use vatra_api::Since;
 use vatra_model::WallMs;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 use vatra_projection::testing::{Desk, LT, UA, answer, create};
 use vatra_store::{Commit, EntryRow};
 use vatra_stream::Filter;

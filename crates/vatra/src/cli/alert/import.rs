@@ -18,7 +18,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer, ProblemCause, detect, import,
 };
-use vatra_model::schema::words::{Sector, Tlp};
+use vatra_model::schema::enums::{Sector, Tlp};
 use vatra_model::{Class, MemberCode};
 
 use self::batch::{Batch, Sent};

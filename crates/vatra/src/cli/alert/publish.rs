@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use ureq::http::Method;
 use vatra_model::RecordPrefix;
-use vatra_model::schema::words::Tlp;
+use vatra_model::schema::enums::Tlp;
 
 use super::print_written;
 use crate::cli::api::ApiError;

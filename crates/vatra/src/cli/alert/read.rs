@@ -3,7 +3,7 @@
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Value, json};
-use vatra_model::schema::words::{AlertStatus, Sector, Severity};
+use vatra_model::schema::enums::{AlertStatus, Sector, Severity};
 use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view;

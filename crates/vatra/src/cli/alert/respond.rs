@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use ureq::http::Method;
 use vatra_model::RecordPrefix;
-use vatra_model::schema::words::{Agreement, Assessment, Assistance, Outlook, Sector};
+use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
 use super::print_written;
 use crate::cli::exit::Exit;

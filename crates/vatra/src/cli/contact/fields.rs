@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 use vatra_model::WallMs;
-use vatra_model::schema::words::{ContactRole, Party, Tlp};
+use vatra_model::schema::enums::{ContactRole, Party, Tlp};
 
 use crate::cli::fields::{insert, json_object, word};
 use crate::cli::input;

@@ -12,7 +12,7 @@ use ureq::http::Method;
 use vatra_api::Control;
 use vatra_api::limits::CUT_SECONDS_MAX;
 use vatra_model::MemberCode;
-use vatra_model::schema::words::AlertStatus;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::AlertView;
 
 use super::script::{Answer, Cut, Script, Stage, Step, Time};

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 use vatra_api::ExerciseStatus;
 use vatra_model::exercise::TITLE_PREFIX;
-use vatra_model::schema::words::{Assessment, Severity, Tlp};
+use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
 

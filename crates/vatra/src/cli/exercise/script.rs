@@ -10,7 +10,7 @@ use vatra_api::ExerciseStatus;
 use vatra_model::MemberCode;
 use vatra_model::draft::AlertDraft;
 use vatra_model::exercise::Exercise;
-use vatra_model::schema::words::{AlertKind, Assessment, Sector, Severity, Tlp};
+use vatra_model::schema::enums::{AlertKind, Assessment, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
 
 use crate::cli::input;

@@ -1,0 +1,99 @@
+//! What of a scenario can be done to real processes, and on this machine.
+
+use anyhow::{Context, ensure};
+
+use super::system::{command, execute, faketime, in_new_namespaces};
+use crate::scenario::format::error::FileError;
+use crate::scenario::format::selector::Nodes;
+use crate::scenario::format::verbs::{Action, DiskFault};
+use crate::scenario::format::{Backend, Scenario};
+use crate::scenario::plan::Plan;
+use crate::scenario::simulated::check_counters;
+use crate::sim::hostile::Act;
+
+/// Whether real processes can run a scenario with this seed; gives what it takes.
+///
+/// # Errors
+/// The first thing that they cannot do.
+pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError> {
+    if !scenario.backends.contains(&Backend::Netns) {
+        return Err(FileError::at("backends", "the list does not name \"netns\""));
+    }
+    let plan = Plan::new(scenario, seed);
+    for action in scenario.steps.iter().map(|step| &step.action).chain(plan.actions()) {
+        let why = match action {
+            Action::Byz { act, .. } if *act != Act::WriteOn => {
+                "the real binary does not lie; the simulator's members do"
+            }
+            _ if action.nodes() == Some(Nodes::Leader) => "the mesh elects no leader",
+            _ => continue,
+        };
+        return Err(FileError::at("step", format!("backend netns cannot do \"{}\": {why}", action.brief())));
+    }
+    check_counters(scenario)?;
+    let is_needed = |injector: &Injector| {
+        *injector == Injector::Namespaces || plan.actions().any(|action| Injector::of(action) == *injector)
+    };
+    Ok(Injector::ALL.into_iter().filter(is_needed).collect())
+}
+
+/// A means of making faults that a machine may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Injector {
+    /// Namespaces, which every run needs.
+    Namespaces,
+    /// libfaketime.
+    Clocks,
+    /// A block device that the harness serves.
+    Disks,
+}
+
+impl Injector {
+    /// All of them.
+    pub const ALL: [Injector; 3] = [Injector::Namespaces, Injector::Clocks, Injector::Disks];
+
+    pub(super) fn of(action: &Action) -> Injector {
+        match action {
+            Action::Clock { .. } => Injector::Clocks,
+            Action::PowerLoss { .. } => Injector::Disks,
+            Action::Disk { fault, .. } if *fault != DiskFault::Full => Injector::Disks,
+            _ => Injector::Namespaces,
+        }
+    }
+
+    /// The faults that it makes.
+    #[must_use]
+    pub fn faults(self) -> &'static str {
+        match self {
+            Injector::Namespaces => {
+                "lines, processes, limits, full disks, rot, restores, clones, subscribers, webhooks"
+            }
+            Injector::Clocks => "clocks: offset, jump, drift",
+            Injector::Disks => "ext4 on a disk that is slow, fails, flips bits, lies or loses power",
+        }
+    }
+
+    /// Tries whether this user has it on this machine.
+    ///
+    /// # Errors
+    /// What would give it.
+    pub fn probe(self) -> anyhow::Result<()> {
+        match self {
+            Injector::Namespaces => {
+                let tried = execute(
+                    in_new_namespaces(30).args("nsenter -n -t 1 ip link add a0 type veth peer name b0".split(' ')),
+                );
+                tried.context("install iproute2 and util-linux; run as root where users may make no namespaces")?;
+            }
+            Injector::Clocks => ensure!(faketime().exists(), "install libfaketime"),
+            Injector::Disks => {
+                ensure!(rustix::process::geteuid().is_root(), "run as root: only root mounts ext4");
+                for words in ["nbdfuse --version", "mkfs.ext4 -V", "losetup --find", "test -w /dev/fuse"] {
+                    execute(&mut command(words))
+                        .context("install libnbd-bin and e2fsprogs, on a kernel with FUSE and loop devices")?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,307 @@
+//! A simulated mesh for erasing and pruning. [`super::World`] judges nodes by its own copy of all that they ever stored, and
+//! serves peers from it. Here peers get only what a node's store still has.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+use vatra_model::charter::Retention;
+use vatra_model::draft::{AlertCreates, AlertDraft};
+use vatra_model::fork::stray_log;
+use vatra_model::pack::Packer;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::wire::{EntriesFrame, Message};
+use vatra_model::{Entry, LogId, MonoMs, NodeKey, RecordId, Seq, WallMs};
+use vatra_node::core::local::{LocalOp, LocalResult, Terms};
+use vatra_node::core::{CoreInput, NodeCore, Output, Request};
+use vatra_projection::entry_codec::unpack_entry;
+use vatra_replica::{Cost, Input, Now, ReceivedDescriptors, SentDescriptors};
+use vatra_store::engine::{Direction, Engine, KeyRange};
+use vatra_store::{Fence, MemoryDisk, MemoryFence, PageLimits, Space, Store};
+
+use super::federation::Federation;
+use super::node::{WALL_START_MS, core_config};
+use super::rng::{self, Chance};
+
+/// A machine; several may have the same member's key.
+pub struct Machine {
+    /// Its place among the federation's sites.
+    pub site: usize,
+    /// Its store.
+    pub disk: MemoryDisk,
+    /// What stands beside the store.
+    pub fence: MemoryFence,
+    /// Its node.
+    pub core: NodeCore,
+    inputs: Vec<CoreInput>,
+}
+
+enum Frame {
+    Control(Box<Message>),
+    Entries(EntriesFrame),
+}
+
+/// Machines and the links between them.
+pub struct Mesh {
+    /// Who they are.
+    pub federation: Federation,
+    /// At first one for each member, all linked.
+    pub machines: Vec<Machine>,
+    /// Decides delays, and whatever a test draws.
+    pub chance: Chance,
+    /// Frames under way in each direction, with their time of arrival.
+    links: BTreeMap<(usize, usize), VecDeque<(u64, Frame)>>,
+    ms: u64,
+    packer: Packer,
+    answer: Option<Vec<LocalResult>>,
+}
+
+impl Mesh {
+    /// A federation that prunes by this rule.
+    pub fn new(seed: u64, members: usize, retention: Option<Retention>) -> Result<Mesh> {
+        let mut federation = Federation::new("forgetful", seed, members);
+        federation.next_epoch(|epoch| epoch.retention = retention);
+        let mut mesh = Mesh {
+            federation,
+            machines: Vec::new(),
+            chance: Chance::new(seed, "mesh"),
+            links: BTreeMap::new(),
+            ms: 0,
+            packer: Packer::new(),
+            answer: None,
+        };
+        (0..members).try_for_each(|site| mesh.start(site, site, MemoryDisk::new(), MemoryFence::default()))?;
+        mesh.heal();
+        mesh.run(2_000)?;
+        Ok(mesh)
+    }
+
+    /// What all clocks show.
+    #[must_use]
+    pub fn now(&self) -> Now {
+        Now { mono: MonoMs(self.ms), wall: WallMs(WALL_START_MS + self.ms) }
+    }
+
+    /// Starts a machine without links, in the place of one or after the last.
+    pub fn start(&mut self, index: usize, site: usize, disk: MemoryDisk, fence: MemoryFence) -> Result<()> {
+        self.cut(index);
+        let sites = self.federation.sites();
+        let mut config = core_config(
+            &sites[site],
+            sites.iter().map(|site| site.certificate.clone()).collect(),
+            rng::bytes(self.chance.next_u64(), "core"),
+        );
+        config.charter = self.federation.charter().clone();
+        let (core, _) = NodeCore::start(Store::open_memory(&disk)?, Fence::load_memory(&fence), config, self.now())?;
+        self.machines.splice(
+            index..self.machines.len().min(index + 1),
+            [Machine { site, disk, fence, core, inputs: Vec::new() }],
+        );
+        Ok(())
+    }
+
+    /// Kills a machine's node and starts it from what its disk has now.
+    pub fn restart(&mut self, index: usize) -> Result<()> {
+        let Machine { site, disk, fence, .. } = &self.machines[index];
+        self.start(index, *site, disk.clone(), fence.clone())
+    }
+
+    fn key(&self, index: usize) -> NodeKey {
+        self.federation.sites()[self.machines[index].site].key
+    }
+
+    fn linked(&self, from: usize, peer: NodeKey) -> Option<(usize, usize)> {
+        self.links.keys().copied().find(|link| link.0 == from && self.key(link.1) == peer)
+    }
+
+    /// Ends all links of a machine, and loses what is on them.
+    pub fn cut(&mut self, index: usize) {
+        for (from, to) in Vec::from_iter(self.links.keys().copied().filter(|link| link.0 == index || link.1 == index)) {
+            self.links.remove(&(from, to));
+            let peer = self.key(from);
+            self.machines[to].inputs.push(CoreInput::Replica(Input::LinkDown { peer }));
+        }
+    }
+
+    /// Links two machines, unless either is linked with the other's key.
+    pub fn link(&mut self, a: usize, b: usize) {
+        if self.key(a) == self.key(b) || self.linked(a, self.key(b)).or(self.linked(b, self.key(a))).is_some() {
+            return;
+        }
+        for (from, to) in [(a, b), (b, a)] {
+            self.links.insert((from, to), VecDeque::new());
+            let peer = self.key(from);
+            self.machines[to].inputs.push(CoreInput::Replica(Input::LinkUp { peer, cost: Cost::Wan }));
+        }
+    }
+
+    /// Links all that can be.
+    pub fn heal(&mut self) {
+        (0..self.machines.len()).for_each(|a| (0..a).for_each(|b| self.link(a, b)));
+    }
+
+    /// Time passes in which no node does anything.
+    pub fn skip(&mut self, ms: u64) {
+        self.ms += ms;
+    }
+
+    /// Time passes.
+    pub fn run(&mut self, ms: u64) -> Result<()> {
+        let end = self.ms + ms;
+        while self.ms < end {
+            (0..self.machines.len()).try_for_each(|index| self.turn(index))?;
+            let rounds = self.machines.iter().map(|machine| machine.core.deadline(self.now()).0);
+            self.ms = self
+                .links
+                .values()
+                .filter_map(|frames| Some(frames.front()?.0))
+                .chain(rounds)
+                .fold(end, u64::min)
+                .max(self.ms + 1);
+        }
+        Ok(())
+    }
+
+    /// The operation that publishes a draft.
+    pub fn create(&mut self, index: usize, draft: &Value) -> Result<LocalOp> {
+        let draft = AlertDraft::from_json(draft.to_string().as_bytes())?;
+        let class = draft.class();
+        let AlertCreates { alert, parts } =
+            draft.into_creates(self.federation.sites()[self.machines[index].site].member, self.chance.nonce())?;
+        Ok(LocalOp::Create { create: Box::new(alert), parts, class })
+    }
+
+    /// Has a node do operations; gives the records of those that it has acknowledged.
+    pub fn call(&mut self, index: usize, ops: Vec<LocalOp>) -> Result<Vec<RecordId>> {
+        self.machines[index].inputs.push(CoreInput::Call { call: self.ms, ops, terms: Terms::cleared_for(Tlp::Red) });
+        for _ in 0..1_000 {
+            self.run(1)?;
+            if let Some(results) = self.answer.take() {
+                return Ok(results.into_iter().flatten().map(|receipt| receipt.record).collect());
+            }
+        }
+        bail!("machine {index} does not answer")
+    }
+
+    fn turn(&mut self, index: usize) -> Result<()> {
+        for from in 0..self.machines.len() {
+            while let Some((_, frame)) = self
+                .links
+                .get_mut(&(from, index))
+                .filter(|frames| frames.front().is_some_and(|(due, _)| *due <= self.ms))
+                .and_then(VecDeque::pop_front)
+            {
+                let (peer, machine) = (self.key(from), &mut self.machines[index]);
+                machine.inputs.push(CoreInput::Replica(match frame {
+                    Frame::Control(message) => match *message {
+                        Message::Beacon(signed) => Input::Beacon {
+                            peer,
+                            beacon: Box::new(
+                                machine.core.replica().trust().check_beacon(signed)?.context("all nodes are known")?,
+                            ),
+                        },
+                        _ => Input::Message { peer, message },
+                    },
+                    Frame::Entries(frame) => {
+                        let mut heard = ReceivedDescriptors::default();
+                        let got = heard.open(machine.core.replica().trust(), frame)?;
+                        Input::Entries {
+                            peer: Some(peer),
+                            request: got.request,
+                            logs: heard.logs_of(&got.entries),
+                            entries: got.entries,
+                        }
+                    }
+                }));
+            }
+        }
+        let (now, Machine { core, inputs, .. }) = (self.now(), &mut self.machines[index]);
+        if inputs.is_empty() && core.deadline(now) > now.mono {
+            return Ok(());
+        }
+        for output in core.round(now, inputs.drain(..)).into_iter().chain(core.work_on_backlog(now)) {
+            match output {
+                Output::Send { peer, message } => self.send(index, peer, Frame::Control(Box::new(message))),
+                Output::Push { peers, entries, .. } => {
+                    let entries = Vec::from_iter(entries.iter().map(|entry| entry.entry().clone()));
+                    peers.into_iter().for_each(|peer| self.send_entries(index, peer, None, &entries));
+                }
+                Output::Serve { peer, request } => self.serve(index, peer, request)?,
+                Output::Answered { results, .. } => self.answer = Some(results),
+                Output::Close { reason, .. } => bail!("machine {index} refuses an honest peer: {reason}"),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, index: usize, peer: NodeKey, request: Request) -> Result<()> {
+        let mut entries = Vec::new();
+        let request = match request {
+            Request::Range(want) => {
+                entries.extend(
+                    self.entries(index, want.log, want.from, want.to)?
+                        .into_iter()
+                        .filter(|entry| want.classes.include(entry.header.class)),
+                );
+                want.request
+            }
+            Request::Strays { request, log, items } => {
+                for (seq, hash) in items {
+                    for stored in [log, stray_log(log, hash)] {
+                        entries.extend(
+                            self.entries(index, stored, seq, seq + 1)?
+                                .into_iter()
+                                .filter(|entry| entry.header.hash() == hash),
+                        );
+                    }
+                }
+                request
+            }
+        };
+        // Small frames, so that a statement and what it excuses often come apart.
+        entries.chunks(3).for_each(|entries| self.send_entries(index, peer, Some(request), entries));
+        self.send(index, peer, Frame::Control(Box::new(Message::Done { request, more: false })));
+        Ok(())
+    }
+
+    fn entries(&mut self, index: usize, log: LogId, from: u64, to: u64) -> Result<Vec<Entry>> {
+        let rows = self.machines[index]
+            .core
+            .views()
+            .reader
+            .entries(log, Seq(from), Seq(to), PageLimits::rows(usize::MAX))?
+            .rows;
+        rows.iter().map(|row| unpack_entry(&mut self.packer, &row.bytes).context("a stored entry")).collect()
+    }
+
+    fn send_entries(&mut self, index: usize, peer: NodeKey, request: Option<u32>, entries: &[Entry]) {
+        let frame = SentDescriptors::default()
+            .frame(request, entries, |log| self.machines[index].core.views().origins.descriptor(log));
+        self.send(index, peer, Frame::Entries(frame));
+    }
+
+    fn send(&mut self, index: usize, peer: NodeKey, frame: Frame) {
+        if let Some(frames) = self.linked(index, peer).and_then(|link| self.links.get_mut(&link)) {
+            frames.push_back((self.ms + self.chance.between(1, 40), frame));
+        }
+    }
+}
+
+impl Machine {
+    /// Shows key and value of every row of its store.
+    pub fn rows(&self, mut each: impl FnMut(Space, &[u8], &[u8])) -> Result<()> {
+        let copy = MemoryDisk::new();
+        copy.restore(&self.disk.image());
+        let engine = copy.open();
+        let snapshot = engine.snapshot()?;
+        for space in Space::ALL {
+            snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
+                each(space, key, value);
+                ControlFlow::Continue(())
+            })?;
+        }
+        Ok(())
+    }
+}

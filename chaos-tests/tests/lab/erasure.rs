@@ -1,0 +1,153 @@
+//! Erasing, pruning and the audit log at real nodes.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+use chaos_tests::lab::{Lab, Plan, text};
+use serde_json::{Value, json};
+
+const UA: usize = 0;
+const LT: usize = 1;
+const PL: usize = 2;
+
+pub(crate) fn alert(title: &str) -> Value {
+    json!({"kind": "outage", "title": title, "severity": "extreme", "sectors": ["energy"], "tlp": "green"})
+}
+
+/// Runs a command that must succeed, and gives its JSON. Words are split at spaces.
+pub(crate) fn vatra(lab: &Lab, node: usize, words: &str) -> Result<Value> {
+    lab.cli(node).run(words.split(' ').chain(["--json"]))?.expect_code(0)?.json()
+}
+
+fn files_hold(path: &Path, bytes: &[u8]) -> bool {
+    match fs::read_dir(path) {
+        Ok(items) => items.flatten().any(|item| files_hold(&item.path(), bytes)),
+        Err(_) => fs::read(path)
+            .is_ok_and(|file| file.windows(bytes.len()).any(|window| window[0] == bytes[0] && window == bytes)),
+    }
+}
+
+/// The end of the last entry in a stopped node's only log, packed as its files have it.
+fn last_entry(store: &Path) -> Result<Vec<u8>> {
+    let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
+    let row = store.reader().snapshot()?.stream_before(None, 1)?.rows[0];
+    let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
+    let shorter = vatra_projection::entry_codec::compress_entry(&mut vatra_model::pack::Packer::default(), &bytes);
+    anyhow::ensure!(shorter.is_none(), "the node has left the entry uncompressed");
+    Ok(bytes[bytes.len() - 32..].to_vec())
+}
+
+#[test]
+fn an_erased_alert_leaves_views_streams_and_files_and_no_backup_brings_it_back() -> Result<()> {
+    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    lab.client(UA).publish(&alert("It stays"))?;
+    let id = lab.client(UA).publish(&alert("Home address of the dispatcher"))?.id;
+    lab.wait_all_hold(2, 30)?;
+    lab.node_mut(PL).stop()?;
+    let (backup, stored) = (lab.dir().join("backup"), last_entry(&lab.node(PL).dir().join("store"))?);
+    vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
+    // The journal has the entry as it is, the engine compresses it later: both forms must go.
+    let forms = [b"Home address of the dispatcher".as_slice(), &stored];
+    lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_hold(lab.node(LT).dir(), form))))?;
+    lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
+
+    lab.cli(LT).run(["erase", &id, "--reason", "not ours"])?.expect_code(1)?;
+    vatra(&lab, UA, &format!("erase {id} --reason personal"))?;
+    let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
+    lab.wait_until(30, "two receipts", || {
+        status(&lab).map(|status| status["confirmed"] == 2 && status.to_string().contains("PL out of reach since"))
+    })?;
+    let stream = lab.client(LT).follow(chaos_tests::lab::Start::First)?;
+    stream.wait(30, "the retraction", |events| format!("{events:?}").contains("vatra.alert.retracted"))?;
+    assert!(!format!("{:?}", stream.events()).contains("dispatcher"));
+    let feed = lab.client(LT).get("/feeds/misp/manifest.json")?.expect_status(200)?.to_string();
+    assert!(feed.contains("Erased by its owner") && !feed.contains("dispatcher"), "{feed}");
+
+    lab.start(PL)?;
+    lab.wait_until(30, "three receipts", || Ok(status(&lab)?["confirmed"] == 3))?;
+    for node in [UA, LT, PL] {
+        lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("the store was compacted")))?;
+        lab.node_mut(node).kill()?;
+        assert!(!forms.iter().any(|form| files_hold(lab.node(node).dir(), form)));
+        vatra(&lab, node, "fsck")?;
+    }
+
+    // On the same machine the list beside the fence knows; a new one has to hear it.
+    for is_new_machine in [false, true] {
+        vatra(&lab, PL, &format!("node restore --from {}", backup.display()))?;
+        if is_new_machine {
+            fs::remove_file(lab.node(PL).dir().join("erasures"))?;
+        }
+        lab.start(PL)?;
+        assert_eq!(lab.client(PL).has_alert(&id)?, is_new_machine);
+        assert!(lab.client(PL).status()?.to_string().contains("may serve records that were erased"));
+        lab.node_mut(PL).stop()?;
+    }
+    lab.start_all()?;
+    lab.wait_all_hold(1, 30).map(drop)
+}
+
+#[test]
+fn ended_alerts_are_pruned_everywhere_and_a_new_store_gets_the_rest_from_a_bundle() -> Result<()> {
+    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    for number in 0..9 {
+        let id = lab.client(UA).publish(&alert("Grid"))?.id;
+        if number % 3 != 1 {
+            lab.client(UA).post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?.expect_status(200)?;
+        }
+    }
+    lab.amend_charter("retention", &["1s"])?;
+    lab.wait_all_hold(3, 120)?;
+    let (bundle, digest) = (lab.dir().join("all.bundle"), lab.client(UA).digest()?);
+    vatra(&lab, UA, &format!("bundle export {}", bundle.display()))?;
+    for node in [UA, LT] {
+        lab.node_mut(node).stop()?;
+        vatra(&lab, node, "fsck")?;
+    }
+    fs::remove_dir_all(lab.node(LT).dir().join("store"))?;
+    fs::remove_file(lab.node(LT).dir().join("erasures"))?;
+    lab.start(LT)?;
+    vatra(&lab, LT, &format!("bundle import {}", bundle.display()))?;
+    assert_eq!(lab.client(LT).digest()?, digest);
+    Ok(())
+}
+
+#[test]
+fn acts_stand_in_a_chain_that_shows_changes() -> Result<()> {
+    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let id = lab.client(UA).publish(&alert("Not for the log"))?.id;
+    let token = text(
+        &vatra(&lab, UA, &format!("token add --name olena --role subscriber --token {}", lab.client(UA).token()))?,
+        "token",
+    );
+    let olena = lab.client(UA).with_token(&token);
+    olena.get("/api/v1/me")?.expect_status(200)?;
+    olena.post("/api/v1/links/heal", &json!({}))?.expect_status(403)?;
+    lab.amend_charter("retention", &["400d"])?;
+    lab.client(UA).cut(json!("all"), 1, "cable works")?;
+    lab.wait_until(30, "the last line", || Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks"))?;
+
+    let head = text(&vatra(&lab, UA, "audit verify")?, "head");
+    let log = lab.cli(UA).run(["audit", "export"])?.expect_code(0)?.out;
+    for said in [
+        &id,
+        "token add",
+        r#""token olena","act":"signIn""#,
+        r#""healLinks","outcome":"forbidden""#,
+        "charter verify",
+        "applyCharter",
+    ] {
+        assert!(log.contains(said), "{said} in {log}");
+    }
+    assert!(![&token, lab.client(UA).token(), "Not for the log"].iter().any(|secret| log.contains(secret)), "{log}");
+    let without = |word: &str| String::from_iter(log.split_inclusive('\n').filter(|line| !line.contains(word)));
+    for (copy, code) in
+        [(log.clone(), 0), (log.replace("olena", "taras"), 1), (without("signIn"), 1), (without(&head), 1)]
+    {
+        let file = lab.dir().join("copy").display().to_string();
+        fs::write(&file, copy)?;
+        lab.vatra(["audit", "verify", &file, "--head", &head])?.expect_code(code)?;
+    }
+    Ok(())
+}

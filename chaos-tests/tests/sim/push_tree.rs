@@ -1,0 +1,162 @@
+//! Simulated push: once to everybody, along the shortest path, in meshes of every size and shape; and what a
+//! broken edge of the tree costs.
+
+use chaos_tests::sim::link_delays::Spans;
+use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
+use vatra_model::{Class, LogId};
+use vatra_replica::Cost;
+
+/// Publishes at all nodes in turn while links are measured anew; gives the world and its links.
+fn busy_mesh(seed: u64, nodes: usize, topology: Topology, by_chance: bool, alerts: usize) -> (World, Spans) {
+    let mut world = World::new(Setup { topology, views: false, ..Setup::new(seed, nodes) });
+    let mut spans = if by_chance { Spans::by_chance(&mut world) } else { Spans::of(&world) };
+    spans.run_for(&mut world, 15);
+    world.delays.start();
+    world.tally = Default::default();
+    for number in 0..alerts {
+        world.publish(number * 7 % nodes, Class::Routine);
+        world.run_for(50);
+        if number % 20 == 19 {
+            spans.measure(&mut world);
+        }
+    }
+    world.converge(10_000);
+    (world, spans)
+}
+
+const SHAPES: [(Topology, bool); 6] = [
+    (Topology::Full, false),
+    (Topology::Full, true),
+    (Topology::Ring, false),
+    (Topology::Line, false),
+    (Topology::Star, false),
+    (Topology::Sparse(5), true),
+];
+
+fn expect_one_copy_by_the_shortest_path(nodes: usize, alerts: usize, shapes: &[(Topology, bool)]) {
+    for &(topology, by_chance) in shapes {
+        for seed in seeds(401, 1) {
+            let (world, spans) = busy_mesh(seed, nodes, topology, by_chance, alerts);
+            let copies = world.tally.copies_per_delivery();
+            let over = spans.over_shortest_path(&world, 990);
+            let (p50, p99) = (world.delays.permille_ms(500), world.delays.permille_ms(990));
+            println!(
+                "{nodes} nodes, {topology:?}: {copies:.3} copies, p50 {p50} ms, p99 {p99} ms, {over:.2} of the path"
+            );
+            assert!(copies <= 1.1, "seed {seed}, {nodes} nodes, {topology:?}: {copies} copies, {:?}", world.tally);
+            assert!(over <= 1.3, "seed {seed}, {nodes} nodes, {topology:?}: {over} times the shortest path");
+        }
+    }
+}
+
+#[test]
+fn three_nodes_get_one_copy_by_the_shortest_path() {
+    expect_one_copy_by_the_shortest_path(3, 100, &SHAPES);
+}
+
+#[test]
+fn twelve_nodes_get_one_copy_by_the_shortest_path() {
+    expect_one_copy_by_the_shortest_path(12, 60, &SHAPES);
+}
+
+// The full meshes of these sizes take minutes without optimisation: the example mesh_scale measures them.
+
+#[test]
+fn thirty_six_nodes_get_one_copy_by_the_shortest_path() {
+    expect_one_copy_by_the_shortest_path(36, 40, &[(Topology::Sparse(5), true)]);
+}
+
+#[test]
+fn sixty_nodes_get_one_copy_by_the_shortest_path() {
+    expect_one_copy_by_the_shortest_path(60, 30, &[(Topology::Sparse(4), true)]);
+}
+
+#[test]
+fn announcements_grow_with_the_mesh_and_not_with_its_square() {
+    let control = |nodes: usize| {
+        let (world, _) = busy_mesh(402, nodes, Topology::Full, false, 60);
+        let per_node = world.tally.control_bytes / nodes as u64;
+        println!("{nodes} nodes: {per_node} control bytes a node in 3 s of 20 alerts a second");
+        (world.tally.messages_of("have") as f64 / nodes as f64, per_node)
+    };
+    let ((small, _), (large, bytes)) = (control(8), control(24));
+    assert!(large <= 2.0 * small, "three times the nodes: {small} and {large} announcements of each");
+    assert!(bytes <= 23_000, "with their pulses, each of 24 nodes sent {bytes} bytes");
+}
+
+fn holds(world: &World, node: usize, log: LogId, seq: u64) -> bool {
+    world.nodes[node].disk.durable().hash(log, seq).is_some()
+}
+
+/// The node that pushed to another what node 0 wrote, and how long that took.
+fn hop_before(world: &World, spans: &[(usize, u64)], node: usize) -> usize {
+    let arrived = |node: usize| spans.iter().find(|(reader, _)| *reader == node).map_or(0, |(_, us)| *us);
+    let before = (0..world.nodes.len()).filter(|peer| *peer != node && world.is_linked(node, *peer));
+    let gap = |peer: &usize| {
+        let delay = world.delay_us(*peer, node);
+        arrived(node).abs_diff(arrived(*peer) + delay)
+    };
+    before.filter(|peer| *peer == 0 || arrived(*peer) > 0).min_by_key(gap).expect("somebody pushed it")
+}
+
+#[test]
+fn a_dead_edge_of_the_tree_costs_one_wait_and_loses_nothing() {
+    let mut cut = 0;
+    for seed in seeds(410, 6) {
+        let topology = Topology::Sparse(5);
+        let mut world = World::new(Setup { topology, views: false, ..Setup::new(seed, 12) });
+        let mut spans = Spans::by_chance(&mut world);
+        spans.run_for(&mut world, 15);
+        let publish = |world: &mut World| {
+            world.delays.start();
+            world.publish(0, Class::Routine);
+            let log = world.nodes[0].replica().expect("it runs").own_log();
+            world.run_for(10);
+            (log, world.nodes[0].disk.durable().height(&log) - 1)
+        };
+        publish(&mut world);
+        world.run_for(3_000);
+        let taken: Vec<(usize, u64)> = world.delays.taken().iter().map(|(_, to, us)| (*to, *us)).collect();
+        // The farthest node loses the edge over which it gets what node 0 writes; nobody notices at first.
+        let (victim, _) = *taken.iter().max_by_key(|(_, us)| *us).expect("it reached all");
+        let parent = hop_before(&world, &taken, victim);
+        world.cut(parent, victim);
+        let rtt_ms = 2 * 40;
+        for round in 0..12 {
+            let (log, seq) = publish(&mut world);
+            let took = world.run_until(5_000, |world| holds(world, victim, log, seq));
+            let took = took.unwrap_or_else(|| panic!("seed {seed}: {round} never came to {victim}"));
+            // Collected, told, waited for, asked, answered; then the map has changed and it comes by push.
+            let wait = 250 + 150 + 2 * rtt_ms + 3 * rtt_ms / 2 + 100;
+            assert!(took <= wait, "seed {seed}: entry {round} took {took} ms instead of {wait} without its edge");
+            cut += u64::from(took > 150);
+            world.run_for(300);
+        }
+        world.heal_all();
+        world.converge(10_000);
+    }
+    assert!(cut > 0, "no edge of a tree was cut at all");
+}
+
+#[test]
+fn an_idle_metered_link_is_nearly_silent() {
+    for (nodes, topology) in [(2, Topology::Full), (12, Topology::Star)] {
+        for seed in seeds(430, 1) {
+            let setup = Setup {
+                cost: Cost::Metered,
+                shape: Shape::SATELLITE,
+                topology,
+                views: false,
+                ..Setup::new(seed, nodes)
+            };
+            let mut world = World::new(setup);
+            world.run_for(120_000);
+            let bytes = world.tally.frame_bytes;
+            world.run_for(3_600_000);
+            let links = if nodes == 2 { 1.0 } else { 11.0 };
+            let bits = (world.tally.frame_bytes - bytes) as f64 * 8.0 / 3_600.0 / links;
+            println!("{nodes} nodes: {bits:.0} bit/s of frames on each idle metered link, both ways together");
+            assert!(bits <= 200.0, "seed {seed}, {nodes} nodes: {bits} bit/s");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Callers that take all they can get: what is left for the others.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+use serde_json::Value;
+use vatra_api::limits::PAGE_BYTES_MAX;
+use vatra_api::{ApiConfig, Role, ServerConfig};
+
+use crate::client::{Client, Exchange, alert};
+use crate::harness::{Plan, Server};
+
+const JSON: (&str, &str) = ("Content-Type", "application/json");
+
+fn with_api(change: impl FnOnce(&mut ApiConfig)) -> Plan {
+    let mut plan = Plan::default();
+    change(&mut plan.api);
+    plan
+}
+
+/// A request whose body does not come.
+fn begin(client: &Client, path: &str, content_type: &str) -> Exchange {
+    let head = client.head("POST", path, &[("Content-Type", content_type), ("Content-Length", "999")]);
+    Exchange::open(client.address, &format!("{head}\r\n{{"))
+}
+
+#[test]
+fn probes_and_callers_are_served_however_many_connections_say_nothing() {
+    let server =
+        Server::start(&Plan { server: ServerConfig { guests_max: 8, ..ServerConfig::default() }, ..Plan::default() });
+    let admin = server.admin();
+    let mut stream = admin.follow("/api/v1/stream", &[]);
+    let silent: Vec<_> = (0..100).map(|_| TcpStream::connect(server.address).unwrap()).collect();
+    for probe in ["/livez", "/readyz"] {
+        assert_eq!(server.with_token("").get(probe).status, 200);
+    }
+    admin.publish("still taken");
+    assert_eq!(stream.next_record()["data"]["title"], "still taken", "a connection with a token is not displaced");
+    let mut first = &silent[0];
+    assert_eq!(first.read(&mut [0]).unwrap_or_default(), 0, "the oldest made room");
+}
+
+#[test]
+fn a_body_that_does_not_come_holds_no_place() {
+    let server = Server::start(&with_api(|api| api.requests_max = 2));
+    let slow = server.client(Role::Contributor);
+    let _slow: Vec<_> = (0..20).map(|_| begin(&slow, "/api/v1/alerts", "application/json")).collect();
+    slow.publish("by the same caller");
+    server.admin().publish("by another one");
+}
+
+#[test]
+fn one_caller_cannot_take_every_place() {
+    let server = Server::start(&with_api(|api| (api.bulk_max, api.connections_max) = (4, 16)));
+    let greedy = server.client(Role::Contributor);
+    let bulk = || {
+        let mut exchange = begin(&greedy, "/api/v1/alerts/bulk", "application/x-ndjson");
+        (exchange.head().0, exchange)
+    };
+    let held = [bulk(), bulk(), bulk()];
+    assert_eq!(held.each_ref().map(|(status, _)| *status), [200, 200, 503]);
+    let other = server.admin().send(
+        "POST",
+        "/api/v1/alerts/bulk",
+        &[("Content-Type", "application/x-ndjson")],
+        alert("x").to_string().as_bytes(),
+    );
+    assert_eq!((other.status, other.text().contains("\"created\":true")), (200, true));
+    let followers: Vec<_> = (0..16)
+        .map(|_| {
+            let mut exchange = greedy.open("GET", "/api/v1/stream", &[], b"");
+            (exchange.head().0, exchange)
+        })
+        .collect();
+    assert_eq!(followers.iter().filter(|(status, _)| *status == 200).count(), 6, "two of its eight are held by then");
+    assert_eq!(server.admin().get("/api/v1/status").status, 200);
+}
+
+#[test]
+fn a_large_page_ends_early_and_its_pieces_come_when_they_are_taken() {
+    let server = Server::start(&Plan::default());
+    let client = server.admin();
+    for number in 0..60 {
+        let mut large = alert(&format!("number {number}"));
+        large["body"] = "x".repeat(60_000).into();
+        assert_eq!(client.json("POST", "/api/v1/alerts", &large).status, 201);
+    }
+    let unread: Vec<_> = (0..50).map(|_| client.open("GET", "/api/v1/alerts?limit=1000", &[], b"")).collect();
+    let (mut titles, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
+    loop {
+        let answer = client.get(&format!("/api/v1/alerts?limit=1000{cursor}"));
+        assert!(answer.body.len() < PAGE_BYTES_MAX + 70_000, "{} bytes", answer.body.len());
+        let page = answer.json();
+        titles.extend(page["items"].as_array().unwrap().iter().map(|item| item["title"].to_string()));
+        assert_eq!(page["total"], 60);
+        pages += 1;
+        match &page["next"] {
+            Value::String(next) => cursor = format!("&cursor={next}"),
+            _ => break,
+        }
+    }
+    titles.sort();
+    titles.dedup();
+    assert_eq!((titles.len(), pages), (60, 4));
+    for late in unread {
+        assert!(late.answer().json()["next"].is_string(), "a page that is read late is whole");
+    }
+}
+
+#[test]
+fn a_client_that_closes_its_sending_side_gets_its_answer() {
+    let server = Server::start(&Plan::default());
+    let client = server.admin();
+    let body = alert("half closed").to_string();
+    for _ in 0..30 {
+        let exchange = client.open("POST", "/api/v1/alerts", &[JSON], body.as_bytes());
+        exchange.socket.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(exchange.answer().status, 201);
+    }
+    assert_eq!(server.memory.alert_count(), 30);
+}
+
+#[test]
+fn requests_that_come_at_once_are_answered_in_order() {
+    let server = Server::start(&Plan::default());
+    let client = server.admin();
+    let request = format!("{}\r\n", client.head("GET", "/api/v1/status", &[]));
+    let mut exchange = Exchange::open(server.address, &format!("{}GET / HTTP/0\r\n\r\n", request.repeat(20)));
+    exchange.socket.flush().unwrap();
+    for _ in 0..20 {
+        assert_eq!(exchange.answer_of().status, 200);
+    }
+}

@@ -1,0 +1,177 @@
+//! How the texts that [`check`](super::check) accepts are described in JSON Schema: one type for each check. A field
+//! names its own as `#[schemars(with = "Option<Line>")]`. What counts bytes says so in `x-max-bytes`, because
+//! `maxLength` counts characters.
+
+use std::borrow::Cow;
+use std::marker::PhantomData;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+
+use crate::schema::contact_elements::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
+use crate::schema::{ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX};
+
+/// Gives a type its schema, which stands wherever the type is used.
+macro_rules! inline_schema {
+    ($name:ident $(<$limit:ident>)?, $schema:tt) => {
+        impl $(<const $limit: usize>)? schemars::JsonSchema for $name $(<$limit>)? {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn schema_id() -> std::borrow::Cow<'static, str> {
+                let limit: &[usize] = &[$($limit)?];
+                format!("{}{limit:?}", stringify!($name)).into()
+            }
+
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!($schema)
+            }
+        }
+    };
+}
+pub(crate) use inline_schema;
+
+/// A type that only stands for the schema of a text.
+macro_rules! described_text {
+    ($(#[$doc:meta])* $name:ident $(<$limit:ident>)?, $schema:tt) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug)]
+        pub struct $name $(<const $limit: usize>)?;
+
+        inline_schema!($name $(<$limit>)?, $schema);
+    };
+}
+
+described_text!(
+    /// [`line`](super::check::line): something to see, no control characters.
+    Line,
+    {
+        "type": "string", "minLength": 1, "maxLength": LINE_CHARS_MAX,
+        "pattern": "^[^\\u0000-\\u001f\\u007f-\\u009f]*[^\\s\\u0000-\\u001f\\u007f-\\u009f][^\\u0000-\\u001f\\u007f-\\u009f]*$",
+    }
+);
+
+described_text!(
+    /// [`text`](super::check::text) of at most `BYTES` bytes.
+    Text<BYTES>,
+    {
+        "type": "string", "x-max-bytes": BYTES,
+        "pattern": "^[^\\u0000-\\u0008\\u000b\\u000c\\u000e-\\u001f\\u007f-\\u009f]*$",
+    }
+);
+
+/// A text that is a note or comment.
+pub type Note = Text<NOTE_BYTES_MAX>;
+
+described_text!(
+    /// [`id`](super::check::id).
+    Id,
+    {
+        "type": "string", "minLength": 1, "maxLength": ID_CHARS_MAX,
+        "pattern": "^[^\\s\\u0000-\\u001f\\u007f-\\u009f]+$",
+    }
+);
+
+described_text!(
+    /// [`token`](super::check::token) of at most `BYTES` bytes.
+    Token<BYTES>,
+    {
+        "type": "string", "minLength": 1, "x-max-bytes": BYTES,
+        "pattern": "^[^\\s\\u0000-\\u001f\\u007f-\\u009f]+$",
+    }
+);
+
+described_text!(
+    /// [`url`](super::check::url).
+    Url,
+    {
+        "type": "string", "x-max-bytes": URL_BYTES_MAX,
+        "pattern": "^[A-Za-z][A-Za-z0-9+.-]*:[^\\s\\u0000-\\u001f\\u007f-\\u009f]*$",
+        "examples": ["https://cert.example/advisories/17"],
+    }
+);
+
+described_text!(
+    /// [`language`](super::check::language).
+    Language,
+    {
+        // Four parts are never too long; of the keys of a map only the pattern is kept.
+        "type": "string", "maxLength": LANGUAGE_CHARS_MAX, "pattern": "^[A-Za-z]{2,8}(-[A-Za-z0-9]{1,8}){0,3}$",
+        "examples": ["en", "uk", "sr-Latn"],
+    }
+);
+
+described_text!(
+    /// [`country`](super::check::country).
+    Country,
+    {"type": "string", "pattern": "^[A-Z]{2}$", "examples": ["UA", "EU"]}
+);
+
+described_text!(
+    /// [`hexadecimal`](super::check::hexadecimal) of a SHA-256.
+    Sha256Hex,
+    {"type": "string", "pattern": "^[0-9a-f]{64}$"}
+);
+
+described_text!(
+    /// The number of a [`Phone`](super::contact_parts::Phone).
+    PhoneNumber,
+    {
+        "type": "string", "maxLength": PHONE_CHARS_MAX,
+        "pattern": "^([ +()./*#,-]*[0-9]){3}[0-9 +()./*#,-]*$",
+        "examples": ["+380 44 281 88 25"],
+    }
+);
+
+described_text!(
+    /// The address of an [`Email`](super::contact_parts::Email).
+    EmailAddress,
+    {
+        "type": "string", "x-max-bytes": EMAIL_BYTES_MAX,
+        "pattern": "^[^\\s@\\u0000-\\u001f\\u007f-\\u009f]+@[^\\s@\\u0000-\\u001f\\u007f-\\u009f]+$",
+        "examples": ["duty@cert.example"],
+    }
+);
+
+described_text!(
+    /// A time in the [`Hours`](super::contact_parts::Hours) of a contact.
+    TimeOfDay,
+    {"type": "string", "pattern": "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)$", "examples": ["08:00"]}
+);
+
+/// A set in a patch, as [`SetPatch`](crate::draft::SetPatch) reads it: `MIN` to `MAX` elements as the exact content, or
+/// some to add and keys to remove.
+#[derive(Clone, Copy, Debug)]
+pub struct ListOrChange<T, const MIN: usize, const MAX: usize>(PhantomData<T>);
+
+impl<T: JsonSchema, const MIN: usize, const MAX: usize> JsonSchema for ListOrChange<T, MIN, MAX> {
+    fn schema_name() -> Cow<'static, str> {
+        format!("{}Changes", T::schema_name()).into()
+    }
+
+    fn schema_id() -> Cow<'static, str> {
+        format!("{}Changes[{MIN}, {MAX}]", T::schema_id()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let element = generator.subschema_for::<T>();
+        json_schema!({
+            "description": "A list is the exact new content.",
+            "anyOf": [
+                {"type": "array", "items": element, "minItems": MIN, "maxItems": MAX},
+                {
+                    "type": "object",
+                    "properties": {
+                        "add": {"type": "array", "items": element, "maxItems": MAX},
+                        "remove": {"type": "array", "items": {"type": "string"}, "description": "Keys of elements"},
+                    },
+                    "additionalProperties": false,
+                },
+            ],
+        })
+    }
+}

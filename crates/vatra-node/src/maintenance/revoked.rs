@@ -1,0 +1,169 @@
+//! Entries of revoked keys past the ends of their logs, which came before the revocation: they are kept as evidence
+//! (ADR 0031), and people must be told which they are.
+
+use std::collections::BTreeSet;
+
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
+use vatra_model::change::record_id;
+use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::fork::stray_log;
+use vatra_model::limits::STRAYS_MAX;
+use vatra_model::pack::Packer;
+use vatra_model::wire::LogDescriptor;
+use vatra_model::{Change, LogId, MemberCode, RecordId, Seq};
+use vatra_projection::entry_codec::{unpack_entry, unpack_header};
+use vatra_store::{PageLimits, ReadError, Reader};
+
+use crate::health::RevokedEntries;
+
+/// Entries in the places of one log that are read; that there are more is told.
+const ENTRIES_MAX: usize = if cfg!(test) { 32 } else { 65_536 };
+/// Records that are listed for one log; that there are more is told.
+const RECORDS_MAX: usize = if cfg!(test) { 32 } else { 16_384 };
+/// Entries that are read at a time, and bytes of them.
+const PAGE: PageLimits = PageLimits { rows_max: if cfg!(test) { 8 } else { 512 }, bytes_max: 16 << 20 };
+
+/// What lies past the last valid entry of each of these logs whose key is revoked.
+///
+/// # Errors
+/// The store cannot be read.
+pub fn stored(
+    reader: &Reader,
+    charter: &Charter,
+    logs: impl IntoIterator<Item = (LogId, LogDescriptor)>,
+) -> anyhow::Result<Vec<RevokedEntries>> {
+    let mut found = Vec::new();
+    for (log, descriptor) in logs {
+        let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
+        let Some(end) = charter.end_of(signed.certificate().member, &signed.certificate().key, &log) else { continue };
+        let past = past_end(reader, log, end, signed.certificate())?;
+        if past.entries > 0 || past.unreadable > 0 {
+            found.push(past);
+        }
+    }
+    Ok(found)
+}
+
+fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) -> anyhow::Result<RevokedEntries> {
+    let mut evidence = Evidence::new(origin.member);
+    let mut next = end.last.map_or(Seq(0), |(last, _)| last);
+    let mut read = 0;
+    loop {
+        let page = reader.entries(log, next, Seq(u64::MAX), PAGE)?;
+        evidence.unreadable += page.damaged.len() as u64;
+        for row in &page.rows {
+            evidence.add(&row.bytes, end);
+        }
+        read += page.rows.len() + page.damaged.len();
+        match page.last.and_then(Seq::next) {
+            Some(after) if page.is_cut && read < ENTRIES_MAX => next = after,
+            more => {
+                evidence.is_cut = page.is_cut && more.is_some();
+                break;
+            }
+        }
+    }
+    // A forked log has entries beside its places as well.
+    let strays = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE.bytes_max })?;
+    evidence.is_cut |= strays.is_cut;
+    evidence.unreadable += strays.damaged.len() as u64;
+    for stray in strays.rows.iter().filter(|stray| !end.covers(stray.seq, stray.hash)) {
+        match reader.entry(stray_log(log, stray.hash), stray.seq) {
+            Ok(Some(bytes)) => evidence.add(&bytes, end),
+            Ok(None) | Err(ReadError::Damaged(_)) => evidence.unreadable += 1,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(RevokedEntries {
+        log,
+        name: origin.node.clone(),
+        member: origin.member,
+        entries: evidence.entries,
+        unreadable: evidence.unreadable,
+        is_cut: evidence.is_cut,
+        records: evidence.records.into_iter().collect(),
+    })
+}
+
+/// What was found of one log.
+struct Evidence {
+    owner: MemberCode,
+    packer: Packer,
+    entries: u64,
+    unreadable: u64,
+    is_cut: bool,
+    records: BTreeSet<RecordId>,
+}
+
+impl Evidence {
+    fn new(owner: MemberCode) -> Evidence {
+        Evidence { owner, packer: Packer::new(), entries: 0, unreadable: 0, is_cut: false, records: BTreeSet::new() }
+    }
+
+    fn add(&mut self, bytes: &[u8], end: LogEnd) {
+        if unpack_header(bytes).is_ok_and(|(header, hash)| end.covers(header.seq, hash)) {
+            return;
+        }
+        let Ok(entry) = unpack_entry(&mut self.packer, bytes) else {
+            self.unreadable += 1;
+            return;
+        };
+        self.entries += 1;
+        for change in entry.changes.iter().filter_map(|slot| Change::decode(slot.bytes()?).ok()) {
+            let record = match change {
+                Change::Create(create) => record_id(self.owner, &create),
+                Change::Edit(edit) => edit.record,
+                Change::Open(_) | Change::Unknown { .. } => continue,
+            };
+            if self.records.len() < RECORDS_MAX {
+                self.records.insert(record);
+            } else {
+                self.is_cut |= !self.records.contains(&record);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use vatra_model::change::{Create, record_id};
+    use vatra_model::fork::stray_log;
+    use vatra_model::{Change, Head, RecordId};
+    use vatra_projection::testing::*;
+    use vatra_replica::Batch;
+
+    use super::*;
+
+    #[test]
+    fn strays_past_the_end_of_a_log_are_told_as_evidence() {
+        let mut desk = Desk::new();
+        let named = |number| Create { writers: vec![member(LT)], ..create(number) };
+        let record = |number| record_id(member(LT), &named(number));
+        let first = desk.entry(LT, &[Change::Create(named(1))]);
+        desk.take(vec![first.clone()]);
+        let second = desk.entry(LT, &[Change::Create(named(2))]);
+        desk.take(vec![second]);
+        let mut twin = Desk::new();
+        twin.heads.insert(LT, (1, first.hash()));
+        let strays = [3, 4].map(|number| twin.entry(LT, &[Change::Create(named(number))]));
+        let hashes = strays.iter().map(|stray| stray.hash()).collect();
+        desk.part(&Batch { entries: strays.to_vec(), strays: hashes, ..Batch::default() });
+        let found = |desk: &Desk| {
+            let logs = [(log_of(LT), log_row(LT, Head::EMPTY).descriptor)];
+            let revoked = stored(&desk.store.reader(), &revoking(LT, Some(&first)), logs);
+            revoked.expect("memory").remove(0)
+        };
+        let all = found(&desk);
+        let touched: BTreeSet<RecordId> = [2, 3, 4].map(record).into();
+        assert_eq!((all.entries, all.unreadable, all.is_cut), (3, 0, false));
+        assert_eq!(all.records.into_iter().collect::<BTreeSet<_>>(), touched);
+        desk.damage(stray_log(log_of(LT), strays[0].hash()), &strays[0]);
+        let rest = found(&desk);
+        assert_eq!((rest.entries, rest.unreadable, rest.records.contains(&record(4))), (2, 1, true));
+        let many: Vec<_> = (5..45).map(|number| desk.entry(LT, &[Change::Create(named(number))])).collect();
+        desk.take(many);
+        assert!(found(&desk).is_cut, "more than is listed is never passed over in silence");
+    }
+}

@@ -1,0 +1,121 @@
+//! News of links and control frames, in order: a link's hello must not overtake the news that it is up.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vatra_model::NodeKey;
+use vatra_replica::{Cost, Input};
+use vatra_transport::{Frame, Frames, LinkEvent, LinkEvents, Mesh, THIN_ROUND_TRIP};
+
+use crate::runtime::clock::wall;
+use crate::runtime::driver::Item;
+use crate::runtime::ingest::Ingest;
+use crate::runtime::links::{Ended, Links};
+use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
+
+/// Time between reports of round trips to the core.
+const ROUND_TRIPS_EVERY: Duration = Duration::from_secs(1);
+/// Time between tries to hand something to a driver that is behind.
+const RETRY: Duration = Duration::from_millis(1);
+
+/// Hands link news and control frames to the driver until the mesh stops.
+pub(crate) async fn run(
+    mut news: LinkEvents,
+    mut control: Frames,
+    mut ingest: Ingest,
+    mailbox: Arc<Mailbox<Item>>,
+    links: Arc<Links>,
+) {
+    loop {
+        tokio::select! {
+            biased;
+            event = news.recv() => match event {
+                Some(event) => handle_link_event(event, &mailbox, &links).await,
+                None => return,
+            },
+            frame = control.recv() => match frame {
+                Some(frame) => handle_control(frame, &mut ingest, &mailbox).await,
+                None => return,
+            },
+        }
+    }
+}
+
+async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<Item>, links: &Links) {
+    match event {
+        LinkEvent::Up { node, link, remote, dialed_by_us, rtt } => {
+            tracing::info!(peer = %node.short(), %remote, dialed_by_us, "link up");
+            links.up(node, link);
+            let cost = if rtt >= THIN_ROUND_TRIP { Cost::Metered } else { Cost::Wan };
+            post(mailbox, node, Item::LinkUp { node, link, cost }).await;
+        }
+        LinkEvent::Down { node, link, reason } => {
+            tracing::info!(peer = %node.short(), %reason, "link down");
+            links.note_end(node, Ended { at: wall(), reason: reason.to_string() });
+            post(mailbox, node, Item::LinkDown { node, link }).await;
+        }
+        LinkEvent::Refused { node, remote, reason, count } => {
+            tracing::warn!(peer = %node, %remote, %reason, count, "a connection was refused");
+            links.note_refusal(node, Ended { at: wall(), reason: format!("refused: {reason}") });
+        }
+        LinkEvent::KeyShared { node, holders: [one, other], told_by: None } => {
+            tracing::warn!(peer = %node, %one, %other, "two processes run with the key of a peer");
+        }
+        LinkEvent::KeyShared { holders: [one, other], told_by: Some(peer), .. } => {
+            tracing::warn!(told_by = %peer, %one, %other, "two processes run with this node's key");
+        }
+    }
+}
+
+async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Item>) {
+    let node = frame.node;
+    for (_, item) in ingest.check(frame) {
+        post(mailbox, node, item).await;
+    }
+}
+
+/// Waits for room without holding a thread. All news of one peer is of one source, so that it stays in order.
+async fn post(mailbox: &Mailbox<Item>, node: NodeKey, item: Item) {
+    let mut item = item;
+    while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item) {
+        if mailbox.is_closed() {
+            return;
+        }
+        item = back;
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Reports to the core what the links tell: round trips, and where this node is seen.
+pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<Item>>) {
+    let mut ticks = tokio::time::interval(ROUND_TRIPS_EVERY);
+    let mut told = Vec::new();
+    loop {
+        ticks.tick().await;
+        let links = mesh.links();
+        let seen_at = most_often(links.iter().filter_map(|link| link.seen_at));
+        // Without links nobody would hear of it, and the last ones are the best guess.
+        if !seen_at.is_empty() && seen_at != told {
+            told.clone_from(&seen_at);
+            post(&mailbox, mesh.node(), Item::Replica(Input::Addresses(seen_at))).await;
+        }
+        for link in links {
+            let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);
+            post(&mailbox, link.node, Item::Replica(Input::RoundTrip { peer: link.node, rtt_ms })).await;
+        }
+        if mailbox.is_closed() {
+            return;
+        }
+    }
+}
+
+/// Each address once, those first that most peers name.
+fn most_often(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
+    addresses.for_each(|address| *counts.entry(address).or_default() += 1);
+    let mut addresses: Vec<SocketAddr> = counts.keys().copied().collect();
+    addresses.sort_by_key(|address| std::cmp::Reverse(counts[address]));
+    addresses
+}

@@ -1,0 +1,209 @@
+//! With whom this node links and where it looks for them: what the charter and the nodes themselves say, or only what its
+//! operator lists. And who is kept away for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use vatra_model::{MemberCode, NodeKey};
+use vatra_replica::Trust;
+use vatra_transport::{Admission, PeerAddress};
+
+use crate::config::{PeerConfig, PeerSource};
+
+/// Whom the operator wants to be linked with.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerPolicy {
+    source: PeerSource,
+    /// With the member of each.
+    listed: Vec<(MemberCode, PeerAddress)>,
+}
+
+impl PeerPolicy {
+    pub(crate) fn new(source: PeerSource, listed: &[PeerConfig]) -> PeerPolicy {
+        let listed = listed.iter().map(|peer| {
+            let certified = peer.certificate.certificate();
+            (
+                certified.member,
+                PeerAddress { node: Some(certified.key), address: peer.address.clone(), dial: peer.dial },
+            )
+        });
+        PeerPolicy { source, listed: listed.collect() }
+    }
+
+    /// Who may link. Whoever shows a certificate that the charter admits may; that comes with its first message, so keys
+    /// that are not known yet are let in for a while.
+    pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, kept_away: BTreeSet<NodeKey>) -> Admission {
+        let admits_others = self.source == PeerSource::Charter;
+        let listed = self.listed.iter().filter_map(|(member, peer)| Some((*member, peer.node?)));
+        let listed = listed.filter(|(member, key)| !trust.charter().is_revoked(*member, key)).map(|(_, key)| key);
+        let known = trust.nodes().map(|certificate| certificate.key).filter(|_| admits_others);
+        let allowed = listed.chain(known).filter(|key| *key != own && !kept_away.contains(key));
+        Admission { allowed: allowed.collect(), refused: kept_away, admits_others }
+    }
+
+    /// Where to look for whom: listed peers first, then where nodes say they are, then the addresses of the charter, at
+    /// which somebody of a member answers. In a mesh of many nodes that is not everybody: others than [`neighbours`] are
+    /// dialled only if they are not reached through these, for which a node that has just started gives them some time.
+    pub(crate) fn peers<'a>(
+        &self,
+        trust: &Trust,
+        own: NodeKey,
+        announced: impl Iterator<Item = (&'a NodeKey, &'a [SocketAddr])>,
+        reachable: &BTreeSet<NodeKey>,
+        is_starting: bool,
+    ) -> Vec<PeerAddress> {
+        let mut peers: Vec<PeerAddress> = self.listed.iter().map(|(_, peer)| peer.clone()).collect();
+        if self.source == PeerSource::Listed {
+            return peers;
+        }
+        let wanted = wanted(trust, own);
+        let is_dialled = |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
+        for (node, addresses) in announced.filter(|(node, _)| is_dialled(node)) {
+            let addresses = addresses.iter().map(|address| (*address).into());
+            peers.extend(addresses.map(|address| PeerAddress { node: Some(*node), address, dial: true }));
+        }
+        let reached: BTreeSet<MemberCode> = reachable.iter().filter_map(|node| trust.member(node)).collect();
+        let members = trust.charter().current().members.iter();
+        let codes: BTreeSet<MemberCode> = members.clone().map(|member| member.code).collect();
+        let first = trust.member(&own).map(|own| neighbours(own, &codes)).unwrap_or_default();
+        let is_small = codes.len() <= NODES_OF_A_FULL_MESH;
+        let members = members.filter(|member| {
+            is_small || first.contains(&member.code) || !(is_starting || reached.contains(&member.code))
+        });
+        let of_charter = members.flat_map(|member| &member.addresses);
+        let of_charter = of_charter.filter_map(|address| address.parse().ok());
+        peers.extend(of_charter.map(|address| PeerAddress { node: None, address, dial: true }));
+        peers
+    }
+}
+
+/// Nodes up to which everybody dials everybody: alerts take the direct way then.
+const NODES_OF_A_FULL_MESH: usize = 16;
+
+/// Nodes with which this one keeps links: all in a small mesh, else those of its own member and its [`neighbours`].
+pub(crate) fn wanted(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
+    // By member first: so the neighbours of nodes are those of their members, at whose addresses a start begins.
+    let nodes: BTreeSet<(MemberCode, NodeKey)> = trust.nodes().map(|node| (node.member, node.key)).collect();
+    let others = |nodes: BTreeSet<(MemberCode, NodeKey)>| {
+        nodes.into_iter().map(|(_, key)| key).filter(|key| *key != own).collect()
+    };
+    let Some(member) = trust.member(&own).filter(|_| nodes.len() > NODES_OF_A_FULL_MESH) else { return others(nodes) };
+    let siblings = nodes.iter().copied().filter(|(code, _)| *code == member);
+    others(siblings.chain(neighbours((member, own), &nodes)).collect())
+}
+
+/// Whom a node dials in a mesh of many: in their order the next one, and those 2, 4, 8 and so on places further on.
+/// All choose alike without asking each other; every node has links to at least twice as many others as it dials of them,
+/// and 60 nodes are 3 links apart at most.
+fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
+    let nodes: Vec<&T> = nodes.iter().collect();
+    let Some(place) = nodes.iter().position(|node| **node == own) else { return BTreeSet::new() };
+    let distances = std::iter::successors(Some(1), |distance| Some(distance * 2)).take_while(|far| *far < nodes.len());
+    distances.map(|distance| *nodes[(place + distance) % nodes.len()]).collect()
+}
+
+/// Peers that are kept away for a while.
+#[derive(Debug, Default)]
+pub(crate) struct Bans(BTreeMap<NodeKey, Ban>);
+
+#[derive(Debug)]
+struct Ban {
+    from: Instant,
+    until: Instant,
+    is_in_force: bool,
+}
+
+impl Bans {
+    /// Keeps a peer away between two times. Until the first, what it is told may still reach it.
+    pub(crate) fn add(&mut self, node: NodeKey, from: Instant, until: Instant) {
+        self.0.insert(node, Ban { from, until, is_in_force: false });
+    }
+
+    /// Whether a ban began or ended since the last call.
+    pub(crate) fn have_changed(&mut self, now: Instant) -> bool {
+        let before = self.0.len();
+        self.0.retain(|_, ban| ban.until > now);
+        let mut has_changed = self.0.len() < before;
+        for ban in self.0.values_mut().filter(|ban| !ban.is_in_force && ban.from <= now) {
+            ban.is_in_force = true;
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// Who is kept away now.
+    pub(crate) fn in_force(&self) -> BTreeSet<NodeKey> {
+        self.0.iter().filter(|(_, ban)| ban.is_in_force).map(|(node, _)| *node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::NodeConfig;
+    use crate::testing;
+
+    #[test]
+    fn strangers_may_show_who_they_are_only_where_the_charter_says_who_peers_are() {
+        let home = tempfile::tempdir().unwrap();
+        let lab = testing::lab(&home.path().join("lab"), &["UA", "LT", "PL"], 5000, PeerSource::Listed);
+        let nodes: Vec<NodeConfig> = lab.iter().map(|dir| NodeConfig::load(dir).unwrap()).collect();
+        let key = |index: usize| nodes[index].certificate.certificate().key;
+        let mut trust = Trust::new(nodes[0].charter.clone());
+        trust.learn(&nodes[2].certificate).unwrap();
+
+        let listed = PeerPolicy::new(PeerSource::Listed, &nodes[0].peers);
+        let admission = listed.admission(&trust, key(0), BTreeSet::new());
+        assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::from([key(1)]), false));
+        let nobody = BTreeSet::new();
+        assert_eq!(listed.peers(&trust, key(0), std::iter::empty(), &nobody, false).len(), 1);
+
+        let by_charter = PeerPolicy::new(PeerSource::Charter, &[]);
+        let admission = by_charter.admission(&trust, key(0), BTreeSet::from([key(2)]));
+        assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::new(), true));
+        assert_eq!(admission.refused, BTreeSet::from([key(2)]), "who is kept away is no stranger");
+        let unknown = by_charter.peers(&trust, key(0), std::iter::empty(), &nobody, false);
+        assert_eq!(unknown.iter().filter(|peer| peer.node.is_none()).count(), 3, "an address of each member");
+    }
+
+    #[test]
+    fn in_a_large_mesh_everybody_has_several_ways_out_and_is_a_few_links_away() {
+        for count in [17, 60, 200] {
+            let nodes: BTreeSet<NodeKey> =
+                (0..count).map(|number: u8| NodeKey([number.wrapping_mul(37); 32])).collect();
+            assert_eq!(nodes.len(), usize::from(count));
+            let mut links: BTreeMap<NodeKey, BTreeSet<NodeKey>> = BTreeMap::new();
+            for node in &nodes {
+                let dialled = neighbours(*node, &nodes);
+                assert!(dialled.len() <= 8 && !dialled.contains(node), "{count}");
+                for other in dialled {
+                    links.entry(*node).or_default().insert(other);
+                    links.entry(other).or_default().insert(*node);
+                }
+            }
+            assert!(links.values().all(|links| links.len() >= 6), "{count}");
+            let first = *nodes.first().unwrap();
+            let mut reached = BTreeSet::from([first]);
+            let mut far = 0;
+            while reached.len() < nodes.len() {
+                reached = reached.iter().flat_map(|node| links[node].iter().chain([node])).copied().collect();
+                far += 1;
+            }
+            assert!(far <= 4, "{count} nodes are {far} links apart");
+        }
+    }
+
+    #[test]
+    fn a_ban_begins_after_the_peer_was_told_and_ends() {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let (mut bans, peer) = (Bans::default(), NodeKey([1; 32]));
+        bans.add(peer, start + second, start + 3 * second);
+        assert!(!bans.have_changed(start) && bans.in_force().is_empty());
+        assert!(bans.have_changed(start + second) && bans.in_force() == BTreeSet::from([peer]));
+        assert!(!bans.have_changed(start + 2 * second));
+        assert!(bans.have_changed(start + 3 * second) && bans.in_force().is_empty());
+    }
+}

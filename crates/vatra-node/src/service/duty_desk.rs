@@ -1,0 +1,332 @@
+//! What a desk asks of the whole mesh: who has which alert, who is linked with whom, what waits for us.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_api::limits::DUTY_ALERTS_MAX;
+use vatra_api::{
+    Claim, Duty, DutyAlert, ListQuery, Mark, MemberMark, MeshLink, MeshNode, MeshStatus, OnCall, Page, Refusal,
+    Standing, ViewJson,
+};
+use vatra_model::schema::contact_elements::Phone;
+use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
+use vatra_model::view::{AlertView, ContactView, View, with_field};
+use vatra_model::{Audience, LogId, MemberCode, NodeKey, RecordKind, WallMs};
+use vatra_projection::listing::ListRow;
+use vatra_projection::origins::Origins;
+use vatra_projection::views::{Answer, SourceEntry, answers, received_at};
+use vatra_replica::{Cost, Replica, Trust};
+
+use super::lists::{self, PageItem};
+use super::{Inner, NodeService, stopping};
+use crate::runtime::clock::wall;
+
+/// Alerts in force that one report looks into, the gravest first: bounds its time.
+const DUTY_VIEWS_MAX: usize = 20_000;
+/// How far back alerts are new unless a time is given: a shift.
+const SHIFT_MS: u64 = 12 * 3_600_000;
+
+/// Who holds how much of which log, and who is linked with whom, as this node knows.
+#[derive(Clone, Debug, Default)]
+struct KnownFrontiers {
+    own: BTreeMap<LogId, u64>,
+    heights: BTreeMap<NodeKey, BTreeMap<LogId, u64>>,
+    links: Vec<(NodeKey, NodeKey, u32, Cost)>,
+}
+
+impl KnownFrontiers {
+    fn of(replica: &Replica) -> KnownFrontiers {
+        let nodes = replica.trust().nodes().map(|node| node.key);
+        KnownFrontiers {
+            own: replica.frontier().0.iter().map(|(log, head)| (*log, head.height)).collect(),
+            heights: nodes.map(|node| (node, replica.heights_of(&node))).collect(),
+            links: replica.mesh_links(),
+        }
+    }
+}
+
+/// What members hold.
+struct MemberFrontiers {
+    members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)>,
+    own: MemberCode,
+    trust: Arc<Trust>,
+    origins: Arc<Origins>,
+}
+
+impl NodeService {
+    async fn known_frontiers(&self) -> Result<KnownFrontiers, Refusal> {
+        let answer = self.inner.shared.ask(|core, _| KnownFrontiers::of(core.replica())).ok_or_else(stopping)?;
+        answer.await.map_err(|_| stopping())
+    }
+
+    async fn holdings(&self) -> Result<MemberFrontiers, Refusal> {
+        let mut frontiers = self.known_frontiers().await?;
+        let trust = self.trust();
+        let members = trust.charter().current().members.iter().map(|member| {
+            let nodes = trust.nodes().filter(|node| node.member == member.code);
+            (member.code, nodes.filter_map(|node| frontiers.heights.remove(&node.key)).collect())
+        });
+        Ok(MemberFrontiers {
+            members: members.collect(),
+            own: self.inner.member,
+            trust: trust.clone(),
+            origins: self.inner.shared.views.origins.clone(),
+        })
+    }
+
+    /// Alerts with what is known of each member.
+    pub(super) async fn board_page(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+        let holdings = self.holdings().await?;
+        self.read(move |inner| {
+            let Page { items, next, total } = lists::items(inner, RecordKind::Alert, &query)?;
+            let items = items.into_iter().map(|PageItem { mut view, shown }| {
+                let marks = holdings.marks(shown.audience.as_ref(), &shown.answers, &shown.sources);
+                view.json = with_field(view.json.to_vec(), "members", &marks).into();
+                view
+            });
+            Ok(Page { items: items.collect(), next, total })
+        })
+        .await
+    }
+
+    pub(super) async fn mesh_status(&self) -> Result<MeshStatus, Refusal> {
+        let frontiers = self.known_frontiers().await?;
+        let (replica, _) = self.replica_status().await?;
+        let trust = self.trust();
+        let mut nodes: Vec<MeshNode> = trust
+            .nodes()
+            .map(|certificate| {
+                let key = certificate.key;
+                let heard = replica.nodes.iter().find(|node| node.node == key).and_then(|node| node.heard);
+                let heights = frontiers.heights.get(&key).filter(|heights| !heights.is_empty());
+                let lacks = heights.map(|theirs| {
+                    let missing =
+                        |(log, ours): (&LogId, &u64)| ours.saturating_sub(theirs.get(log).copied().unwrap_or(0));
+                    frontiers.own.iter().map(missing).sum()
+                });
+                MeshNode {
+                    key,
+                    name: certificate.node.clone(),
+                    member: certificate.member,
+                    site: certificate.site.clone(),
+                    own: key == replica.node,
+                    heard_at: heard.map(|at| self.inner.clock.wall_of(at)),
+                    lacks: if key == replica.node { Some(0) } else { lacks },
+                }
+            })
+            .collect();
+        nodes.sort_by_key(|node| node.key);
+        let cost = |cost: Cost| match cost {
+            Cost::Lan => "lan",
+            Cost::Wan => "wan",
+            Cost::Metered => "metered",
+        };
+        let links = frontiers.links.into_iter();
+        let links = links.map(|(from, to, rtt_ms, class)| MeshLink { from, to, rtt_ms, cost: cost(class) }).collect();
+        Ok(MeshStatus { nodes, links })
+    }
+
+    /// What a duty desk has to know; `since` is when its shift began.
+    pub(super) async fn duty_report(&self, clearance: Tlp, since: Option<WallMs>) -> Result<Duty, Refusal> {
+        let (holdings, (replica, _)) = (self.holdings().await?, self.replica_status().await?);
+        let unreachable: Vec<MemberCode> = self
+            .members(&replica)
+            .into_iter()
+            .filter(|member| member.standing == Standing::Unreachable)
+            .map(|member| member.member)
+            .collect();
+        self.read(move |inner| {
+            let at = wall();
+            let since = since.unwrap_or(WallMs(at.0.saturating_sub(SHIFT_MS)));
+            let mut duty = Duty {
+                at,
+                since,
+                new: Vec::new(),
+                not_reached: Vec::new(),
+                unanswered: Vec::new(),
+                changed_since_answer: Vec::new(),
+                on_call: Vec::new(),
+            };
+            let snapshot = inner.shared.views.reader.snapshot()?;
+            for row in in_force(inner, clearance).into_iter().take(DUTY_VIEWS_MAX) {
+                let Some(View::Alert(alert)) = inner.shared.views.shown(&snapshot, row.record)? else { continue };
+                let written = inner.shared.views.source_entries(&snapshot, row.record)?;
+                let claim = inner.claim_of(row.record);
+                add_alert(&mut duty, &holdings, (received_at(&snapshot, row.record)?, claim), &alert, &written);
+            }
+            duty.on_call = on_call(inner, &holdings, &unreachable, clearance, at)?;
+            Ok(duty)
+        })
+        .await
+    }
+}
+
+impl MemberFrontiers {
+    /// How far an alert, written in these entries, has come at each member that may read it.
+    fn marks(
+        &self,
+        audience: Option<&Audience>,
+        answers: &BTreeMap<MemberCode, Answer>,
+        written: &[SourceEntry],
+    ) -> BTreeMap<MemberCode, MemberMark> {
+        let logs = written.iter().map(|entry| &entry.log).filter(|_| audience.is_some());
+        let without_key = self.origins.without_key(logs, self.trust.charter());
+        let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
+            let answer = answers.get(member);
+            // What a member wrote itself it has, whether we have heard so or not, and whether a node of it is left or not.
+            let wrote_all = !written.is_empty() && written.iter().all(|entry| entry.member == *member);
+            let holds = |node: &BTreeMap<LogId, u64>| {
+                let of_others = written.iter().filter(|entry| entry.member != *member);
+                !written.is_empty()
+                    && of_others
+                        .into_iter()
+                        .all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
+            };
+            let mark = match answer {
+                // It may hold the entries, but cannot open them.
+                _ if without_key.contains(member) => Mark::Missing,
+                Some(answer) if answer.is_acknowledged && !answer.is_outdated => Mark::Acknowledged,
+                // It answered what was less grave, and does not know of the change.
+                Some(answer) if answer.is_outdated && !nodes.iter().any(holds) => Mark::Missing,
+                Some(answer) if answer.is_seen || answer.is_acknowledged => Mark::Seen,
+                Some(_) => Mark::Received,
+                None if *member == self.own || wrote_all || nodes.iter().any(holds) => Mark::Received,
+                None => Mark::Missing,
+            };
+            let (assessment, at) = (answer.and_then(|answer| answer.assessment), answer.map(|answer| answer.at));
+            (*member, MemberMark { mark, assessment, at })
+        };
+        self.members
+            .iter()
+            .filter(|(member, _)| audience.is_none_or(|audience| audience.contains(*member)))
+            .map(mark)
+            .collect()
+    }
+}
+
+/// Alerts in force that a reader may know of, the gravest first and of equals the newest.
+fn in_force(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
+    let listing = inner.shared.listing.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let is_in_force = |row: &&ListRow| {
+        let summary = &row.summary;
+        (summary.record_kind, summary.status) == (RecordKind::Alert, AlertStatus::Active)
+            && !summary.is_expired
+            && !summary.is_exercise
+            && summary.tlp <= clearance
+    };
+    let mut rows: Vec<ListRow> = listing.newest_first(None).filter(is_in_force).copied().collect();
+    rows.sort_by_key(|row| Reverse(row.summary.severity));
+    rows
+}
+
+/// Puts an alert into the lists that it belongs to.
+fn add_alert(
+    duty: &mut Duty,
+    holdings: &MemberFrontiers,
+    (received_at, claim): (Option<WallMs>, Option<Claim>),
+    alert: &AlertView,
+    written: &[SourceEntry],
+) {
+    let received_at = received_at.unwrap_or(alert.issued_at);
+    let marks = holdings.marks(alert.audience.as_ref(), &answers(&alert.responses), written);
+    let missing = marks.iter().filter(|(_, mark)| mark.mark == Mark::Missing).map(|(member, _)| *member).collect();
+    let line = DutyAlert {
+        id: alert.id,
+        code: alert.code.clone(),
+        owner: alert.owner,
+        severity: alert.severity,
+        title: alert.title.clone(),
+        received_at,
+        missing,
+        claim,
+    };
+    let own = alert.responses.get(&holdings.own);
+    let is_acknowledged = own.is_some_and(|answer| answer.acknowledged.is_some());
+    let is_outdated = own.is_some_and(|answer| answer.outdated);
+    let lists = [
+        (received_at >= duty.since, &mut duty.new),
+        (!line.missing.is_empty(), &mut duty.not_reached),
+        (alert.owner != holdings.own && !is_acknowledged, &mut duty.unanswered),
+        (is_acknowledged && is_outdated, &mut duty.changed_since_answer),
+    ];
+    for (belongs, list) in lists {
+        if belongs && list.len() < DUTY_ALERTS_MAX {
+            list.push(line.clone());
+        }
+    }
+}
+
+/// Whom to call in each other country: the contact that answers for it, with the person on its shift.
+fn on_call(
+    inner: &Inner,
+    holdings: &MemberFrontiers,
+    unreachable: &[MemberCode],
+    clearance: Tlp,
+    at: WallMs,
+) -> anyhow::Result<Vec<OnCall>> {
+    let mut contacts: Vec<ContactView> = super::roster::views(inner, clearance, None)?;
+    contacts.retain(|contact| contact.valid_at(at));
+    let call = |member: MemberCode| {
+        let of_member = contacts.iter().filter(|contact| contact.owner == member && !contact.phones.is_empty());
+        let best = of_member.min_by_key(|contact| (contact.on_call_at(at).is_empty(), rank(contact.role)));
+        let person = best.and_then(|contact| contact.on_call_at(at).first().map(|shift| shift.person.clone()));
+        // A shift may name a contact of the roster.
+        let on_shift = contacts.iter().find(|contact| person.as_ref() == Some(&contact.id.to_string()));
+        let person = on_shift.map(|contact| contact.name.clone()).or(person);
+        // Whoever is on shift is called first, then the desk.
+        let mut phones = on_shift.map(numbers).unwrap_or_default();
+        phones.extend(best.map(numbers).unwrap_or_default());
+        OnCall {
+            member,
+            contact: best.map(|contact| contact.id),
+            name: best.map(|contact| contact.name.clone()),
+            person,
+            phones,
+            local_time: best.and_then(|contact| contact.tz.as_deref()).and_then(|zone| local_time(zone, at)),
+            as_of: best.map(|contact| contact.last_verified.unwrap_or(contact.issued_at)),
+            unreachable: unreachable.contains(&member),
+        }
+    };
+    let others = holdings.members.iter().map(|(member, _)| *member).filter(|member| *member != holdings.own);
+    Ok(others.map(call).collect())
+}
+
+/// The telephone numbers of a contact, the first to be tried first.
+fn numbers(contact: &ContactView) -> Vec<Phone> {
+    let mut phones = contact.phones.clone();
+    phones.sort_by_key(|phone| match phone.usage {
+        Some(PhoneUsage::Emergency) => 0,
+        Some(PhoneUsage::Voice) | None => 1,
+        Some(PhoneUsage::Mobile) => 2,
+        Some(PhoneUsage::Satellite) => 3,
+        Some(PhoneUsage::Fax) => 4,
+    });
+    phones
+}
+
+/// Who is called first.
+fn rank(role: Option<ContactRole>) -> usize {
+    use ContactRole::{Crisis, DutyOfficer, Head, Liaison, Technical};
+    const CALLED: [ContactRole; 5] = [DutyOfficer, Crisis, Head, Liaison, Technical];
+    role.and_then(|role| CALLED.iter().position(|called| *called == role)).unwrap_or(CALLED.len())
+}
+
+/// The hour at a place.
+fn local_time(zone: &str, at: WallMs) -> Option<String> {
+    let moment = jiff::Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
+    Some(moment.in_tz(zone).ok()?.strftime("%H:%M").to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hour_is_that_of_the_place_and_the_season() {
+        let at = |time: &str| local_time("Europe/Kyiv", WallMs::parse(time).expect("a time"));
+        assert_eq!(at("2026-12-20T22:30:00Z").as_deref(), Some("00:30"));
+        assert_eq!(at("2026-07-20T22:30:00Z").as_deref(), Some("01:30"));
+        assert_eq!(local_time("Nowhere/Else", WallMs(0)), None);
+    }
+}

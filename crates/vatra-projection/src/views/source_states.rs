@@ -1,0 +1,52 @@
+//! What the source of a record has said of it so far.
+
+use vatra_model::change::{Edit, Op, RecordKind, Value};
+use vatra_model::schema::alert_elements::{SourceState, read_element};
+use vatra_model::{Change, Hlc, RecordId, SectionId};
+use vatra_store::Snapshot;
+use vatra_stream::EventType;
+
+use super::{Views, all_positions, event_type};
+use crate::Result;
+
+/// The set in which an alert keeps the states that its source gave it.
+pub const SOURCE_STATES: &str = "source_states";
+
+/// The state that ops say the source has.
+#[must_use]
+pub fn source_state(ops: &[Op]) -> Option<SourceState> {
+    ops.iter().find_map(|op| match op {
+        Op::Add { set, value: Value::Text(json), .. } if set == SOURCE_STATES => Some(read_element(json)?.0),
+        _ => None,
+    })
+}
+
+impl Views {
+    /// The ops of all changes by which records followed their source, oldest first.
+    pub fn source_ops(&self, snapshot: &Snapshot, records: impl IntoIterator<Item = RecordId>) -> Result<Vec<Op>> {
+        let mut changes: Vec<(Hlc, Vec<Op>)> = Vec::new();
+        let mut positions = Vec::new();
+        for record in records {
+            positions.extend(all_positions(snapshot, record)?);
+        }
+        for position in positions {
+            let Some(row) = snapshot.stream_row(position)? else { continue };
+            if event_type(row.kind).is_some_and(EventType::is_retraction) || self.is_without_effect(snapshot, &row)? {
+                continue;
+            }
+            let decoded = self.entry(snapshot, row.log, row.seq)?;
+            let ops = match decoded.change(row.change_index)? {
+                // A part may have been made for what people here added.
+                Change::Create(create) if create.kind == RecordKind::Part && source_state(&create.ops).is_none() => {
+                    continue;
+                }
+                Change::Create(create) => create.ops,
+                Change::Edit(Edit { section: SectionId::Core, ops, .. }) if source_state(&ops).is_some() => ops,
+                _ => continue,
+            };
+            changes.push((decoded.entry.header.hlc, ops));
+        }
+        changes.sort_by_key(|(stamp, _)| *stamp);
+        Ok(changes.into_iter().flat_map(|(_, ops)| ops).collect())
+    }
+}

@@ -1,0 +1,195 @@
+//! The group's log in rows of the node's store.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::ops::RangeBounds;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::storage::{LogFlushed, RaftLogStorage};
+use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use vatra_model::Incarnation;
+use vatra_model::codec::{self, DecodeError};
+
+use crate::messages::{Entry, LogId, Types};
+use crate::site::Host;
+use crate::state::SiteState;
+use crate::state_machine::Saved;
+
+/// A row of the store: key and value.
+pub type Row = (Vec<u8>, Vec<u8>);
+/// A row to put, or to delete where there is no value.
+pub type RowChange = (Vec<u8>, Option<Vec<u8>>);
+
+const SELF: &[u8] = b"self";
+const VOTE: &[u8] = b"vote";
+const PURGED: &[u8] = b"purged";
+pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
+const LOG: &[u8] = b"log/";
+
+fn log_key(index: u64) -> Vec<u8> {
+    [LOG, &index.to_be_bytes()].concat()
+}
+
+/// Who a node is in its group. A store that was lost, restored or copied has forgotten a vote or an entry that it had
+/// confirmed, so its node must not go on under the same number: it comes as a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    pub(crate) id: u64,
+    pub(crate) incarnation: Incarnation,
+}
+
+/// What the store holds of a group.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    pub(crate) membership: Option<Membership>,
+    vote: Option<Vote<u64>>,
+    purged: Option<LogId>,
+    pub(crate) snapshot: Option<Saved>,
+    entries: BTreeMap<u64, Entry>,
+}
+
+impl Stored {
+    /// The last entry of the log.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id)
+    }
+
+    pub(crate) fn read(rows: Vec<Row>) -> Result<Stored, DecodeError> {
+        let mut stored = Stored::default();
+        for (key, value) in rows {
+            match &key[..] {
+                SELF => stored.membership = Some(codec::decode_serde(&value, "this node's place in its site")?),
+                VOTE => stored.vote = Some(codec::decode_serde(&value, "a vote")?),
+                PURGED => stored.purged = Some(codec::decode_serde(&value, "the place of an entry")?),
+                SNAPSHOT => stored.snapshot = Some(codec::decode_serde(&value, "a state of the site")?),
+                _ => {
+                    let entry: Entry = codec::decode_serde(&value, "an entry of the site")?;
+                    stored.entries.insert(entry.log_id.index, entry);
+                }
+            }
+        }
+        Ok(stored)
+    }
+
+    /// What was agreed on, as far as is known here. Of several nodes some may know more.
+    pub(crate) fn state(&self) -> Result<SiteState, DecodeError> {
+        let mut state = match &self.snapshot {
+            Some(saved) => codec::decode_serde(&saved.state, "a state of the site")?,
+            None => SiteState::default(),
+        };
+        let last = self.snapshot.as_ref().and_then(|saved| saved.meta.last_log_id).map_or(0, |last| last.index + 1);
+        for entry in self.entries.range(last..).map(|(_, entry)| entry) {
+            if let openraft::EntryPayload::Normal(command) = &entry.payload {
+                state.apply(command.clone());
+            }
+        }
+        Ok(state)
+    }
+}
+
+/// Writes rows, and returns when they are on the disk.
+pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<()> {
+    let (done, written) = oneshot::channel();
+    host.write(rows, done);
+    match written.await {
+        Ok(result) => result.map_err(io::Error::other),
+        Err(_) => Err(io::Error::other("the node is stopping")),
+    }
+}
+
+/// Replaces all rows by a node that is in no group.
+pub(crate) async fn begin(host: &dyn Host, old: &[Row], membership: Membership) -> io::Result<()> {
+    let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
+    rows.retain(|(key, _)| key != SELF);
+    rows.push((SELF.to_vec(), Some(codec::encode_serde(&membership))));
+    write(host, rows).await
+}
+
+/// The log, kept in memory too: it is short.
+#[derive(Clone)]
+pub(crate) struct LogStore {
+    host: Arc<dyn Host>,
+    log: Arc<Mutex<Stored>>,
+}
+
+impl LogStore {
+    pub(crate) fn new(host: Arc<dyn Host>, stored: Stored) -> LogStore {
+        LogStore { host, log: Arc::new(Mutex::new(stored)) }
+    }
+
+    fn log(&self) -> MutexGuard<'_, Stored> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn write(&self, rows: Vec<RowChange>, subject: ErrorSubject<u64>) -> Result<(), StorageError<u64>> {
+        let written = write(&*self.host, rows).await;
+        written.map_err(|error| StorageError::from_io_error(subject, ErrorVerb::Write, error))
+    }
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> Result<Vec<Entry>, StorageError<u64>> {
+        Ok(self.log().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = LogStore;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+        let log = self.log();
+        let last = log.entries.last_key_value().map(|(_, entry)| entry.log_id);
+        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+        self.write(vec![(VOTE.to_vec(), Some(codec::encode_serde(vote)))], ErrorSubject::Vote).await?;
+        self.log().vote = Some(*vote);
+        Ok(())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
+        Ok(self.log().vote)
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), StorageError<u64>>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        let rows =
+            entries.iter().map(|entry| (log_key(entry.log_id.index), Some(codec::encode_serde(entry)))).collect();
+        self.log().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
+        self.write(rows, ErrorSubject::Logs).await?;
+        flushed.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
+        let gone = self.log().entries.split_off(&from.index);
+        self.write(gone.into_keys().map(|index| (log_key(index), None)).collect(), ErrorSubject::Logs).await
+    }
+
+    async fn purge(&mut self, to: LogId) -> Result<(), StorageError<u64>> {
+        let gone: Vec<u64> = {
+            let mut log = self.log();
+            let kept = log.entries.split_off(&(to.index + 1));
+            log.purged = Some(to);
+            std::mem::replace(&mut log.entries, kept).into_keys().collect()
+        };
+        let mut rows: Vec<RowChange> = gone.into_iter().map(|index| (log_key(index), None)).collect();
+        rows.push((PURGED.to_vec(), Some(codec::encode_serde(&to))));
+        self.write(rows, ErrorSubject::Logs).await
+    }
+}

@@ -1,0 +1,197 @@
+//! The group's state as openraft applies it, and as it is saved.
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use openraft::storage::RaftStateMachine;
+use openraft::{
+    EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError, StoredMembership,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use vatra_model::codec;
+
+use crate::Subscription;
+use crate::log_store::{SNAPSHOT, write};
+use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
+use crate::site::Host;
+use crate::state::{Command, Outcome, SiteState};
+
+/// What was agreed on as of one entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) state: Vec<u8>,
+}
+
+impl Saved {
+    fn snapshot(&self) -> Snapshot {
+        Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.state.clone())) }
+    }
+}
+
+/// What is agreed on now, for readers.
+#[derive(Debug, Default)]
+pub(crate) struct Agreed {
+    pub(crate) state: RwLock<SiteState>,
+    /// Counts up when somebody else has an alert than before.
+    pub(crate) claims: watch::Sender<u64>,
+    /// Tells when a subscription comes, goes or gets a new generation.
+    pub(crate) subscriptions: watch::Sender<()>,
+    /// The subscriptions as of the log's last entry at the start, until that is applied again, which takes a quorum.
+    pub(crate) recovered: RwLock<Option<(LogId, BTreeMap<String, Subscription>)>>,
+}
+
+impl Agreed {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
+        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn applied(&self, to: Option<LogId>) {
+        if self
+            .recovered
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take_if(|(last, _)| Some(*last) <= to)
+            .is_some()
+        {
+            self.subscriptions.send_replace(());
+        }
+    }
+
+    pub(crate) fn replace(&self, state: SiteState) {
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        self.subscriptions.send_replace(());
+        self.claims.send_modify(|count| *count += 1);
+    }
+
+    fn apply(&self, command: Command) -> Outcome {
+        let is_of_subscriptions = matches!(command, Command::Subscribe { .. } | Command::Change { .. });
+        let is_of_claims = matches!(command, Command::Claim { .. } | Command::Release { .. });
+        let outcome = self.state.write().unwrap_or_else(PoisonError::into_inner).apply(command);
+        if is_of_subscriptions {
+            self.subscriptions.send_replace(());
+        }
+        if is_of_claims {
+            self.claims.send_modify(|count| *count += 1);
+        }
+        outcome
+    }
+}
+
+/// The state machine of one node.
+pub(crate) struct Machine {
+    host: Arc<dyn Host>,
+    agreed: Arc<Agreed>,
+    applied: Option<LogId>,
+    members: StoredMembership<u64, Node>,
+    saved: Arc<Mutex<Option<Saved>>>,
+}
+
+/// Saves the state of one moment.
+pub(crate) struct Saving {
+    host: Arc<dyn Host>,
+    next: Saved,
+    saved: Arc<Mutex<Option<Saved>>>,
+}
+
+impl Machine {
+    /// Begins with what was saved last; later entries are applied again.
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        agreed: Arc<Agreed>,
+        saved: Option<Saved>,
+    ) -> Result<Machine, codec::DecodeError> {
+        let state = saved.as_ref().map(|saved| codec::decode_serde(&saved.state, "a state of the site")).transpose()?;
+        agreed.replace(state.unwrap_or_default());
+        let meta = saved.as_ref().map(|saved| saved.meta.clone()).unwrap_or_default();
+        Ok(Machine {
+            host,
+            agreed,
+            applied: meta.last_log_id,
+            members: meta.last_membership,
+            saved: Arc::new(Mutex::new(saved)),
+        })
+    }
+}
+
+async fn save(host: &dyn Host, slot: &Mutex<Option<Saved>>, saved: Saved) -> Result<(), StorageError<u64>> {
+    let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&saved)));
+    let written = write(host, vec![row]).await;
+    written.map_err(|error| StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error))?;
+    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(saved);
+    Ok(())
+}
+
+impl RaftSnapshotBuilder<Types> for Saving {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<u64>> {
+        save(&*self.host, &self.saved, self.next.clone()).await?;
+        Ok(self.next.snapshot())
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotBuilder = Saving;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership<u64, Node>), StorageError<u64>> {
+        Ok((self.applied, self.members.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcome>, StorageError<u64>>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut outcomes = Vec::new();
+        for entry in entries {
+            self.applied = Some(entry.log_id);
+            outcomes.push(match entry.payload {
+                EntryPayload::Blank => Outcome::Done,
+                EntryPayload::Normal(command) => self.agreed.apply(command),
+                EntryPayload::Membership(members) => {
+                    self.members = StoredMembership::new(Some(entry.log_id), members);
+                    Outcome::Done
+                }
+            });
+        }
+        self.agreed.applied(self.applied);
+        Ok(outcomes)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Saving {
+        let last = self.applied.map_or(0, |last| last.index);
+        let meta = SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.members.clone(),
+            snapshot_id: last.to_string(),
+        };
+        let state = self.agreed.read(codec::encode_serde);
+        Saving { host: self.host.clone(), next: Saved { meta, state }, saved: self.saved.clone() }
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), StorageError<u64>> {
+        let saved = Saved { meta: meta.clone(), state: snapshot.into_inner() };
+        let state = codec::decode_serde(&saved.state, "a state of the site").map_err(|error| {
+            let error = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
+            StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Read, error)
+        })?;
+        save(&*self.host, &self.saved, saved).await?;
+        (self.applied, self.members) = (meta.last_log_id, meta.last_membership.clone());
+        self.agreed.replace(state);
+        self.agreed.applied(self.applied);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
+        Ok(self.saved.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Saved::snapshot))
+    }
+}

@@ -1,0 +1,188 @@
+//! An allowed peer that does not keep to the protocol: it loses its connection, and nobody else notices.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream};
+use rustls::client::AlwaysResolvesClientRawPublicKeys;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, SignatureScheme};
+use tokio::time::timeout;
+use vatra_model::NodeKey;
+use vatra_transport::Lane;
+
+use crate::harness::{Node, PATIENCE, anywhere, identity, ordered, pair, text_from};
+
+type Stream = (SendStream, RecvStream);
+
+/// A QUIC peer with a valid key and streams of its own making, written from docs/protocol.md alone.
+struct Hostile {
+    connection: Connection,
+    _endpoint: Endpoint,
+}
+
+impl Hostile {
+    async fn dial(seed: u8, target: &Node) -> Hostile {
+        let secret = [&hex("302e020100300506032b657004220420")[..], &[seed; 32]].concat();
+        let shown = [&hex("302a300506032b6570032100")[..], identity(seed).node().as_bytes()].concat();
+        let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("a key");
+        let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(shown)], signer));
+        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .expect("TLS 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Anyone))
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
+        tls.alpn_protocols = vec![b"vatra".to_vec()];
+        let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("a suite for QUIC")));
+        let endpoint = Endpoint::client(anywhere()).expect("a free port");
+        let connecting = endpoint.connect_with(config, target.mesh.local_address(), "node").expect("an address");
+        Hostile { connection: connecting.await.expect("its key is sound"), _endpoint: endpoint }
+    }
+
+    async fn open(&mut self, bytes: &[u8]) -> Option<Stream> {
+        let (mut send, receive) = self.connection.open_bi().await.ok()?;
+        send.write_all(bytes).await.ok()?;
+        Some((send, receive))
+    }
+
+    async fn until_closed(&mut self) {
+        timeout(PATIENCE, self.connection.closed()).await.expect("closed in time");
+    }
+}
+
+fn hex(text: &str) -> Vec<u8> {
+    let digits = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex digits");
+    (0..text.len()).step_by(2).map(digits).collect()
+}
+
+/// Takes any server for who it is.
+#[derive(Debug)]
+struct Anyone;
+
+impl ServerCertVerifier for Anyone {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        unreachable!("QUIC speaks TLS 1.3 alone")
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
+    }
+}
+
+fn hello(version: u16, channel: u8) -> Vec<u8> {
+    [&4_u32.to_le_bytes()[..], &version.to_le_bytes(), &[channel, 0]].concat()
+}
+
+/// Lets a hostile peer loose on a node that has an honest link, in both roles of the choice of connections.
+async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
+    let (smaller, larger) = ordered(seed, seed + 1);
+    for (own, hostile_seed) in [(smaller, larger), (larger, smaller)] {
+        let (mut node, mut honest) = pair(own, seed + 2).await;
+        let hostile_key: NodeKey = identity(hostile_seed).node();
+        node.allow(&[honest.key(), hostile_key]);
+        let mut hostile = Hostile::dial(hostile_seed, &node).await;
+        let streams = misbehave(&mut hostile).await;
+        hostile.until_closed().await;
+        drop(streams);
+
+        assert_eq!(node.mesh.totals().links_up, 1, "only the honest link was ever up");
+        assert_eq!(node.events.links.try_recv(), None);
+        let (node_key, honest_key) = (node.key(), honest.key());
+        node.send(honest_key, Lane::Flash, "still").expect("linked");
+        assert_eq!(text_from(&mut honest.events.urgent).await.1, "still");
+        honest.send(node_key, Lane::Flash, "here").expect("linked");
+        assert_eq!(text_from(&mut node.events.urgent).await.1, "here");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_of_another_version_is_turned_away() {
+    check(140, async |hostile| hostile.open(&hello(2, 0)).await.into_iter().collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_channel_that_does_not_exist_ends_the_connection() {
+    check(143, async |hostile| hostile.open(&hello(1, 99)).await.into_iter().collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_channel_opened_twice_ends_the_connection() {
+    check(146, async |hostile| {
+        let first = hostile.open(&hello(1, 0)).await;
+        let second = hostile.open(&hello(1, 0)).await;
+        first.into_iter().chain(second).collect()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_streams_than_channels_end_the_connection() {
+    check(149, async |hostile| {
+        let mut streams = Vec::new();
+        for channel in 0..7 {
+            // The last one finds the connection closed at times.
+            streams.extend(hostile.open(&hello(1, channel % 6)).await);
+        }
+        streams
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hello_of_four_gigabytes_ends_the_connection() {
+    check(152, async |hostile| hostile.open(&u32::MAX.to_le_bytes()).await.into_iter().collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_that_opens_nothing_does_not_hold_its_place() {
+    check(155, async |_| Vec::new()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frames_before_the_link_is_up_reach_nobody() {
+    check(158, async |hostile| {
+        let frame = [&hello(1, 1)[..], &3_u32.to_le_bytes(), b"bad"].concat();
+        let mut streams: Vec<Stream> = hostile.open(&frame).await.into_iter().collect();
+        // Only one stream of six is ever opened, so the link never comes up.
+        if let Some((_, receive)) = streams.first_mut() {
+            let mut answer = [0; 8];
+            let _ = timeout(Duration::from_secs(1), receive.read_exact(&mut answer)).await;
+        }
+        streams
+    })
+    .await;
+}

@@ -1,0 +1,10 @@
+//! Real links over QUIC on the loopback interface.
+
+mod admission;
+mod flow;
+mod full_mesh;
+mod harness;
+mod hostile;
+mod loss;
+mod names;
+mod shared_keys;

@@ -1,0 +1,57 @@
+//! Peers that are dialled by host name.
+
+use std::net::{Ipv6Addr, SocketAddr};
+
+use vatra_transport::{DialAddress, PeerAddress};
+
+use crate::harness::{Node, config, eventually};
+
+fn name(host: &str, port: u16) -> DialAddress {
+    format!("{host}:{port}").parse().expect("a name and a port")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_is_looked_up_again_at_each_dial() {
+    let (mut a, mut b) = (Node::new(60).await, Node::new(61).await);
+    let (a_key, b_key) = (a.key(), b.key());
+    a.allow(&[b_key]);
+    b.allow(&[a_key]);
+    let address = b.mesh.local_address();
+    // `localhost` may have an IPv6 address as well, where nobody listens.
+    a.dial(b_key, name("localhost", address.port()));
+    tokio::join!(a.up(b_key), b.up(a_key));
+    drop(b);
+    a.down(b_key).await;
+    let mut b = Node::again(61, address).await;
+    b.allow(&[a_key]);
+    tokio::join!(a.up(b_key), b.up(a_key));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_without_an_address_is_told_and_holds_up_no_other_peer() {
+    let (mut a, mut b) = (Node::new(62).await, Node::new(63).await);
+    let (a_key, b_key, lost) = (a.key(), b.key(), crate::harness::identity(64).node());
+    a.allow(&[b_key, lost]);
+    b.allow(&[a_key]);
+    let peer = |node, address| PeerAddress { node: Some(node), address, dial: true };
+    // RFC 2606 keeps this name free for ever.
+    a.mesh.set_peers(vec![peer(lost, name("node.invalid", 4100)), peer(b_key, b.mesh.local_address().into())]);
+    tokio::join!(a.up(b_key), b.up(a_key));
+    let told = || a.mesh.failed_dial(lost).is_some_and(|why| why.starts_with("the name node.invalid has no address"));
+    eventually("why it cannot be dialled", told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_link_over_ipv6() {
+    let listen = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
+    if std::net::UdpSocket::bind(listen).is_err() {
+        println!("skipped: this machine has no IPv6");
+        return;
+    }
+    let (mut a, mut b) = (Node::new(65).await, Node::with(config(66, listen)).await);
+    let (a_key, b_key) = (a.key(), b.key());
+    a.allow(&[b_key]);
+    b.allow(&[a_key]);
+    a.dial(b_key, b.mesh.local_address());
+    tokio::join!(a.up(b_key), b.up(a_key));
+}

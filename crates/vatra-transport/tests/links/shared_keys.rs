@@ -1,0 +1,66 @@
+//! Two processes with one key, as a machine and its running copy.
+
+use std::time::{Duration, Instant};
+
+use vatra_transport::LinkEvent;
+
+use crate::harness::{Node, eventually, identity, ordered};
+
+/// Whichever end has the smaller key and so decides about connections.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_with_one_key_take_the_link_ever_more_seldom_and_all_are_told() {
+    let (smaller, larger) = ordered(70, 71);
+    for (peer, shared) in [(smaller, larger), (larger, smaller)] {
+        let mut peer = Node::new(peer).await;
+        let (peer_key, shared_key) = (peer.key(), identity(shared).node());
+        peer.allow(&[shared_key]);
+        let copies = [Node::new(shared).await, Node::new(shared).await];
+        for copy in &copies {
+            copy.allow(&[peer_key]);
+            copy.dial(peer_key, peer.mesh.local_address());
+        }
+        let begun = Instant::now();
+        let mut places = copies.each_ref().map(|copy| copy.mesh.local_address());
+        places.sort();
+        let knows = |node: &Node, is_own: bool| {
+            node.mesh.shared_keys().iter().any(|key| {
+                let mut holders = key.holders;
+                holders.sort();
+                key.node == shared_key && key.told_by.is_some() == is_own && holders == places
+            })
+        };
+        eventually("the peer knows both", || knows(&peer, false)).await;
+        for copy in &copies {
+            eventually("the copies know of each other", || knows(copy, true)).await;
+        }
+        let seconds = begun.elapsed().as_secs_f64();
+        let links = peer.mesh.totals().links_up;
+        // After a takeover the link stays for 1, 2, then at least 3 seconds.
+        println!("{links} links in {seconds:.1} s");
+        assert!((links as f64) < 4.0 + seconds / 3.0, "{links} links in {seconds:.1} s");
+        let mut told = 0;
+        while let Some(event) = peer.events.links.try_recv() {
+            told += u32::from(matches!(event, LinkEvent::KeyShared { node, .. } if node == shared_key));
+        }
+        assert_eq!(told, 1, "told once, not at each takeover");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_moves_is_linked_at_once_and_not_taken_for_two() {
+    let (mut peer, mut node) = (Node::new(72).await, Node::new(73).await);
+    let (peer_key, key) = (peer.key(), node.key());
+    peer.allow(&[key]);
+    for _ in 0..2 {
+        node.allow(&[peer_key]);
+        node.dial(peer_key, peer.mesh.local_address());
+        tokio::join!(peer.up(key), node.up(peer_key));
+        // Without a last word, as when a machine is moved.
+        drop(node);
+        node = Node::new(73).await;
+        let begun = Instant::now();
+        peer.down(key).await;
+        assert!(begun.elapsed() < Duration::from_secs(10));
+    }
+    assert_eq!(peer.mesh.shared_keys(), []);
+}
