@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::lab::{Lab, LabConfig};
 use chaos_tests::sim::erasure_mesh::Mesh;
 use serde_json::{Value, json};
 use vatra_model::charter::Retention;
@@ -12,13 +12,13 @@ use vatra_model::{WallMs, codec};
 const DAY_MS: u64 = 86_400_000;
 
 fn alert(number: u64, severity: &str, expires: Option<WallMs>) -> Value {
-    let body = hex::encode(chaos_tests::sim::rng::bytes(number, "body")).repeat(4);
+    let body = hex::encode(chaos_tests::sim::rng::derive_bytes(number, "body")).repeat(4);
     json!({"kind": "outage", "title": format!("Substation {number} tripped"), "body": body, "severity": severity,
         "sectors": ["energy"], "tlp": "green", "expires": expires})
 }
 
 fn real_nodes() -> Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for part in 0..100 {
         lab.client(0).bulk(
             String::from_iter(
@@ -27,12 +27,12 @@ fn real_nodes() -> Result<()> {
             .into(),
         )?;
     }
-    lab.wait_all_hold(100_000, 300)?;
+    lab.wait_alert_count(100_000, 300)?;
     let (before, mut sent) = (lab.node(0).disk_bytes()?, 0);
-    let mut flash = |name: &str, is_over: &dyn Fn(u64) -> Result<bool>| {
+    let mut flash = |name: &str, is_done: &dyn Fn(u64) -> Result<bool>| {
         let (mut times, began) = (Vec::new(), Instant::now());
-        while !is_over(sent)? {
-            ensure!(began.elapsed().as_secs() < 600, "{name} does not end");
+        while !is_done(sent)? {
+            ensure!(began.elapsed().as_secs() < 600, "timed out in phase {name}");
             for _ in 0..10 {
                 let at = Instant::now();
                 lab.client(0).publish(&alert(sent, "extreme", None))?;
@@ -44,13 +44,13 @@ fn real_nodes() -> Result<()> {
         times.sort();
         let [p50, p99, max] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
         println!(
-            "{name}, {:.0?}: {} flash alerts acknowledged within {p50:.1?} (p50), {p99:.1?} (p99), {max:.1?}",
+            "{name}, {:.0?}: {} flash alerts, acknowledgement latency p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}",
             began.elapsed(),
             times.len()
         );
         Ok(())
     };
-    flash("at rest", &|sent| Ok(sent >= 1_000))?;
+    flash("idle", &|sent| Ok(sent >= 1_000))?;
     lab.amend_charter("retention", &["10s"])?;
     flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
     flash("compacting", &|_| Ok(lab.node(0).log()?.contains("the store was compacted")))?;
@@ -73,7 +73,7 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
                 mesh.create(node, &draft)
             });
             let ops = ops.collect::<Result<_>>()?;
-            ensure!(mesh.call(node, ops)?.len() == 10, "alerts are refused on day {day}");
+            ensure!(mesh.call(node, ops)?.len() == 10, "alerts were rejected on day {day}");
         }
         mesh.heal();
         mesh.run(20_000)?;
@@ -81,11 +81,11 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
     }
     let (began, mut bytes) = (Instant::now(), 0);
     mesh.restart(0)?;
-    let (start, core) = (began.elapsed(), &mesh.machines[0].core);
-    mesh.machines[0].rows(|_, key, value| bytes += key.len() + value.len())?;
+    let (start, core) = (began.elapsed(), &mesh.hosts[0].core);
+    mesh.hosts[0].rows(|_, key, value| bytes += key.len() + value.len())?;
     let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
     println!(
-        "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; start {start:.1?}",
+        "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; startup {start:.1?}",
         bytes / 1_000,
         frontier.0.len(),
         codec::encode(&frontier.0).len()

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use chaos_tests::sim::link_delays::Spans;
+use chaos_tests::sim::link_delays::LinkDelays;
 use chaos_tests::sim::signatures::Fidelity;
 use chaos_tests::sim::{Setup, Shape, Topology, World};
 use vatra_model::Class;
@@ -24,8 +24,8 @@ struct Mesh {
 }
 
 fn main() {
-    let asked: Vec<usize> = std::env::args().skip(1).filter_map(|text| text.parse().ok()).collect();
-    let sizes = if asked.is_empty() { vec![3, 12, 36, 60] } else { asked };
+    let requested: Vec<usize> = std::env::args().skip(1).filter_map(|text| text.parse().ok()).collect();
+    let sizes = if requested.is_empty() { vec![3, 12, 36, 60] } else { requested };
     let meshes = [
         Mesh { name: "full", topology: Topology::Full, is_real: false, cost: Cost::Wan },
         Mesh { name: "full, real", topology: Topology::Full, is_real: true, cost: Cost::Wan },
@@ -36,7 +36,8 @@ fn main() {
         Mesh { name: "star, metered", topology: Topology::Star, is_real: false, cost: Cost::Metered },
     ];
     println!(
-        "{ALERTS_PER_S} alerts a second over all nodes for {BUSY_S} s, then {IDLE_S} s idle; all sizes are frames"
+        "{ALERTS_PER_S} alerts per second across all nodes for {BUSY_S} s, then {IDLE_S} s idle; all sizes are \
+             frame bytes"
     );
     println!(
         "{:15}  nodes  copies  messages/del.  bytes/del.  control/del.  p50 ms  p99 ms      p99/path  settled ms  \
@@ -59,10 +60,10 @@ fn measure(mesh: &Mesh, nodes: usize) {
         setup.shape = Shape { delay_us: 300_000, jitter_us: 10_000, rate: Some(128_000), ..Shape::NEAR };
     }
     let mut world = World::new(setup);
-    let mut spans = if mesh.is_real { Spans::by_chance(&mut world) } else { Spans::of(&world) };
+    let mut spans = if mesh.is_real { LinkDelays::randomise(&mut world) } else { LinkDelays::of(&world) };
     spans.run_for(&mut world, 20);
     let before = world.tally.clone();
-    world.delays.start();
+    world.latencies.start();
     for second in 0..BUSY_S {
         for number in 0..ALERTS_PER_S {
             world.publish(usize::try_from(second * ALERTS_PER_S + number).unwrap_or(0) * 7 % nodes, Class::Routine);
@@ -85,9 +86,9 @@ fn measure(mesh: &Mesh, nodes: usize) {
         "{:15}  {nodes:5}  {copies:6.3}  {messages:13.2}  {bytes:10.0}  {control:12.0}  {:6.1}  {:6.1}  {:12.2}  {settled:10}  \
          {:14.0}  {:15.0}  {:6.1}",
         mesh.name,
-        world.delays.permille_ms(500),
-        world.delays.permille_ms(990),
-        spans.over_shortest_path(&world, 990),
+        world.latencies.quantile_ms(500),
+        world.latencies.quantile_ms(990),
+        spans.latency_stretch(&world, 990),
         idle / 1000.0 / nodes as f64 * 3600.0 / IDLE_S as f64,
         idle * 8.0 / IDLE_S as f64 / spans.count() as f64,
         started.elapsed().as_secs_f64()

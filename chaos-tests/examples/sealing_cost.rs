@@ -29,19 +29,19 @@ fn main() -> anyhow::Result<()> {
     };
 
     let world = World::new(Setup::new(7, 2));
-    let readers = Readers::of(&alert(&world, [0, 1], 0)?.1, world.federation.charter(), &[]);
+    let readers = Readers::from_charter(&alert(&world, [0, 1], 0)?.1, world.federation.charter(), &[]);
     let (log, mut packer) =
-        (SealedLog::new(LogKey::draw(&[1; 32], 0), Realm::OPS, LogId([1; 16]), readers), Packer::new());
+        (SealedLog::new(LogKey::derive(&[1; 32], 0), Realm::OPS, LogId([1; 16]), readers), Packer::new());
     let changes = (0..SEALED).map(|number| Ok(Change::Create(alert(&world, [0, 1], number)?.0).encode()));
     let (changes, began) = (changes.collect::<anyhow::Result<Vec<_>>>()?, Instant::now());
     let mut sizes = std::collections::BTreeMap::<usize, u64>::new();
     for change in &changes {
         let sealed = log.seal(&mut packer, change);
-        anyhow::ensure!(log.open(&mut packer, &sealed)? == *change, "it opens as something else");
+        anyhow::ensure!(log.open(&mut packer, &sealed)? == *change, "the opened change differs from the original");
         *sizes.entry(sealed.len()).or_default() += 1;
     }
-    println!("seal and open: {:.1} us an alert", began.elapsed().as_secs_f64() * 1e6 / SEALED as f64);
-    println!("sizes that a relay sees, and how often: {sizes:?}");
+    println!("seal and open: {:.1} us per alert", began.elapsed().as_secs_f64() * 1e6 / SEALED as f64);
+    println!("ciphertext sizes visible to a relay, with counts: {sizes:?}");
 
     for (name, topology, cost, links) in [
         ("full mesh", Topology::Full, Cost::Wan, NODES * (NODES - 1) / 2),
@@ -63,15 +63,15 @@ fn main() -> anyhow::Result<()> {
                 before = world.tally.control_bytes;
             }
         }
-        let kb_an_hour = |bytes: u64| bytes * 60 / MINUTES / links as u64 / 1_000;
+        let kb_per_hour = |bytes: u64| bytes * 60 / MINUTES / links as u64 / 1_000;
         let growing = world.tally.control_bytes - before;
         world.run_for(120_000);
         let before = world.tally.control_bytes;
         world.run_for(MINUTES * 60_000);
         println!(
-            "{name}, kB an hour and link beside the entries: {} while the logs grow, {} when they rest",
-            kb_an_hour(growing),
-            kb_an_hour(world.tally.control_bytes - before)
+            "{name}, control traffic in kB per hour and link: {} while the logs grow, {} while idle",
+            kb_per_hour(growing),
+            kb_per_hour(world.tally.control_bytes - before)
         );
     }
     Ok(())

@@ -25,7 +25,7 @@ pub use self::figure::Figure;
 
 use crate::corpus::Corpus;
 use crate::lab::wire::{self, InterfaceCounter};
-use crate::lab::{Lab, Plan, binary};
+use crate::lab::{Lab, LabConfig, binary};
 
 /// The members of most benchmarks: one node each.
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
@@ -67,7 +67,7 @@ impl Scenario {
 
 /// What was ordered on the command line.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct Options {
     /// What to measure.
     pub scenario: Scenario,
     /// How often.
@@ -81,103 +81,111 @@ pub struct Order {
 }
 
 /// Values of each figure, one for each run.
-type Values = BTreeMap<Figure, Vec<f64>>;
+type Samples = BTreeMap<Figure, Vec<f64>>;
 
 /// Measures, prints a table and writes JSON.
-pub fn run(order: &Order) -> anyhow::Result<()> {
+pub fn run(options: &Options) -> anyhow::Result<()> {
     let binary = binary::find()?;
     if !binary::is_release(&binary) {
-        println!("warning: {} is no release build; its figures say little", binary.display());
+        println!("warning: {} is not a release build; the results are not representative", binary.display());
     }
     let corpus = Corpus::load()?;
-    let parent = order.dir.clone().unwrap_or_else(std::env::temp_dir);
-    ensure!(parent.is_dir(), "--dir {}: no such folder", parent.display());
-    let machine = host::Machine::look(&parent)?;
-    println!("{machine}");
-    let mut values = Values::new();
-    for run in 1..=order.runs {
-        if order.runs > 1 {
-            println!("run {run} of {}", order.runs);
+    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    ensure!(parent.is_dir(), "--dir {}: no such directory", parent.display());
+    let host = host::Host::inspect(&parent)?;
+    println!("{host}");
+    let mut values = Samples::new();
+    for run in 1..=options.runs {
+        if options.runs > 1 {
+            println!("run {run} of {}", options.runs);
         }
-        let bench = Bench { order, corpus: &corpus };
-        for (figure, value) in bench.once()? {
+        let bench = Bench { options, corpus: &corpus };
+        for (figure, value) in bench.run_once()? {
             values.entry(figure).or_default().push(value);
         }
     }
     report::print(&values);
-    if let Some(path) = &order.json {
-        report::write(path, order, &machine, &values)?;
-        println!("written to {}", path.display());
+    if let Some(path) = &options.json {
+        report::write(path, options, &host, &values)?;
+        println!("results written to {}", path.display());
     }
     Ok(())
 }
 
 struct Bench<'a> {
-    order: &'a Order,
+    options: &'a Options,
     corpus: &'a Corpus,
 }
 
 impl Bench<'_> {
-    fn once(&self) -> anyhow::Result<Vec<(Figure, f64)>> {
+    fn run_once(&self) -> anyhow::Result<Vec<(Figure, f64)>> {
         let mut figures = Vec::new();
-        let scenario = self.order.scenario;
+        let scenario = self.options.scenario;
         if scenario.includes(Scenario::Latency) {
-            println!("latency: {} alerts at {} a second", latency::PACE.alerts, latency::PACE.per_second);
-            figures.extend(self.in_a_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
+            println!("latency: {} alerts at {} per second", latency::PACE.alerts, latency::PACE.per_second);
+            figures.extend(self.with_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Publishers) {
-            println!("publishers: one client, then {}, without a pause", concurrency::PUBLISHERS);
-            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| concurrency::measure_publishers(lab, self.corpus))?);
+            println!("publishers: 1 client, then {} concurrent clients", concurrency::PUBLISHERS);
+            figures.extend(self.with_lab(&MEMBERS[..1], |lab| concurrency::measure_publishers(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Subscribers) {
-            println!("subscribers: {} at one node", concurrency::SUBSCRIBERS);
-            figures.extend(self.in_a_lab(&MEMBERS[..1], |lab| concurrency::measure_subscribers(lab, self.corpus))?);
+            println!("subscribers: {} on one node", concurrency::SUBSCRIBERS);
+            figures.extend(self.with_lab(&MEMBERS[..1], |lab| concurrency::measure_subscribers(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Members) {
-            println!("members: {} nodes, idle and at {} alerts a second", ALL_MEMBERS.len(), members::PACE.per_second);
-            figures.extend(self.in_a_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
+            println!(
+                "members: {} nodes, idle and at {} alerts per second",
+                ALL_MEMBERS.len(),
+                members::PACE.per_second
+            );
+            figures.extend(self.with_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Callers) {
-            println!("callers: a repeated import, unread pages, idle subscribers");
-            figures.extend(self.in_a_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
+            println!("callers: repeated import, unread responses, idle subscribers");
+            figures.extend(self.with_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Console) {
-            println!("console: two nodes of 13 members, up to {} alerts, a browser", console::ALERTS);
-            figures.extend(console::measure(self.corpus, self.order.dir.as_deref())?);
+            println!("console: 2 nodes, 13 members, up to {} alerts, one browser", console::ALERTS);
+            figures.extend(console::measure(self.corpus, self.options.dir.as_deref())?);
         }
         if scenario.includes(Scenario::Outputs) {
-            println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.order.alerts);
-            figures.extend(outputs::measure(self.corpus, self.order.alerts, self.order.dir.as_deref())?);
+            println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.options.alerts);
+            figures.extend(outputs::measure(self.corpus, self.options.alerts, self.options.dir.as_deref())?);
         }
         if scenario.includes(Scenario::Heal) {
-            println!("heal: {} s cut, {} alerts on each side", heal::CUT.as_secs(), heal::ALERTS_PER_SIDE);
-            figures.extend(self.in_a_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
+            println!(
+                "heal: {} s partition, {} alerts on each side",
+                heal::PARTITION_DURATION.as_secs(),
+                heal::ALERTS_PER_SIDE
+            );
+            figures.extend(self.with_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Throughput) || scenario.includes(Scenario::Restart) {
-            println!("throughput: {} alerts through the bulk routes of all nodes", self.order.alerts);
-            figures.extend(self.in_a_lab(&MEMBERS, |lab| self.load_and_restart(lab))?);
+            println!("throughput: {} alerts through the bulk endpoints of all nodes", self.options.alerts);
+            figures.extend(self.with_lab(&MEMBERS, |lab| self.load_and_restart(lab))?);
         }
         Ok(figures)
     }
 
     fn load_and_restart(&self, lab: &mut Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
-        let mut figures = throughput::measure(lab, self.corpus, self.order.alerts)?;
-        if !self.order.scenario.includes(Scenario::Throughput) {
+        let mut figures = throughput::measure(lab, self.corpus, self.options.alerts)?;
+        if !self.options.scenario.includes(Scenario::Throughput) {
             figures.clear();
         }
-        if self.order.scenario.includes(Scenario::Restart) {
-            println!("restart: a node with {} alerts", self.order.alerts);
-            figures.extend(restart::measure(lab, self.order.alerts)?);
+        if self.options.scenario.includes(Scenario::Restart) {
+            println!("restart: a node with {} alerts", self.options.alerts);
+            figures.extend(restart::measure(lab, self.options.alerts)?);
         }
         Ok(figures)
     }
 
     /// Measures in a lab of its own; an error tells how its nodes were.
-    fn in_a_lab<T>(&self, members: &[&str], measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let mut plan = Plan::of(members);
-        plan.parent = self.order.dir.clone();
+    fn with_lab<T>(&self, members: &[&str], measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let mut plan = LabConfig::of(members);
+        plan.parent = self.options.dir.clone();
         let mut lab = Lab::running(&plan)?;
-        measure(&mut lab).inspect_err(|_| eprintln!("the nodes, as they are:\n{}", lab.explain()))
+        measure(&mut lab).inspect_err(|_| eprintln!("node diagnostics:\n{}", lab.diagnostics()))
     }
 }
 
@@ -185,7 +193,7 @@ impl Bench<'_> {
 /// is possible.
 struct WireMeter<'a> {
     lab: &'a Lab,
-    own: u64,
+    link_bytes: u64,
     interface: Option<(InterfaceCounter, u64)>,
 }
 
@@ -194,18 +202,18 @@ impl<'a> WireMeter<'a> {
         let interface = match InterfaceCounter::install(lab) {
             Ok(counter) => Some((counter, 0)),
             Err(error) => {
-                println!("  bytes at the interface: not checked ({error:#})");
+                println!("  bytes at the interface: not measured ({error:#})");
                 None
             }
         };
-        let mut meter = WireMeter { lab, own: 0, interface };
+        let mut meter = WireMeter { lab, link_bytes: 0, interface };
         meter.reset()?;
         Ok(meter)
     }
 
     /// Counts from now on.
     fn reset(&mut self) -> anyhow::Result<()> {
-        self.own = wire::own_bytes_of_all(self.lab)?;
+        self.link_bytes = wire::total_link_bytes(self.lab)?;
         if let Some((counter, since)) = &mut self.interface {
             *since = counter.bytes()?;
         }
@@ -214,7 +222,7 @@ impl<'a> WireMeter<'a> {
 
     /// Bytes by the links' own counters, and of packets at the interface.
     fn read(&self) -> anyhow::Result<(f64, Option<f64>)> {
-        let own = wire::own_bytes_of_all(self.lab)?.saturating_sub(self.own);
+        let own = wire::total_link_bytes(self.lab)?.saturating_sub(self.link_bytes);
         let interface = match &self.interface {
             Some((counter, since)) => Some(counter.bytes()?.saturating_sub(*since) as f64),
             None => None,

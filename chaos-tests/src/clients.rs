@@ -10,33 +10,33 @@ use anyhow::{Context, ensure};
 use crate::lab::Client;
 
 /// Where `make client-tools` put the programs.
-const PROGRAMS: &str = "VATRA_CLIENT_TOOLS";
+const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
 
 /// Folder of the installed programs.
-pub fn programs() -> Option<PathBuf> {
-    let programs = env::var_os(PROGRAMS).map(PathBuf::from).filter(|programs| programs.join("st").exists());
-    if programs.is_none() {
-        eprintln!("not tried: {PROGRAMS} names no directory with schemathesis; run this through make");
+pub fn tools_dir() -> Option<PathBuf> {
+    let dir = env::var_os(TOOLS_ENV).map(PathBuf::from).filter(|dir| dir.join("st").exists());
+    if dir.is_none() {
+        eprintln!("skipped: {TOOLS_ENV} does not name a directory that contains schemathesis; run this through make");
     }
-    programs
+    dir
 }
 
 /// Folder of our own programs.
-pub fn files() -> PathBuf {
+pub fn scripts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }
 
 /// A program that works with a browser on the consoles of these nodes.
-pub fn in_browser(program: &str, options: &[&str], desks: &[&Client]) -> Option<Command> {
-    let programs = programs()?;
+pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Option<Command> {
+    let tools = tools_dir()?;
     let browser = ["chromium", "chromedriver"].map(|name| Path::new("/usr/bin").join(name));
     if let Some(missing) = browser.iter().find(|program| !program.exists()) {
-        eprintln!("not tried: {} is missing; install the packages chromium and chromium-driver", missing.display());
+        eprintln!("skipped: {} is missing; install the packages chromium and chromium-driver", missing.display());
         return None;
     }
-    let mut command = Command::new(programs.join("python"));
-    command.arg(files().join(program)).args(options).args(browser).env("PYTHONDONTWRITEBYTECODE", "1");
-    for client in desks {
+    let mut command = Command::new(tools.join("python"));
+    command.arg(scripts_dir().join(program)).args(options).args(browser).env("PYTHONDONTWRITEBYTECODE", "1");
+    for client in nodes {
         command.args([&client.url(), client.token()]);
     }
     Some(command)
@@ -47,7 +47,7 @@ pub fn in_browser(program: &str, options: &[&str], desks: &[&Client]) -> Option<
 /// # Errors
 /// It did not run or did not end well, with all that it said.
 pub fn run(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{command:?}: {}\n{out}\n{err}", output.status);
     Ok(out.into_owned())

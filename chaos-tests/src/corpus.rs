@@ -16,7 +16,7 @@ pub const ALERT_BYTES: usize = 700;
 
 const SECTORS: &[&str] = &["energy", "transport", "communications", "health", "banking", "water", "government"];
 const COUNTRIES: &[&str] = &["UA", "LT", "PL", "EE", "LV", "FI", "RO", "DE", "CZ", "SK"];
-const PLACES: &[&str] =
+const FACILITIES: &[&str] =
     &["substation", "port authority", "regional hospital", "data centre", "rail operator", "exchange"];
 const ACTIONS: &[&str] = &["report-sightings", "patch", "isolate", "monitor"];
 
@@ -60,18 +60,18 @@ impl Corpus {
 
     /// The alert with this number.
     pub fn alert(&self, number: u64) -> Value {
-        let mut random = StdRng::seed_from_u64(number);
-        let text = &self.texts[random.random_range(0..self.texts.len())];
-        let advice = &self.texts[random.random_range(0..self.texts.len())].action;
-        let cve = format!("CVE-{}-{}", random.random_range(2015..2026), random.random_range(1_000..60_000));
-        let place = pick(&mut random, PLACES);
-        let country = pick(&mut random, COUNTRIES);
-        let address: [u8; 4] = random.random();
+        let mut rng = StdRng::seed_from_u64(number);
+        let text = &self.texts[rng.random_range(0..self.texts.len())];
+        let advice = &self.texts[rng.random_range(0..self.texts.len())].action;
+        let cve = format!("CVE-{}-{}", rng.random_range(2015..2026), rng.random_range(1_000..60_000));
+        let facility = pick(&mut rng, FACILITIES);
+        let country = pick(&mut rng, COUNTRIES);
+        let address: [u8; 4] = rng.random();
         let [a, b, c, d] = address;
-        let sample: [u8; 32] = random.random();
-        let host: u32 = random.random();
+        let sample: [u8; 32] = rng.random();
+        let host: u32 = rng.random();
         // A few are severe and so travel as flash; the rest fills the other lanes.
-        let severity = match random.random_range(0..100) {
+        let severity = match rng.random_range(0..100) {
             0 => "severe",
             1..40 => "moderate",
             40..90 => "minor",
@@ -79,13 +79,13 @@ impl Corpus {
         };
         let mut alert = json!({
             "kind": "vulnerability",
-            "title": cut_at_word(&format!("{cve}: {} at a {place}", text.name), 200),
+            "title": truncate_at_word(&format!("{cve}: {} at a {facility}", text.name), 200),
             "severity": severity,
-            "sectors": [pick(&mut random, SECTORS)],
-            "tlp": if random.random_range(0..4) == 0 { "clear" } else { "green" },
+            "sectors": [pick(&mut rng, SECTORS)],
+            "tlp": if rng.random_range(0..4) == 0 { "clear" } else { "green" },
             "countries": [country],
             "vulnerabilities": [cve],
-            "actions": [pick(&mut random, ACTIONS)],
+            "actions": [pick(&mut rng, ACTIONS)],
             "references": [{"source": "nvd", "url": format!("https://nvd.nist.gov/vuln/detail/{cve}")}],
             "body": "",
         });
@@ -94,9 +94,13 @@ impl Corpus {
             country.to_lowercase(),
             hex::encode(sample)
         );
-        let room = ALERT_BYTES.saturating_sub(alert.to_string().len() + facts.len() + 2);
-        let advice_room = room.saturating_sub(text.description.len() + 1);
-        let body = format!("{} {facts} {}", cut_at_word(&text.description, room), cut_at_word(advice, advice_room));
+        let budget = ALERT_BYTES.saturating_sub(alert.to_string().len() + facts.len() + 2);
+        let advice_budget = budget.saturating_sub(text.description.len() + 1);
+        let body = format!(
+            "{} {facts} {}",
+            truncate_at_word(&text.description, budget),
+            truncate_at_word(advice, advice_budget)
+        );
         alert["body"] = Value::String(body.trim_end().to_owned());
         alert
     }
@@ -112,12 +116,12 @@ impl Corpus {
     }
 }
 
-fn pick<'a>(random: &mut StdRng, words: &[&'a str]) -> &'a str {
-    words[random.random_range(0..words.len())]
+fn pick<'a>(rng: &mut StdRng, words: &[&'a str]) -> &'a str {
+    words[rng.random_range(0..words.len())]
 }
 
 /// The text's first bytes, ended between words.
-fn cut_at_word(text: &str, bytes_max: usize) -> &str {
+fn truncate_at_word(text: &str, bytes_max: usize) -> &str {
     if text.len() <= bytes_max {
         return text;
     }
@@ -135,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alerts_differ_and_have_the_size_that_is_claimed() {
+    fn alerts_are_distinct_and_near_nominal_size() {
         let corpus = Corpus::load().unwrap();
         let alerts: BTreeSet<String> = (0..2_000).map(|number| corpus.alert(number).to_string()).collect();
         assert_eq!(alerts.len(), 2_000);
@@ -145,10 +149,10 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_between_words() {
-        assert_eq!(cut_at_word("one two three", 9), "one two");
-        assert_eq!(cut_at_word("one two", 7), "one two");
-        assert_eq!(cut_at_word("їжак біжить", 9), "їжак");
-        assert_eq!(cut_at_word("одне", 3), "");
+    fn truncation_respects_word_boundaries() {
+        assert_eq!(truncate_at_word("one two three", 9), "one two");
+        assert_eq!(truncate_at_word("one two", 7), "one two");
+        assert_eq!(truncate_at_word("їжак біжить", 9), "їжак");
+        assert_eq!(truncate_at_word("одне", 3), "");
     }
 }

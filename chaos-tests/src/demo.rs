@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use self::feed::{Fed, Feed};
+use self::feed::{AckedAlert, Feed};
 use self::screen::Screen;
-use self::summary::Verdict;
+use self::summary::Summary;
 use crate::corpus::{Corpus, extracts_dir};
-use crate::lab::{Lab, Plan, text, wire};
+use crate::lab::{Lab, LabConfig, text, wire};
 
 const UA: usize = 0;
 const LT: usize = 1;
@@ -32,9 +32,9 @@ const IMPORTS: &[(usize, &str)] = &[
     (PL, "misp/alderaan.json"),
 ];
 /// How long the members publish while linked.
-const TOGETHER: Duration = Duration::from_secs(6);
+const CONNECTED_DURATION: Duration = Duration::from_secs(6);
 /// How long they go on while UA is cut off.
-const APART: Duration = Duration::from_secs(12);
+const PARTITION_DURATION: Duration = Duration::from_secs(12);
 /// The drill's own timer ends the cut even if this program dies.
 const CUT_SECONDS: u64 = 60;
 /// Longest wait for anything that takes a moment.
@@ -43,75 +43,80 @@ const STEP_SECONDS_MAX: u64 = 20;
 /// Runs the demo; an error says what was not as promised.
 pub fn run(keep: bool) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut plan = Plan::of(&["UA", "LT", "PL"]);
+    let mut plan = LabConfig::of(&["UA", "LT", "PL"]);
     plan.detached = keep;
-    println!("Making keys and a charter for UA, LT and PL, and starting a node of each.");
+    println!("Generating keys and a charter for UA, LT and PL, and starting one node per member.");
     let lab = Lab::running(&plan)?;
-    println!("Watch it in a browser: {}", console(&lab)?);
+    println!("Follow the demo in a browser: {}", console_url(&lab)?);
     let screen = Screen::open(&lab)?;
-    let outcome = play(&lab, &corpus, &screen);
+    let outcome = run_steps(&lab, &corpus, &screen);
     screen.close();
     match outcome {
-        Ok(verdict) => verdict.print(),
+        Ok(summary) => summary.print(),
         Err(error) => {
-            eprintln!("\nThe demo failed. The nodes, as they are:\n{}", lab.explain());
+            eprintln!("\nThe demo failed. Node diagnostics:\n{}", lab.diagnostics());
             return Err(error);
         }
     }
     if keep {
-        println!("\nSee in a browser what has happened: {}", console(&lab)?);
+        println!("\nReview the results in a browser: {}", console_url(&lab)?);
         leave_running(lab);
     }
     Ok(())
 }
 
 /// The address of UA's console, which signs one browser in.
-fn console(lab: &Lab) -> anyhow::Result<String> {
+fn console_url(lab: &Lab) -> anyhow::Result<String> {
     let outcome = lab.cli(UA).run(["console", "--no-open"])?.expect_code(0)?;
-    Ok(outcome.out.trim().to_owned())
+    Ok(outcome.stdout.trim().to_owned())
 }
 
-fn play(lab: &Lab, corpus: &Corpus, screen: &Screen) -> anyhow::Result<Verdict> {
-    screen.step("Linked: importing CISA KEV entries and MISP events, each at another member");
+fn run_steps(lab: &Lab, corpus: &Corpus, screen: &Screen) -> anyhow::Result<Summary> {
+    screen.step("Connected: the members import CISA KEV entries and MISP events");
     import(lab, screen)?;
     let joint = lab.client(UA).publish(&joint_alert())?;
     let outage = lab.client(UA).publish(&outage_alert())?;
 
-    screen.step("Linked: all three publish, everything reaches everybody");
+    screen.step("Connected: all three members publish, and every alert reaches every node");
     let feed = Feed::start(lab, corpus, 0)?;
-    std::thread::sleep(TOGETHER);
-    let mut fed = feed.stop()?;
-    let equal = lab.wait_equal(&ALL, STEP_SECONDS_MAX)?;
-    screen.note(&format!("{} alerts published, digests equal {} later", fed.len(), seconds(equal)));
+    std::thread::sleep(CONNECTED_DURATION);
+    let mut published = feed.stop()?;
+    let equal = lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
+    screen.note(&format!("{} alerts published, converged {} later", published.len(), format_duration(equal)));
 
-    screen.step("CUT: UA is alone; both sides go on publishing, answering and reading");
-    let (noticed_by_ua, noticed_by_others) = cut(lab, screen)?;
+    screen.step("PARTITION: UA is isolated; both sides keep publishing, responding and reading");
+    let (noticed_by_ua, noticed_by_others) = partition(lab, screen)?;
     let feed = Feed::start(lab, corpus, 1_000_000)?;
-    answer_and_edit(lab, &joint.id, &outage.id).context("while cut off")?;
-    std::thread::sleep(APART);
-    let apart = feed.stop()?;
-    check_divergence(lab, &outage.id, &apart, screen)?;
+    respond_and_edit(lab, &joint.id, &outage.id).context("during the partition")?;
+    std::thread::sleep(PARTITION_DURATION);
+    let partitioned = feed.stop()?;
+    check_divergence(lab, &outage.id, &partitioned, screen)?;
 
-    screen.step("HEAL: UA is back");
-    let missing = missing_deliveries(&apart);
-    let sent_before = wire::own_bytes_of_all(lab)?;
+    screen.step("HEAL: UA reconnects");
+    let missing = missing_deliveries(&partitioned);
+    let sent_before = wire::total_link_bytes(lab)?;
     let healed = Instant::now();
     lab.client(UA).heal()?;
     wait(lab, "links of UA", |lab| Ok(lab.client(UA).links_up()?.len() == 2))?;
     let reconnected = healed.elapsed();
-    lab.wait_equal(&ALL, STEP_SECONDS_MAX)?;
+    lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
     let converged = healed.elapsed();
-    let wire_bytes = wire::own_bytes_of_all(lab)? - sent_before;
-    screen.note(&format!("linked after {}, all digests equal after {}", seconds(reconnected), seconds(converged)));
+    let wire_bytes = wire::total_link_bytes(lab)? - sent_before;
+    screen.note(&format!(
+        "reconnected after {}, converged after {}",
+        format_duration(reconnected),
+        format_duration(converged)
+    ));
 
-    screen.step("Checking that nothing was lost and that everybody shows the same");
-    fed.extend(apart.iter().cloned());
-    check_agreement(lab, &joint.id, &outage.id, &fed)?;
-    Ok(Verdict {
-        noticed_by_ua,
-        noticed_by_others,
-        apart: ALL.map(|index| apart.iter().filter(|fed| fed.node == index).count()),
-        slowest_publish: apart.iter().map(|fed| fed.took).max().unwrap_or_default(),
+    screen.step("Verifying that no alert was lost and that all nodes agree");
+    published.extend(partitioned.iter().cloned());
+    check_agreement(lab, &joint.id, &outage.id, &published)?;
+    Ok(Summary {
+        detected_by_ua: noticed_by_ua,
+        detected_by_others: noticed_by_others,
+        published_during_partition: ALL
+            .map(|index| partitioned.iter().filter(|published| published.node == index).count()),
+        slowest_publish: partitioned.iter().map(|published| published.latency).max().unwrap_or_default(),
         reconnected,
         converged,
         wire_bytes,
@@ -131,30 +136,34 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
             .with_context(|| format!("import {name}"))?;
         screen.note(&format!("{} imported {name}", lab.node(*index).name()));
     }
-    lab.wait_equal(&ALL, STEP_SECONDS_MAX)?;
+    lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
     let alerts = lab.client(UA).alert_count()?;
     ensure!(alerts >= 60, "only {alerts} alerts after the imports");
     Ok(())
 }
 
 /// Cuts UA off; says after what time UA and the other two showed it.
-fn cut(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)> {
+fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)> {
     let begin = Instant::now();
     lab.client(UA).cut(json!("all"), CUT_SECONDS, "demo: UA is cut off")?;
-    wait(lab, "cut at UA", |lab| Ok(lab.client(UA).links_up()?.is_empty()))?;
+    wait(lab, "UA to detect the partition", |lab| Ok(lab.client(UA).links_up()?.is_empty()))?;
     let by_ua = begin.elapsed();
-    wait(lab, "cut seen by LT and PL", |lab| {
+    wait(lab, "LT and PL to detect the partition", |lab| {
         Ok(lab.client(LT).links_up()?.len() == 1 && lab.client(PL).links_up()?.len() == 1)
     })?;
     let by_others = begin.elapsed();
-    screen.note(&format!("UA shows the cut after {}, LT and PL after {}", seconds(by_ua), seconds(by_others)));
+    screen.note(&format!(
+        "UA detected the partition after {}, LT and PL after {}",
+        format_duration(by_ua),
+        format_duration(by_others)
+    ));
     Ok((by_ua, by_others))
 }
 
 /// On both sides of the cut: an answer, and an edit of the same alert.
-fn answer_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> {
-    let answer = json!({"assessment": "affected", "note": "Our cross-border trains stand too."});
-    lab.client(LT).respond(outage, &answer).context("LT answers UA's alert")?;
+fn respond_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> {
+    let response = json!({"assessment": "affected", "note": "Our cross-border trains stand too."});
+    lab.client(LT).respond(outage, &response).context("LT failed to respond to UA's alert")?;
     lab.client(UA).update(outage, &json!({"body": "Signalling runs on reserve power until 18:00."}))?;
     lab.client(UA).update(joint, &json!({"title": "Phishing wave against both registries", "severity": "severe"}))?;
     lab.client(LT).update(joint, &json!({"title": "Credential theft at two registries", "severity": "moderate"}))?;
@@ -162,44 +171,47 @@ fn answer_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> {
 }
 
 /// Both sides must have gone on, and must now show different things.
-fn check_divergence(lab: &Lab, outage: &str, apart: &[Fed], screen: &Screen) -> anyhow::Result<()> {
+fn check_divergence(lab: &Lab, outage: &str, partitioned: &[AckedAlert], screen: &Screen) -> anyhow::Result<()> {
     for index in ALL {
-        let count = apart.iter().filter(|fed| fed.node == index).count();
-        ensure!(count > 0, "{} published nothing while UA was cut off", lab.node(index).name());
+        let count = partitioned.iter().filter(|alert| alert.node == index).count();
+        ensure!(count > 0, "{} published nothing during the partition", lab.node(index).name());
     }
-    wait(lab, "same view at LT and PL", |lab| Ok(lab.client(LT).digest()? == lab.client(PL).digest()?))?;
+    wait(lab, "LT and PL to converge", |lab| Ok(lab.client(LT).digest()? == lab.client(PL).digest()?))?;
     let (ua, lt) = (lab.client(UA).digest()?, lab.client(LT).digest()?);
-    ensure!(ua != lt, "the digests are equal although UA is cut off");
-    screen.note(&format!("UA shows {}, LT and PL show {}", shortened(&ua), shortened(&lt)));
-    ensure!(lab.client(LT).alert(outage)?["responses"]["LT"].is_object(), "LT does not show its own answer");
-    ensure!(lab.client(PL).alert(outage)?["responses"]["LT"].is_object(), "PL does not show LT's answer");
-    ensure!(!lab.client(UA).alert(outage)?["responses"]["LT"].is_object(), "UA shows LT's answer although cut off");
-    screen.note("LT's answer to UA's outage alert is at LT and PL only");
-    for fed in apart {
-        let other = if fed.node == UA { LT } else { UA };
-        ensure!(!lab.client(other).has_alert(&fed.id)?, "an alert crossed the cut");
+    ensure!(ua != lt, "the digests are equal although UA is isolated");
+    screen.note(&format!("digests differ: UA has {}, LT and PL have {}", short_digest(&ua), short_digest(&lt)));
+    ensure!(lab.client(LT).alert(outage)?["responses"]["LT"].is_object(), "LT is missing its own response");
+    ensure!(lab.client(PL).alert(outage)?["responses"]["LT"].is_object(), "PL is missing LT's response");
+    ensure!(
+        !lab.client(UA).alert(outage)?["responses"]["LT"].is_object(),
+        "UA has LT's response despite the partition"
+    );
+    screen.note("LT's response to UA's outage alert has reached only LT and PL");
+    for alert in partitioned {
+        let other = if alert.node == UA { LT } else { UA };
+        ensure!(!lab.client(other).has_alert(&alert.id)?, "an alert crossed the partition");
     }
     Ok(())
 }
 
 /// Alerts written while apart, times the nodes that lacked them.
-fn missing_deliveries(apart: &[Fed]) -> u64 {
-    apart.iter().map(|fed| if fed.node == UA { 2 } else { 1 }).sum()
+fn missing_deliveries(partitioned: &[AckedAlert]) -> u64 {
+    partitioned.iter().map(|alert| if alert.node == UA { 2 } else { 1 }).sum()
 }
 
-fn check_agreement(lab: &Lab, joint: &str, outage: &str, fed: &[Fed]) -> anyhow::Result<()> {
+fn check_agreement(lab: &Lab, joint: &str, outage: &str, published: &[AckedAlert]) -> anyhow::Result<()> {
     for index in ALL {
         let (name, client) = (lab.node(index).name(), lab.client(index));
-        for alert in fed {
-            ensure!(client.has_alert(&alert.id)?, "{name} lacks {}, which was acknowledged", alert.id);
+        for alert in published {
+            ensure!(client.has_alert(&alert.id)?, "{name} is missing the acknowledged alert {}", alert.id);
         }
-        let shown = client.alert(joint)?;
-        let titles = shown["conflicts"]["title"].as_array().map_or(0, Vec::len);
-        ensure!(titles == 2, "{name} shows {titles} values of the title that both sides changed: {shown}");
-        ensure!(shown["severity"] == "severe", "{name} does not show the higher severity: {shown}");
-        let shown = client.alert(outage)?;
-        ensure!(shown["responses"]["LT"]["assessment"] == "affected", "{name} lacks LT's answer: {shown}");
-        ensure!(text(&shown, "body").contains("18:00"), "{name} lacks UA's update: {shown}");
+        let record = client.alert(joint)?;
+        let titles = record["conflicts"]["title"].as_array().map_or(0, Vec::len);
+        ensure!(titles == 2, "{name} shows {titles} values for the concurrently edited title, expected 2: {record}");
+        ensure!(record["severity"] == "severe", "{name} does not show the higher severity: {record}");
+        let record = client.alert(outage)?;
+        ensure!(record["responses"]["LT"]["assessment"] == "affected", "{name} is missing LT's response: {record}");
+        ensure!(text(&record, "body").contains("18:00"), "{name} is missing UA's update: {record}");
     }
     Ok(())
 }
@@ -218,8 +230,8 @@ fn outage_alert() -> Value {
     })
 }
 
-fn wait(lab: &Lab, what: &str, condition: impl Fn(&Lab) -> anyhow::Result<bool>) -> anyhow::Result<Duration> {
-    lab.wait_until(STEP_SECONDS_MAX, what, || condition(lab))
+fn wait(lab: &Lab, description: &str, condition: impl Fn(&Lab) -> anyhow::Result<bool>) -> anyhow::Result<Duration> {
+    lab.wait_until(STEP_SECONDS_MAX, description, || condition(lab))
 }
 
 fn leave_running(lab: Lab) {
@@ -233,7 +245,7 @@ fn leave_running(lab: Lab) {
         })
         .collect();
     let dir = lab.keep();
-    println!("\nThe nodes go on running:");
+    println!("\nThe nodes are still running:");
     for (url, token, node, _) in &nodes {
         println!("  {url}  token {token}\n    {node}");
     }
@@ -246,11 +258,11 @@ fn leave_running(lab: Lab) {
     println!("  {binary} link cut all --for 30s --reason drill --dir {first}");
     println!("  curl -N -H 'Authorization: Bearer {}' '{}/api/v1/stream?from=start'", nodes[0].1, nodes[0].0);
     let pids: Vec<String> = nodes.iter().map(|node| node.3.to_string()).collect();
-    println!("\nEnd them:\n  kill {} && sleep 2 && rm -r {}", pids.join(" "), dir.display());
+    println!("\nTo stop them:\n  kill {} && sleep 2 && rm -r {}", pids.join(" "), dir.display());
 }
 
 /// A time for people.
-fn seconds(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     if time < Duration::from_secs(1) {
         format!("{:.0} ms", time.as_secs_f64() * 1e3)
     } else {
@@ -258,6 +270,6 @@ fn seconds(time: Duration) -> String {
     }
 }
 
-fn shortened(digest: &str) -> String {
+fn short_digest(digest: &str) -> String {
     digest.chars().take(12).collect()
 }

@@ -10,5 +10,5 @@ mod run;
 mod seeds;
 mod targets;
 
-pub use run::{Outcome, crashes_dir, fuzz, kept, replay};
+pub use run::{Outcome, crashes_dir, fuzz, replay, saved_inputs};
 pub use targets::Target;

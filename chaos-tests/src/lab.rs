@@ -26,10 +26,10 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub use self::cli::{Cli, Outcome};
-pub use self::client::{Answer, Client};
+pub use self::cli::{Cli, CommandOutput};
+pub use self::client::{Client, HttpResponse};
 pub use self::node::Node;
-pub use self::stream::{Event, Follower, Start};
+pub use self::stream::{Event, Start, StreamSubscriber};
 pub use self::wan::Wan;
 
 use self::ports::PortBlock;
@@ -40,7 +40,7 @@ pub const READY_SECONDS_MAX: u64 = 20;
 /// How long nodes may take to find each other.
 pub const LINKED_SECONDS_MAX: u64 = 20;
 /// How often a condition is looked at again.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Who dials whom in a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Topology {
 
 /// What a lab is made of.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct LabConfig {
     /// Member codes, in the order in which their nodes are numbered.
     pub members: Vec<String>,
     /// Nodes of each member.
@@ -82,10 +82,10 @@ pub struct Plan {
     pub detached: bool,
 }
 
-impl Plan {
+impl LabConfig {
     /// One node for each of these members, all linked.
-    pub fn of(members: &[&str]) -> Plan {
-        Plan {
+    pub fn of(members: &[&str]) -> LabConfig {
+        LabConfig {
             members: members.iter().map(|&code| code.to_owned()).collect(),
             nodes_per_site: 1,
             topology: Topology::Full,
@@ -95,7 +95,7 @@ impl Plan {
     }
 
     /// The same members, linked in another way.
-    pub fn linked(mut self, topology: Topology) -> Plan {
+    pub fn with_topology(mut self, topology: Topology) -> LabConfig {
         self.topology = topology;
         self
     }
@@ -120,7 +120,7 @@ impl Lab {
     pub fn check_everywhere(&self, ids: &[String]) -> anyhow::Result<()> {
         for index in 0..self.len() {
             for id in ids {
-                ensure!(self.client(index).has_alert(id)?, "{} lacks {id}", self.node(index).name());
+                ensure!(self.client(index).has_alert(id)?, "{} is missing alert {id}", self.node(index).name());
             }
         }
         Ok(())
@@ -136,23 +136,24 @@ impl Lab {
             Some(parent) => builder.tempdir_in(parent),
             None => builder.tempdir(),
         };
-        let dir = dir.context("make a folder for the lab")?;
+        let dir = dir.context("failed to create the lab directory")?;
         let logs = dir.path().join("logs");
         fs::create_dir(&logs).with_context(|| logs.display().to_string())?;
         Ok(Lab { binary, nodes: Vec::new(), ports, detached: false, dir })
     }
 
     /// Makes keys, charter and configurations with `vatra lab new`; starts nothing.
-    pub fn new(plan: &Plan) -> anyhow::Result<Lab> {
-        let mut lab = Lab::empty(plan.members.len() * plan.nodes_per_site, plan.parent.as_deref())?;
-        lab.detached = plan.detached;
+    pub fn new(config: &LabConfig) -> anyhow::Result<Lab> {
+        let mut lab = Lab::empty(config.members.len() * config.nodes_per_site, config.parent.as_deref())?;
+        lab.detached = config.detached;
         let federation = lab.dir().join("lab");
-        let (count, base) = (plan.nodes_per_site.to_string(), lab.ports.base().to_string());
-        let (members, dir) = (plan.members.join(","), federation.display().to_string());
+        let (count, base) = (config.nodes_per_site.to_string(), lab.ports.base().to_string());
+        let (members, dir) = (config.members.join(","), federation.display().to_string());
         let arguments = ["lab", "new", "--members", &members, "--nodes-per-site", &count, "--base-port", &base];
-        lab.vatra(arguments.into_iter().chain(["--topology", plan.topology.name(), "--dir", &dir]))?.expect_code(0)?;
-        for member in &plan.members {
-            for number in 1..=plan.nodes_per_site {
+        lab.vatra(arguments.into_iter().chain(["--topology", config.topology.name(), "--dir", &dir]))?
+            .expect_code(0)?;
+        for member in &config.members {
+            for number in 1..=config.nodes_per_site {
                 let name = format!("{}-{number}", member.to_lowercase());
                 lab.adopt(&name, member, &federation.join(&name))?;
             }
@@ -170,13 +171,13 @@ impl Lab {
     }
 
     /// Puts a cable between two nodes that do not run yet; they are its ends 0 and 1.
-    pub fn cable(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
+    pub fn emulate_link(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
         let (here, there) = (self.node(first), self.node(second));
         let anywhere = SocketAddr::new(here.mesh().ip(), 0);
-        let cable = Wan::start(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
-        here.set_address_of_peer(there.mesh(), cable.address(1)?)?;
-        there.set_address_of_peer(here.mesh(), cable.address(0)?)?;
-        Ok(cable)
+        let wan = Wan::start(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
+        here.replace_peer_address(there.mesh(), wan.address(1)?)?;
+        there.replace_peer_address(here.mesh(), wan.address(0)?)?;
+        Ok(wan)
     }
 
     /// Where the node with this place listens for other nodes (UDP) and serves its API (TCP).
@@ -185,15 +186,15 @@ impl Lab {
     }
 
     /// Runs the binary with these arguments and no node in mind.
-    pub fn vatra<I: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = I>) -> anyhow::Result<Outcome> {
+    pub fn vatra<I: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = I>) -> anyhow::Result<CommandOutput> {
         cli::run(Command::new(&self.binary).args(arguments))
     }
 
     /// A lab whose nodes all run, answer and are linked as planned.
-    pub fn running(plan: &Plan) -> anyhow::Result<Lab> {
-        let mut lab = Lab::new(plan)?;
+    pub fn running(config: &LabConfig) -> anyhow::Result<Lab> {
+        let mut lab = Lab::new(config)?;
         lab.start_all()?;
-        lab.wait_linked(plan.topology)?;
+        lab.wait_linked(config.topology)?;
         Ok(lab)
     }
 
@@ -268,13 +269,13 @@ impl Lab {
             }
             let node = &mut self.nodes[index];
             if let Some(status) = node.exit_status()? {
-                bail!("{} ended while starting: {status}\n{}", node.name(), node.log_tail());
+                bail!("{} exited during startup: {status}\n{}", node.name(), node.log_tail());
             }
             if Instant::now() >= deadline {
                 let name = node.name().to_owned();
-                bail!("{name} does not answer after {READY_SECONDS_MAX} s\n{}", self.explain());
+                bail!("{name} did not respond within {READY_SECONDS_MAX} s\n{}", self.diagnostics());
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -293,7 +294,7 @@ impl Lab {
                 }
             }
         };
-        self.wait_until(LINKED_SECONDS_MAX, &format!("links as in a {}", topology.name()), || {
+        self.wait_until(LINKED_SECONDS_MAX, &format!("the links of a {} topology", topology.name()), || {
             for index in 0..self.len() {
                 if self.client(index).links_up()?.len() != expected(index) {
                     return Ok(false);
@@ -305,21 +306,21 @@ impl Lab {
 
     /// Waits until these nodes show the same digest and the same number of alerts; says how long it
     /// took.
-    pub fn wait_equal(&self, indices: &[usize], seconds_max: u64) -> anyhow::Result<Duration> {
+    pub fn wait_converged(&self, indices: &[usize], seconds_max: u64) -> anyhow::Result<Duration> {
         self.wait_until(seconds_max, "equal digests", || {
-            let mut shown = Vec::with_capacity(indices.len());
+            let mut states = Vec::with_capacity(indices.len());
             for &index in indices {
                 let status = self.client(index).status()?;
-                shown.push((text(&status, "digest"), status["alerts"].clone()));
+                states.push((text(&status, "digest"), status["alerts"].clone()));
             }
-            Ok(shown.windows(2).all(|pair| pair[0] == pair[1]))
+            Ok(states.windows(2).all(|pair| pair[0] == pair[1]))
         })
     }
 
     /// Waits until all nodes are equal and hold this many alerts.
-    pub fn wait_all_hold(&self, alerts: u64, seconds_max: u64) -> anyhow::Result<Duration> {
+    pub fn wait_alert_count(&self, alerts: u64, seconds_max: u64) -> anyhow::Result<Duration> {
         let begin = Instant::now();
-        self.wait_until(seconds_max, &format!("{alerts} alerts at every node"), || {
+        self.wait_until(seconds_max, &format!("{alerts} alerts on every node"), || {
             for index in 0..self.len() {
                 if self.client(index).alert_count()? != alerts {
                     return Ok(false);
@@ -327,7 +328,7 @@ impl Lab {
             }
             Ok(true)
         })?;
-        self.wait_equal(&(0..self.len()).collect::<Vec<_>>(), seconds_max)?;
+        self.wait_converged(&(0..self.len()).collect::<Vec<_>>(), seconds_max)?;
         Ok(begin.elapsed())
     }
 
@@ -336,7 +337,7 @@ impl Lab {
     pub fn wait_until(
         &self,
         seconds_max: u64,
-        what: &str,
+        description: &str,
         mut condition: impl FnMut() -> anyhow::Result<bool>,
     ) -> anyhow::Result<Duration> {
         let begin = Instant::now();
@@ -346,20 +347,20 @@ impl Lab {
                 return Ok(begin.elapsed());
             }
             if begin.elapsed() >= Duration::from_secs(seconds_max) {
-                let last = outcome.err().map(|error| format!(" (last answer: {error:#})")).unwrap_or_default();
-                bail!("no {what} after {seconds_max} s{last}\n{}", self.explain());
+                let last = outcome.err().map(|error| format!(" (last error: {error:#})")).unwrap_or_default();
+                bail!("timed out after {seconds_max} s waiting for {description}{last}\n{}", self.diagnostics());
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// The last status and the end of the log of each node: for a failure's message.
-    pub fn explain(&self) -> String {
+    pub fn diagnostics(&self) -> String {
         let mut report = String::new();
         for node in &self.nodes {
             let status = match node.client().status() {
                 Ok(status) => serde_json::to_string_pretty(&status).unwrap_or_default(),
-                Err(error) => format!("no status: {error:#}"),
+                Err(error) => format!("status unavailable: {error:#}"),
             };
             report.push_str(&format!(
                 "--- {} status\n{status}\n--- {} log\n{}\n",

@@ -19,7 +19,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Chaos(simulator::Chaos),
+    Chaos(simulator::ChaosCommand),
     /// Three members lose one of them, go on, meet again and agree.
     Demo {
         /// Leave the nodes running at the end and say how to talk to them.
@@ -34,7 +34,7 @@ enum Command {
     /// the faults did not bite, 4 the harness failed (a bad file, an unknown key, a panic of its own), 141 the reader of
     /// the output left before its end.
     #[command(subcommand)]
-    Sim(simulator::Verb),
+    Sim(simulator::SimCommand),
 }
 
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ struct BenchArguments {
 }
 
 /// The arguments; what is wrong with those of a command that has a verdict is a failure of the harness.
-fn arguments() -> Arguments {
+fn parse_arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
         let has_verdict = std::env::args().nth(1).is_some_and(|word| ["sim", "run", "check"].contains(&word.as_str()));
         if has_verdict && error.use_stderr() {
@@ -71,11 +71,11 @@ fn arguments() -> Arguments {
 }
 
 fn main() -> ExitCode {
-    let outcome = match arguments().command {
+    let outcome = match parse_arguments().command {
         Command::Sim(verb) => return simulator::execute(verb),
         Command::Chaos(command) => return simulator::execute_chaos(command),
         Command::Demo { keep } => demo::run(keep),
-        Command::Bench(arguments) => bench::run(&bench::Order {
+        Command::Bench(arguments) => bench::run(&bench::Options {
             scenario: arguments.scenario,
             runs: arguments.runs,
             alerts: arguments.alerts,

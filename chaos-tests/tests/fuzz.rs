@@ -2,61 +2,61 @@
 
 use std::time::Duration;
 
-use chaos_tests::fuzz::{Target, fuzz, kept, replay};
+use chaos_tests::fuzz::{Target, fuzz, replay, saved_inputs};
 
 /// Time for each target; `make fuzz` takes longer.
-const SHORT: Duration = Duration::from_secs(3);
+const FUZZ_TIME: Duration = Duration::from_secs(3);
 
 fn check(target: Target) {
-    assert!(!kept(target).expect("kept inputs are readable").is_empty(), "{target} has no kept inputs");
-    assert!(replay(target).expect("kept inputs are readable").inputs > 0, "{target} has no inputs");
-    let found = tempfile::tempdir().expect("a folder");
-    let outcome = fuzz(target, SHORT, 1, found.path()).expect("a writable folder");
-    assert!(outcome.findings.is_empty(), "{target}: see the panics above, or `vatra-fuzz {target} --seconds 10`");
+    assert!(!saved_inputs(target).expect("the saved inputs are readable").is_empty(), "{target} has no saved inputs");
+    assert!(replay(target).expect("the saved inputs are readable").inputs > 0, "{target} has no inputs");
+    let findings_dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let outcome = fuzz(target, FUZZ_TIME, 1, findings_dir.path()).expect("the findings directory is writable");
+    assert!(outcome.findings.is_empty(), "{target}: see the panics above, or run `vatra-fuzz {target} --seconds 10`");
     assert!(outcome.inputs > 100, "{target}: only {} inputs were tried", outcome.inputs);
 }
 
 #[test]
-fn entries() {
+fn entry_decoder_survives_fuzzing() {
     check(Target::Entry);
 }
 
 #[test]
-fn frames() {
+fn frame_decoder_survives_fuzzing() {
     check(Target::Frame);
 }
 
 #[test]
-fn changes() {
+fn change_decoder_survives_fuzzing() {
     check(Target::Change);
 }
 
 #[test]
-fn charters() {
+fn charter_decoder_survives_fuzzing() {
     check(Target::Charter);
 }
 
 #[test]
-fn beacons() {
+fn beacon_decoder_survives_fuzzing() {
     check(Target::Beacon);
 }
 
 #[test]
-fn bundles() {
+fn bundle_reader_survives_fuzzing() {
     check(Target::Bundle);
 }
 
 #[test]
-fn saved_records() {
+fn saved_record_loader_survives_fuzzing() {
     check(Target::Saved);
 }
 
 #[test]
-fn sealed_logs() {
+fn sealed_log_decoder_survives_fuzzing() {
     check(Target::Sealed);
 }
 
 #[test]
-fn imports() {
+fn importers_survive_fuzzing() {
     check(Target::Import);
 }

@@ -7,7 +7,7 @@ use chaos_tests::sim::checks::{code_of, l3_no_storm, r4_traffic};
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::hostile::Act;
 use chaos_tests::sim::injected_bugs::Bug;
-use chaos_tests::sim::rng::Chance;
+use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::{Fidelity, Setup, Shape, World};
 use vatra_model::charter::Revocation;
 use vatra_model::{Class, Seq};
@@ -16,10 +16,10 @@ use vatra_replica::Input;
 /// Seeds within which a mistake must be reported.
 const SEEDS: u64 = 6;
 
-fn verdict(mut world: World, more: Vec<String>) -> Vec<String> {
-    let mut found = world.check_all().to_vec();
-    found.extend(more);
-    found
+fn all_violations(mut world: World, more: Vec<String>) -> Vec<String> {
+    let mut violations = world.check_all().to_vec();
+    violations.extend(more);
+    violations
 }
 
 /// Edits, answers and cancels while nodes lose power and come back.
@@ -30,14 +30,14 @@ fn crashes(setup: Setup) -> Vec<String> {
         world.work_for(25, 20);
         world.isolate(&[round % 4]);
         world.work_for(15, 60);
-        world.crash_by_chance((round + 1) % 4);
+        world.crash_randomly((round + 1) % 4);
         world.work_for(10, 200);
         world.heal_all();
         world.start((round + 1) % 4);
         world.work_for(10, 20);
     }
     world.settle(15_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// Nodes lose power in the middle of writes, each time with a part of the batch on the disk.
@@ -49,14 +49,18 @@ fn torn_writes(setup: Setup) -> Vec<String> {
         world.work_for(20, 15);
         world.heal_all();
         world.work_for(20, 15);
-        world.tear((round + 1) % 4);
+        world.crash_with_torn_write((round + 1) % 4);
         world.run_for(300);
         world.start((round + 1) % 4);
         world.run_for(1_000);
     }
-    assert!(world.bites().get("torn_writes_found").is_some_and(|found| *found >= 3), "{:?}", world.bites());
+    assert!(
+        world.fault_counts().get("torn_writes_found").is_some_and(|count| *count >= 3),
+        "{:?}",
+        world.fault_counts()
+    );
     world.settle(15_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A node is cut off and comes back.
@@ -67,11 +71,11 @@ fn cut_and_heal(setup: Setup) -> Vec<String> {
     world.work_for(40, 200);
     world.heal_all();
     world.settle(10_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// What three nodes wrote comes to the fourth entry by entry, in any order.
-fn disorder(setup: Setup) -> Vec<String> {
+fn reordering(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
     world.isolate(&[3]);
@@ -79,11 +83,12 @@ fn disorder(setup: Setup) -> Vec<String> {
     world.work_for(60, 60);
     world.run_for(1_000);
     let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
-    Chance::new(world.setup.seed, "disorder").shuffle(&mut entries);
-    let known: Vec<_> = world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();
+    SimRng::new(world.setup.seed, "disorder").shuffle(&mut entries);
+    let descriptors: Vec<_> = world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();
     for (number, entry) in entries.iter().enumerate() {
-        let trust = world.nodes[3].replica().expect("it runs").trust();
-        let logs = known.iter().map(|log| trust.check_log(log.clone()).expect("they are members")).collect();
+        let trust = world.nodes[3].replica().expect("the node is running").trust();
+        let logs =
+            descriptors.iter().map(|log| trust.check_log(log.clone()).expect("the logs belong to members")).collect();
         let entries = vec![entry.clone()];
         world.feed(3, Input::Entries { peer: None, request: None, logs, entries });
         world.run_for(7);
@@ -93,7 +98,7 @@ fn disorder(setup: Setup) -> Vec<String> {
     }
     world.heal_all();
     world.settle(15_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// Writes that fail now and then.
@@ -105,11 +110,11 @@ fn failing_disk(setup: Setup) -> Vec<String> {
         world.work_for(20, 30);
         world.fail_writes(1, 0);
         world.run_for(13_000);
-        world.crash_by_chance(round % 4);
+        world.crash_randomly(round % 4);
         world.start(round % 4);
     }
     world.settle(20_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A member that writes in others' logs.
@@ -119,12 +124,12 @@ fn forger(setup: Setup) -> Vec<String> {
     world.run_for(1_000);
     world.work_for(40, 100);
     world.run_for(3_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A backup of an earlier run is put in the place of a store, and its node writes while only one that missed the same
 /// can be asked: but for the fence it would take that for confirmation.
-fn old_copy(setup: Setup) -> Vec<String> {
+fn stale_backup(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
     world.publish(0, Class::Routine);
@@ -143,15 +148,15 @@ fn old_copy(setup: Setup) -> Vec<String> {
     world.crash(0, Keep::Unsynced);
     world.heal_all();
     world.isolate(&[0, 1]);
-    world.put_back(0, old);
+    world.restore(0, old);
     world.start(0);
-    world.run_until(10_000, |world| world.is_up(0, 1) && world.is_up(1, 0)).expect("they link");
+    world.run_until(10_000, |world| world.is_up(0, 1) && world.is_up(1, 0)).expect("the nodes connect");
     world.run_for(1_000);
     for _ in 0..5 {
         world.publish(0, Class::Priority);
         world.run_for(50);
     }
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A clock is set back between two runs.
@@ -165,7 +170,7 @@ fn clock_set_back(setup: Setup) -> Vec<String> {
     world.start(0);
     world.publish(0, Class::Routine);
     world.run_for(1_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A node that was cut off catches up.
@@ -179,11 +184,11 @@ fn catch_up(setup: Setup) -> Vec<String> {
     world.heal_all();
     world.settle(15_000);
     let cost = r4_traffic::check(&before, &world.tally);
-    verdict(world, cost)
+    all_violations(world, cost)
 }
 
 /// A burst fills a slow line, and something urgent comes after it.
-fn flash_beside_bulk(setup: Setup) -> Vec<String> {
+fn flash_after_bulk(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { nodes: 2, views: false, ..setup });
     world.reshape(0, 1, Shape { rate: Some(10_000), ..Shape::SATELLITE });
     world.run_for(3_000);
@@ -193,11 +198,11 @@ fn flash_beside_bulk(setup: Setup) -> Vec<String> {
     }
     world.publish(0, Class::Flash);
     world.run_for(20);
-    let log = world.nodes[0].replica().expect("it runs").own_log();
+    let log = world.nodes[0].replica().expect("the node is running").own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
     world.run_for(3_000);
-    let late = l3_no_storm::without_urgent(&world, &[1], log, seq, 3_000);
-    verdict(world, late)
+    let late = l3_no_storm::check_urgent_delivery(&world, &[1], log, seq, 3_000);
+    all_violations(world, late)
 }
 
 /// Rows rot on one disk, and a new node asks for them.
@@ -210,23 +215,23 @@ fn bit_rot(setup: Setup) -> Vec<String> {
     world.flip_bits(0, 1_000);
     world.heal_all();
     world.run_for(5_000);
-    world.crash_by_chance(0);
+    world.crash_randomly(0);
     world.start(0);
     world.settle(15_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A line that damages frames.
-fn bad_line(setup: Setup) -> Vec<String> {
+fn corrupt_link(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { shape: Shape { corrupt_deep_permille: 100, ..Shape::NEAR }, ..setup });
     world.run_for(1_000);
     world.work_for(40, 50);
     world.settle(10_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 /// A key is revoked from an earlier place on than its node wrote.
-fn revoked_in_the_past(setup: Setup) -> Vec<String> {
+fn retroactive_revocation(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
     world.publish(3, Class::Routine);
@@ -245,7 +250,7 @@ fn revoked_in_the_past(setup: Setup) -> Vec<String> {
     world.run_for(3_000);
     world.crash(3, Keep::Unsynced);
     world.settle(10_000);
-    verdict(world, Vec::new())
+    all_violations(world, Vec::new())
 }
 
 fn setup(seed: u64) -> Setup {
@@ -253,74 +258,74 @@ fn setup(seed: u64) -> Setup {
 }
 
 /// Plants a mistake and tells its story with one seed after the other until one of its invariants reports it.
-fn catches(bug: Bug, codes: &[&str], story: fn(Setup) -> Vec<String>) {
+fn assert_caught(bug: Bug, codes: &[&str], scenario: fn(Setup) -> Vec<String>) {
     let mut others = Vec::new();
     for seed in 1..=SEEDS {
-        let found = story(setup(seed).with_bug(bug));
-        others.extend(found.iter().filter_map(|line| code_of(line)));
-        if found.iter().any(|line| code_of(line).is_some_and(|code| codes.contains(&code))) {
+        let violations = scenario(setup(seed).with_bug(bug));
+        others.extend(violations.iter().filter_map(|line| code_of(line)));
+        if violations.iter().any(|line| code_of(line).is_some_and(|code| codes.contains(&code))) {
             return;
         }
     }
-    panic!("{bug:?} was not caught by {codes:?} within {SEEDS} seeds; others reported: {others:?}");
+    panic!("{bug:?} was not caught by {codes:?} within {SEEDS} seeds; other invariants reported: {others:?}");
 }
 
-macro_rules! plants {
-    ($($name:ident: $bug:ident, $codes:expr, $story:ident;)*) => {
+macro_rules! injected_bug_tests {
+    ($($name:ident: $bug:ident, $codes:expr, $scenario:ident;)*) => {
         $(
             #[test]
             fn $name() {
-                catches(Bug::$bug, &$codes, $story);
+                assert_caught(Bug::$bug, &$codes, $scenario);
             }
         )*
     };
 }
 
-plants! {
+injected_bug_tests! {
     acknowledged_before_durable_is_caught: AcknowledgedBeforeDurable, ["S1", "P2"], crashes;
     pushed_before_durable_is_caught: PushedBeforeDurable, ["P2"], crashes;
-    failed_write_taken_for_written_is_caught: FailedWriteTakenForWritten, ["S1", "P2"], failing_disk;
-    any_signature_is_caught: AnySignature, ["S3"], forger;
-    fence_ignored_is_caught: FenceIgnored, ["S5"], old_copy;
-    stamps_go_back_is_caught: StampsGoBack, ["S12"], clock_set_back;
-    answered_twice_is_caught: AnsweredTwice, ["R4"], catch_up;
-    cancel_forgotten_is_caught: CancelForgotten, ["S7", "S6"], crashes;
-    arrival_order_shown_is_caught: ArrivalOrderShown, ["S2"], disorder;
-    deps_ignored_is_caught: DepsIgnored, ["S7"], disorder;
-    flash_behind_bulk_is_caught: FlashBehindBulk, ["L3"], flash_beside_bulk;
-    never_redial_is_caught: NeverRedial, ["L2"], cut_and_heal;
-    unbounded_queue_is_caught: UnboundedQueue, ["R3"], flash_beside_bulk;
-    damaged_row_served_is_caught: DamagedRowServed, ["O1"], bit_rot;
-    torn_batch_believed_is_caught: TornBatchBelieved, ["S1", "S8", "P2", "L2"], torn_writes;
-    cursor_skips_is_caught: CursorSkips, ["S8"], crashes;
-    decoder_panics_is_caught: DecoderPanics, ["O4"], bad_line;
-    durable_never_told_is_caught: DurableNeverTold, ["L1"], crashes;
-    revoked_stays_shown_is_caught: RevokedStaysShown, ["S11"], revoked_in_the_past;
+    ignored_write_error_is_caught: WriteErrorIgnored, ["S1", "P2"], failing_disk;
+    unverified_signature_is_caught: AnySignature, ["S3"], forger;
+    ignored_fence_is_caught: FenceIgnored, ["S5"], stale_backup;
+    hlc_reset_on_restart_is_caught: HlcResetOnRestart, ["S12"], clock_set_back;
+    duplicate_responses_are_caught: DuplicateResponses, ["R4"], catch_up;
+    cancel_lost_on_restart_is_caught: CancelLostOnRestart, ["S7", "S6"], crashes;
+    last_arrival_wins_is_caught: LastArrivalWins, ["S2"], reordering;
+    ignored_dependencies_are_caught: DepsIgnored, ["S7"], reordering;
+    flash_behind_bulk_is_caught: FlashBehindBulk, ["L3"], flash_after_bulk;
+    missing_redial_is_caught: NeverRedial, ["L2"], cut_and_heal;
+    unbounded_queue_is_caught: UnboundedQueue, ["R3"], flash_after_bulk;
+    served_corrupt_row_is_caught: CorruptRowServed, ["O1"], bit_rot;
+    accepted_torn_batch_is_caught: TornBatchAccepted, ["S1", "S8", "P2", "L2"], torn_writes;
+    skipping_cursor_is_caught: CursorSkips, ["S8"], crashes;
+    decoder_panic_is_caught: DecoderPanics, ["O4"], corrupt_link;
+    dropped_sync_outputs_are_caught: SyncOutputsDropped, ["L1"], crashes;
+    visible_revoked_change_is_caught: RevokedStaysVisible, ["S11"], retroactive_revocation;
 }
 
-macro_rules! clean {
-    ($($name:ident: $story:ident;)*) => {
+macro_rules! control_tests {
+    ($($name:ident: $scenario:ident;)*) => {
         $(
             #[test]
             fn $name() {
-                assert_eq!($story(setup(1)), Vec::<String>::new());
+                assert_eq!($scenario(setup(1)), Vec::<String>::new());
             }
         )*
     };
 }
 
-clean! {
-    crashes_without_a_mistake_is_clean: crashes;
-    torn_writes_without_a_mistake_is_clean: torn_writes;
-    cut_and_heal_without_a_mistake_is_clean: cut_and_heal;
-    disorder_without_a_mistake_is_clean: disorder;
-    failing_disk_without_a_mistake_is_clean: failing_disk;
-    forger_without_a_mistake_is_clean: forger;
-    old_copy_without_a_mistake_is_clean: old_copy;
-    clock_set_back_without_a_mistake_is_clean: clock_set_back;
-    catch_up_without_a_mistake_is_clean: catch_up;
-    flash_beside_bulk_without_a_mistake_is_clean: flash_beside_bulk;
-    bit_rot_without_a_mistake_is_clean: bit_rot;
-    bad_line_without_a_mistake_is_clean: bad_line;
-    revoked_in_the_past_without_a_mistake_is_clean: revoked_in_the_past;
+control_tests! {
+    crashes_pass_without_bug: crashes;
+    torn_writes_pass_without_bug: torn_writes;
+    cut_and_heal_passes_without_bug: cut_and_heal;
+    reordering_passes_without_bug: reordering;
+    failing_disk_passes_without_bug: failing_disk;
+    forger_passes_without_bug: forger;
+    stale_backup_passes_without_bug: stale_backup;
+    clock_set_back_passes_without_bug: clock_set_back;
+    catch_up_passes_without_bug: catch_up;
+    flash_after_bulk_passes_without_bug: flash_after_bulk;
+    bit_rot_passes_without_bug: bit_rot;
+    corrupt_link_passes_without_bug: corrupt_link;
+    retroactive_revocation_passes_without_bug: retroactive_revocation;
 }

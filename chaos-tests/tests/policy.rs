@@ -11,17 +11,17 @@ use toml::{Table, Value};
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 #[test]
-fn everything_comes_from_the_default_registry() {
+fn all_packages_come_from_crates_io() {
     let foreign: Vec<String> = locked()
         .into_iter()
         .filter(|package| package.source.as_ref().is_some_and(|source| source != REGISTRY))
         .map(|package| format!("{} {} from {}", package.name, package.version, package.source.unwrap_or_default()))
         .collect();
-    assert!(foreign.is_empty(), "packages from elsewhere: {foreign:#?}");
+    assert!(foreign.is_empty(), "packages from other sources: {foreign:#?}");
 }
 
 #[test]
-fn there_is_one_version_of_each_crate_unless_named_with_a_reason() {
+fn duplicate_crate_versions_are_listed_with_reason() {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for package in locked() {
         versions.entry(package.name).or_default().push(package.version);
@@ -36,21 +36,24 @@ fn there_is_one_version_of_each_crate_unless_named_with_a_reason() {
             .map(|version| format!("{name}@{version}"))
             .filter(|package| skipped.contains(package))
             .collect();
-        assert!(named.len() + 1 >= versions.len(), "{name} is there in {versions:?}; deny.toml names only {named:?}");
+        assert!(
+            named.len() + 1 >= versions.len(),
+            "{name} is locked in versions {versions:?}, but deny.toml lists only {named:?}"
+        );
         older.extend(named);
     }
-    assert_eq!(skipped, older, "deny.toml names versions that are no longer there beside another");
+    assert_eq!(skipped, older, "deny.toml lists versions that are no longer duplicates");
 }
 
 #[test]
-fn no_dependency_takes_any_version() {
+fn dependencies_have_no_wildcard_versions() {
     let manifest = table("Cargo.toml");
-    let dependencies = manifest["workspace"]["dependencies"].as_table().expect("a table");
+    let dependencies = manifest["workspace"]["dependencies"].as_table().expect("workspace.dependencies is a table");
     let loose: Vec<&String> = dependencies
         .iter()
         .filter(|(_, wanted)| match wanted {
-            Value::Table(wanted) => wanted.get("version").map_or(!wanted.contains_key("path"), is_any),
-            wanted => is_any(wanted),
+            Value::Table(wanted) => wanted.get("version").map_or(!wanted.contains_key("path"), is_wildcard),
+            wanted => is_wildcard(wanted),
         })
         .map(|(name, _)| name)
         .collect();
@@ -68,26 +71,27 @@ fn no_dependency_takes_any_version() {
 }
 
 #[test]
-fn every_licence_is_allowed() {
+fn all_licences_are_allowed() {
     let policy = table("deny.toml");
-    let allowed = policy["licenses"]["allow"].as_array().expect("a list");
-    let allowed: BTreeSet<&str> = allowed.iter().map(|licence| licence.as_str().expect("a name")).collect();
-    let mut refused = BTreeSet::new();
+    let allowed = policy["licenses"]["allow"].as_array().expect("licenses.allow is an array");
+    let allowed: BTreeSet<&str> =
+        allowed.iter().map(|licence| licence.as_str().expect("a licence is a string")).collect();
+    let mut disallowed = BTreeSet::new();
     let mut count = 0;
     for line in packages_with_licences().lines().filter(|line| !line.is_empty()) {
-        let (package, licence) = line.split_once('|').expect("two columns");
+        let (package, licence) = line.split_once('|').expect("the line has two columns");
         let licence = licence.trim_end_matches("(*)").trim();
         count += 1;
         if !permits(licence, &allowed) {
-            refused.insert(format!("{package}: {licence:?}"));
+            disallowed.insert(format!("{package}: {licence:?}"));
         }
     }
-    assert!(count > 100, "only {count} packages: is cargo asked for the right ones?");
-    assert!(refused.is_empty(), "licences that deny.toml does not allow: {refused:#?}");
+    assert!(count > 100, "found only {count} packages; check the arguments of `cargo tree`");
+    assert!(disallowed.is_empty(), "licences that deny.toml does not allow: {disallowed:#?}");
 }
 
 #[test]
-fn expressions_of_licences_are_understood() {
+fn spdx_expressions_are_evaluated_conservatively() {
     let allowed = BTreeSet::from(["MIT", "ISC"]);
     for (expression, expected) in [
         ("MIT", true),
@@ -121,7 +125,7 @@ fn permits(expression: &str, allowed: &BTreeSet<&str>) -> bool {
 fn packages_with_licences() -> String {
     let listed = tree("all").unwrap_or_else(|error| {
         assert!(std::env::var_os("CI").is_none(), "{error}");
-        println!("only packages for this system are judged: {error}");
+        println!("checking only the packages for the host target: {error}");
         tree("host").unwrap_or_else(|error| panic!("{error}"))
     });
     assert!(!listed.is_empty());
@@ -137,7 +141,7 @@ fn tree(target: &str) -> Result<String, String> {
     } else {
         cargo.arg("--offline");
     }
-    let output = cargo.output().map_err(|error| format!("cargo does not run: {error}"))?;
+    let output = cargo.output().map_err(|error| format!("failed to run cargo: {error}"))?;
     if !output.status.success() {
         return Err(format!("cargo tree: {}", String::from_utf8_lossy(&output.stderr)));
     }
@@ -154,13 +158,13 @@ struct Package {
 /// Every package of `Cargo.lock`, for any system and with any feature.
 fn locked() -> Vec<Package> {
     let lock = table("Cargo.lock");
-    let packages = lock["package"].as_array().expect("a list");
+    let packages = lock["package"].as_array().expect("package is an array");
     let text = |package: &Value, key: &str| package.get(key).and_then(Value::as_str).map(str::to_owned);
     packages
         .iter()
         .map(|package| Package {
-            name: text(package, "name").expect("a name"),
-            version: text(package, "version").expect("a version"),
+            name: text(package, "name").expect("a package has a name"),
+            version: text(package, "version").expect("a package has a version"),
             source: text(package, "source"),
         })
         .collect()
@@ -169,24 +173,29 @@ fn locked() -> Vec<Package> {
 /// The versions that `deny.toml` tolerates beside another, as `<crate>@<version>`.
 fn skipped() -> BTreeSet<String> {
     let policy = table("deny.toml");
-    let skipped = policy["bans"]["skip"].as_array().expect("a list").iter();
+    let skipped = policy["bans"]["skip"].as_array().expect("bans.skip is an array").iter();
     skipped
         .map(|item| {
             assert!(item["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{item} has no reason");
-            item["crate"].as_str().expect("a crate").to_owned()
+            item["crate"].as_str().expect("crate is a string").to_owned()
         })
         .collect()
 }
 
-fn is_any(version: &Value) -> bool {
+fn is_wildcard(version: &Value) -> bool {
     version.as_str().is_none_or(|version| version.contains('*'))
 }
 
 /// The manifests of the workspace's crates, from its root.
 fn members() -> Vec<String> {
-    let crates = fs::read_dir(root().join("crates")).expect("there are crates");
+    let crates = fs::read_dir(root().join("crates")).expect("the crates directory is readable");
     let mut members: Vec<String> = crates
-        .map(|item| format!("crates/{}/Cargo.toml", item.expect("it can be listed").file_name().to_string_lossy()))
+        .map(|item| {
+            format!(
+                "crates/{}/Cargo.toml",
+                item.expect("the directory entry is readable").file_name().to_string_lossy()
+            )
+        })
         .collect();
     members.push("chaos-tests/Cargo.toml".to_owned());
     members
@@ -198,5 +207,5 @@ fn table(path: &str) -> Table {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// Who may depend on whom: the table of docs/architecture.md. `vatra` may know all but
 /// `chaos-tests`.
-const EDGES: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-model", &[]),
     ("vatra-record", &["vatra-model"]),
     ("vatra-seal", &["vatra-model"]),
@@ -79,7 +79,7 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// A heavy library is named in one crate, so that it can be replaced there.
-const HEAVY: &[(&str, &str)] = &[
+const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("automerge", "vatra-record"),
     ("redb", "vatra-store"),
     ("sled", "vatra-store"),
@@ -131,47 +131,47 @@ const FILE_LINES_MAX: usize = 600;
 const FILE_LINES_LONG: usize = 400;
 
 #[test]
-fn crates_know_only_what_the_table_allows() {
+fn crate_dependencies_match_allowed_table() {
     let dependencies = declared_dependencies();
     let allowed: BTreeMap<&str, BTreeSet<&str>> =
-        EDGES.iter().map(|(name, known)| (*name, known.iter().copied().collect())).collect();
-    let found: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
-    let tabled: BTreeSet<&str> = allowed.keys().copied().collect();
-    assert_eq!(found, tabled, "the workspace's crates and the table of edges name different crates");
+        ALLOWED_DEPENDENCIES.iter().map(|(name, used)| (*name, used.iter().copied().collect())).collect();
+    let actual: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
+    let listed: BTreeSet<&str> = allowed.keys().copied().collect();
+    assert_eq!(actual, listed, "the workspace and the dependency table list different crates");
 
     let mut wrong = Vec::new();
-    for (name, known) in &dependencies {
-        for other in known.iter().filter(|other| allowed.contains_key(other.as_str())) {
+    for (name, used) in &dependencies {
+        for other in used.iter().filter(|other| allowed.contains_key(other.as_str())) {
             if !allowed[name.as_str()].contains(other.as_str()) {
                 wrong.push(format!("{name} -> {other}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "edges that the table does not allow: {wrong:?}");
+    assert!(wrong.is_empty(), "dependencies that the table does not allow: {wrong:?}");
 }
 
 #[test]
-fn a_heavy_library_is_named_in_one_crate() {
+fn heavy_dependency_is_used_by_one_crate() {
     let mut wrong = Vec::new();
     let mut used = BTreeSet::new();
-    for (name, known) in declared_dependencies() {
-        for (library, home) in HEAVY {
-            if known.contains(*library) {
+    for (name, dependencies) in declared_dependencies() {
+        for (library, owner) in HEAVY_DEPENDENCIES {
+            if dependencies.contains(*library) {
                 used.insert(*library);
-                if name != *home {
-                    wrong.push(format!("{library} in {name}, its home is {home}"));
+                if name != *owner {
+                    wrong.push(format!("{library} is used by {name}, but only {owner} may use it"));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "heavy libraries outside their crate: {wrong:?}");
+    assert!(wrong.is_empty(), "heavy dependencies outside their designated crate: {wrong:?}");
     for library in ["automerge", "redb", "quinn", "axum"] {
-        assert!(used.contains(library), "{library} is used nowhere: is this test looking at the right manifests?");
+        assert!(used.contains(library), "no crate uses {library}; check that this test reads the right manifests");
     }
 }
 
 #[test]
-fn the_core_reads_no_clock() {
+fn sans_io_crates_use_no_io_or_clock() {
     let mut wrong = Vec::new();
     for name in SANS_IO {
         let files = rust_files(&root().join("crates").join(name).join("src"));
@@ -182,25 +182,25 @@ fn the_core_reads_no_clock() {
             }));
         }
     }
-    assert!(wrong.is_empty(), "IO in a crate that does none:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "I/O in a sans-I/O crate:\n{}", wrong.join("\n"));
 }
 
 #[test]
-fn only_the_simulator_signs_with_anything_but_ed25519() {
+fn production_code_signs_only_with_ed25519() {
     let mut injected = Vec::new();
     for path in rust_files(&root().join("crates")) {
         let source = fs::read_to_string(&path).unwrap();
         let code = source.split("#[cfg(test)]").next().unwrap_or_default();
-        let asks = ["Scheme for", "with_scheme(Some"].iter().any(|word| code.contains(word));
-        if asks && !path.components().any(|part| part.as_os_str() == "tests") {
+        let injects_scheme = ["Scheme for", "with_scheme(Some"].iter().any(|word| code.contains(word));
+        if injects_scheme && !path.components().any(|part| part.as_os_str() == "tests") {
             injected.push(path);
         }
     }
-    assert!(injected.is_empty(), "another scheme than Ed25519 in production code: {injected:?}");
+    assert!(injected.is_empty(), "a signature scheme other than Ed25519 in production code: {injected:?}");
 }
 
 #[test]
-fn the_core_bans_the_same_calls_in_clippy() {
+fn sans_io_crates_share_clippy_bans() {
     let texts: BTreeSet<String> = SANS_IO
         .iter()
         .map(|name| {
@@ -208,7 +208,7 @@ fn the_core_bans_the_same_calls_in_clippy() {
             fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         })
         .collect();
-    assert_eq!(texts.len(), 1, "the clippy.toml of the sans-IO crates differ");
+    assert_eq!(texts.len(), 1, "the clippy.toml files of the sans-IO crates differ");
     let text = texts.first().unwrap();
     for banned in
         ["std::time::Instant::now", "std::time::SystemTime::now", "std::collections::HashMap", "std::fs::File"]
@@ -222,7 +222,7 @@ fn the_core_bans_the_same_calls_in_clippy() {
 }
 
 #[test]
-fn files_stay_short() {
+fn rust_files_stay_within_line_limit() {
     let mut lengths: Vec<(usize, PathBuf)> = Vec::new();
     for top in ["crates", "chaos-tests"] {
         for path in rust_files(&root().join(top)) {
@@ -235,13 +235,13 @@ fn files_stay_short() {
         format!("{lines:>5}  {}", path.strip_prefix(root()).unwrap_or(path).display())
     };
     let long: Vec<String> = lengths.iter().take_while(|(lines, _)| *lines > FILE_LINES_LONG).map(show).collect();
-    println!("{} files, {} past {FILE_LINES_LONG} lines\n{}", lengths.len(), long.len(), long.join("\n"));
+    println!("{} files, {} longer than {FILE_LINES_LONG} lines\n{}", lengths.len(), long.len(), long.join("\n"));
     let too_long: Vec<String> = lengths.iter().take_while(|(lines, _)| *lines > FILE_LINES_MAX).map(show).collect();
-    assert!(too_long.is_empty(), "files past {FILE_LINES_MAX} lines:\n{}", too_long.join("\n"));
+    assert!(too_long.is_empty(), "files longer than {FILE_LINES_MAX} lines:\n{}", too_long.join("\n"));
 }
 
 #[test]
-fn the_scan_sees_what_it_must() {
+fn io_scan_skips_comments_and_test_modules() {
     let source = "//! std::fs in a comment\nfn a() { let t = std::time::Instant::now(); } // tokio\n\
         let s = \"std::net\";\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}\nuse std::env;\n";
     let found: Vec<(usize, &str)> = io_names_in(source);
@@ -263,8 +263,10 @@ fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .iter()
         .map(|package| {
             let names = package["dependencies"].as_array().expect("dependencies is a list").iter();
-            let names = names.map(|dependency| dependency["name"].as_str().expect("a name").to_owned()).collect();
-            (package["name"].as_str().expect("a name").to_owned(), names)
+            let names = names
+                .map(|dependency| dependency["name"].as_str().expect("a dependency has a name").to_owned())
+                .collect();
+            (package["name"].as_str().expect("a package has a name").to_owned(), names)
         })
         .collect()
 }
@@ -298,10 +300,10 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
 
 /// The page that code cites says the same as the reports of the simulator.
 #[test]
-fn every_invariant_stands_among_the_promises() {
-    let page = fs::read_to_string(root().join("docs/promises.md")).expect("the page is there");
+fn every_invariant_is_documented() {
+    let page = fs::read_to_string(root().join("docs/promises.md")).expect("the guarantees page is readable");
     for invariant in INVARIANTS.iter().filter(|invariant| !invariant.id.starts_with('P')) {
-        let row = format!("| {} | {}", invariant.id, invariant.promise);
+        let row = format!("| {} | {}", invariant.id, invariant.statement);
         assert!(page.contains(&row), "docs/promises.md lacks the line {row:?}");
     }
 }
@@ -311,7 +313,7 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
         for item in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display())) {
-            let path = item.expect("a folder can be listed").path();
+            let path = item.expect("the directory entry is readable").path();
             if path.is_dir() && path.file_name().is_some_and(|name| name != "target") {
                 pending.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -324,5 +326,5 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
 }

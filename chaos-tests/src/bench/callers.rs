@@ -28,37 +28,37 @@ const IDLE_SUBSCRIBERS: usize = 1_000;
 const PUBLISHED: u64 = 1_000;
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let imported = import_again(lab)?;
-    let alone = publish(lab, corpus, 0..PUBLISHED)?;
+    let imported = reimport(lab)?;
+    let baseline = publish(lab, corpus, 0..PUBLISHED)?;
     let request = "GET /api/v1/stream?from=now&kind=request HTTP/1.1";
     let idle = open(lab, request, IDLE_SUBSCRIBERS, true)?;
-    let beside = publish(lab, corpus, PUBLISHED..2 * PUBLISHED)?;
+    let with_idle = publish(lab, corpus, PUBLISHED..2 * PUBLISHED)?;
     drop(idle);
     let unread = unread_pages(lab, corpus)?;
     Ok(vec![
         (Figure::ImportAgain, imported.as_secs_f64()),
         (Figure::UnreadPages, unread as f64 / 1e6),
-        (Figure::AckP99Alone, alone),
-        (Figure::AckP99BesideIdle, beside),
-        (Figure::IdleSlowdown, beside / alone),
+        (Figure::AckP99Alone, baseline),
+        (Figure::AckP99WithIdle, with_idle),
+        (Figure::IdleSlowdown, with_idle / baseline),
     ])
 }
 
 /// Imports a catalogue, then its next state.
-fn import_again(lab: &Lab) -> anyhow::Result<Duration> {
+fn reimport(lab: &Lab) -> anyhow::Result<Duration> {
     let file = lab.dir().join("catalogue.json");
     let import = |text: String| -> anyhow::Result<(Value, Duration)> {
         fs::write(&file, text)?;
         let begin = Instant::now();
         let outcome = lab.cli(0).run(["alert".as_ref(), "import".as_ref(), "--json".as_ref(), file.as_os_str()])?;
-        let took = begin.elapsed();
-        Ok((outcome.expect_code(0)?.json()?, took))
+        let elapsed = begin.elapsed();
+        Ok((outcome.expect_code(0)?.json()?, elapsed))
     };
     import(catalogue("2026-12-01", 0))?;
-    let (summary, took) = import(catalogue("2026-12-02", CHANGED))?;
+    let (summary, elapsed) = import(catalogue("2026-12-02", CHANGED))?;
     let (updated, new) = (&summary["updated"], &summary["new"]);
-    ensure!((updated, new) == (&json!(CHANGED), &json!(0)), "the second import changed something else: {summary}");
-    Ok(took)
+    ensure!((updated, new) == (&json!(CHANGED), &json!(0)), "unexpected result of the second import: {summary}");
+    Ok(elapsed)
 }
 
 fn catalogue(day: &str, changed: usize) -> String {
@@ -82,16 +82,16 @@ fn catalogue(day: &str, changed: usize) -> String {
 
 /// Publishes one alert after the other at the first node: the 99th of a hundred waits for its answer, in milliseconds.
 fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow::Result<f64> {
-    let mut waits = Vec::new();
+    let mut latencies = Vec::new();
     for number in numbers {
         let draft = corpus.alert(number);
         let begin = Instant::now();
         lab.client(0).publish(&draft)?;
-        waits.push(milliseconds(begin.elapsed()));
+        latencies.push(milliseconds(begin.elapsed()));
         std::thread::sleep(Duration::from_millis(5));
     }
-    waits.sort_by(f64::total_cmp);
-    Ok(quantile(&waits, 0.99))
+    latencies.sort_by(f64::total_cmp);
+    Ok(quantile(&latencies, 0.99))
 }
 
 /// What the first node takes more at most while nobody reads the pages that it was asked for.
@@ -106,25 +106,25 @@ fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
     let before = lab.node(0).usage()?.rss_bytes;
     let pages = open(lab, "GET /api/v1/alerts?limit=1000 HTTP/1.1", UNREAD, false)?;
     let end = Instant::now() + Duration::from_secs(8);
-    let mut most = before;
+    let mut peak = before;
     while Instant::now() < end {
-        most = most.max(lab.node(0).usage()?.rss_bytes);
+        peak = peak.max(lab.node(0).usage()?.rss_bytes);
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(pages);
-    Ok(most - before)
+    Ok(peak - before)
 }
 
 /// Opens connections that send a request and do not read its answer, but for the first bytes if asked to.
 fn open(lab: &Lab, request: &str, count: usize, reads_head: bool) -> anyhow::Result<Vec<TcpStream>> {
     let (address, token) = (lab.node(0).api(), lab.client(0).token().to_owned());
     let open = |_| {
-        let mut socket = TcpStream::connect(address).context("the node takes a connection")?;
+        let mut socket = TcpStream::connect(address).context("failed to connect to the node")?;
         write!(socket, "{request}\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n")?;
         if reads_head {
             let mut status = [0; 12];
             socket.read_exact(&mut status)?;
-            ensure!(status.ends_with(b"200"), "refused: {:?}", String::from_utf8_lossy(&status));
+            ensure!(status.ends_with(b"200"), "request rejected: {:?}", String::from_utf8_lossy(&status));
         }
         Ok(socket)
     };

@@ -17,7 +17,7 @@ use crate::lab::Lab;
 /// Clients that publish at the same time.
 pub(super) const PUBLISHERS: usize = 32;
 /// How long they publish.
-const PUBLISHING: Duration = Duration::from_secs(5);
+const PUBLISH_DURATION: Duration = Duration::from_secs(5);
 /// Alerts that each of them publishes in turn, again and again.
 const DRAFTS: u64 = 200;
 
@@ -26,12 +26,12 @@ pub(super) const SUBSCRIBERS: usize = 1_000;
 /// What they get.
 const PACE: Pace = Pace { alerts: 750, per_second: 50 };
 /// How long the last deliveries may take.
-const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    on_one_thread(async {
-        let (one_rate, one_p50) = publish_without_pause(lab, corpus, 1).await?;
-        let (many_rate, many_p50) = publish_without_pause(lab, corpus, PUBLISHERS).await?;
+    block_on_local(async {
+        let (one_rate, one_p50) = publish_closed_loop(lab, corpus, 1).await?;
+        let (many_rate, many_p50) = publish_closed_loop(lab, corpus, PUBLISHERS).await?;
         Ok(vec![
             (Figure::OneClientRate, one_rate),
             (Figure::OneClientP50, one_p50),
@@ -42,53 +42,54 @@ pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<V
 }
 
 /// Alerts a second of all clients together, and the median wait for an answer in milliseconds.
-async fn publish_without_pause(lab: &Lab, corpus: &Corpus, clients: usize) -> anyhow::Result<(f64, f64)> {
+async fn publish_closed_loop(lab: &Lab, corpus: &Corpus, clients: usize) -> anyhow::Result<(f64, f64)> {
     let mut ready = Vec::new();
     for first in (0..).step_by(DRAFTS as usize).take(clients) {
-        let requests: Vec<String> = (first..first + DRAFTS).map(|number| publication(lab, corpus, number)).collect();
+        let requests: Vec<String> =
+            (first..first + DRAFTS).map(|number| publish_request(lab, corpus, number)).collect();
         ready.push((Connection::open(lab).await?, requests));
     }
     let begin = Instant::now();
     let publish = |(mut connection, requests): (Connection, Vec<String>)| async move {
-        let mut waits = Vec::new();
-        for request in requests.iter().cycle().take_while(move |_| begin.elapsed() < PUBLISHING) {
+        let mut latencies = Vec::new();
+        for request in requests.iter().cycle().take_while(move |_| begin.elapsed() < PUBLISH_DURATION) {
             let sent = Instant::now();
-            connection.ask(request, "201").await?;
-            waits.push(milliseconds(sent.elapsed()));
+            connection.send(request, "201").await?;
+            latencies.push(milliseconds(sent.elapsed()));
         }
-        anyhow::Ok(waits)
+        anyhow::Ok(latencies)
     };
-    let mut waits = Vec::new();
+    let mut latencies = Vec::new();
     let clients: Vec<_> = ready.into_iter().map(|client| tokio::task::spawn_local(publish(client))).collect();
     for client in clients {
-        waits.extend(client.await??);
+        latencies.extend(client.await??);
     }
-    let rate = waits.len() as f64 / begin.elapsed().as_secs_f64();
-    waits.sort_by(f64::total_cmp);
-    Ok((rate, quantile(&waits, 0.5)))
+    let rate = latencies.len() as f64 / begin.elapsed().as_secs_f64();
+    latencies.sort_by(f64::total_cmp);
+    Ok((rate, quantile(&latencies, 0.5)))
 }
 
 pub(super) fn measure_subscribers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    on_one_thread(async {
+    block_on_local(async {
         let follow = format!("GET /api/v1/stream?from=now HTTP/1.1\r\n{}\r\n", headers(lab));
         let mut subscribers = JoinSet::new();
         for _ in 0..SUBSCRIBERS {
             let mut connection = Connection::open(lab).await?;
-            connection.ask(&follow, "200").await?;
+            connection.send(&follow, "200").await?;
             subscribers.spawn_local(connection.arrivals(PACE.alerts));
         }
         let mut publisher = Connection::open(lab).await?;
         let (begin, cpu, mut sent) = (Instant::now(), cpu_microseconds(lab)?, Vec::new());
         for number in 0..PACE.alerts {
-            let request = publication(lab, corpus, number);
+            let request = publish_request(lab, corpus, number);
             tokio::time::sleep_until((begin + PACE.due(u32::try_from(number)?)).into()).await;
             sent.push(Instant::now());
-            publisher.ask(&request, "201").await?;
+            publisher.send(&request, "201").await?;
         }
-        let all = tokio::time::timeout(DELIVERED_WITHIN, subscribers.join_all()).await;
+        let all = tokio::time::timeout(DELIVERY_TIMEOUT, subscribers.join_all()).await;
         let load = (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64();
         let mut delivered = Vec::new();
-        for arrivals in all.context("not every subscriber got every alert")? {
+        for arrivals in all.context("timed out waiting for all subscribers to receive all alerts")? {
             delivered.extend(arrivals?.iter().zip(&sent).map(|(at, sent)| milliseconds(at.duration_since(*sent))));
         }
         delivered.sort_by(f64::total_cmp);
@@ -100,7 +101,7 @@ pub(super) fn measure_subscribers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<
     })
 }
 
-fn on_one_thread<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+fn block_on_local<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     tokio::task::LocalSet::new().block_on(&runtime, work)
 }
@@ -110,7 +111,7 @@ fn headers(lab: &Lab) -> String {
 }
 
 /// The request that publishes an alert of the corpus.
-fn publication(lab: &Lab, corpus: &Corpus, number: u64) -> String {
+fn publish_request(lab: &Lab, corpus: &Corpus, number: u64) -> String {
     let body = corpus.alert(number).to_string();
     let (headers, length) = (headers(lab), body.len());
     format!(
@@ -126,16 +127,16 @@ struct Connection {
 
 impl Connection {
     async fn open(lab: &Lab) -> anyhow::Result<Connection> {
-        let socket = TcpStream::connect(lab.node(0).api()).await.context("the node takes a connection")?;
+        let socket = TcpStream::connect(lab.node(0).api()).await.context("failed to connect to the node")?;
         socket.set_nodelay(true)?;
         Ok(Connection { socket: BufReader::new(socket), line: String::new() })
     }
 
     /// Sends a request and reads an answer with this status, with its body if it says a length.
-    async fn ask(&mut self, request: &str, status: &str) -> anyhow::Result<()> {
+    async fn send(&mut self, request: &str, status: &str) -> anyhow::Result<()> {
         self.socket.write_all(request.as_bytes()).await?;
         let line = self.next_line().await?;
-        ensure!(line.split(' ').nth(1) == Some(status), "the node answered {line}");
+        ensure!(line.split(' ').nth(1) == Some(status), "unexpected response: {line}");
         let mut length = 0;
         while !self.next_line().await?.is_empty() {
             if let Some(number) = self.line.strip_prefix("content-length: ") {

@@ -11,38 +11,39 @@ use super::latency::{milliseconds, quantile};
 use super::{ALL_MEMBERS, Figure};
 use crate::clients;
 use crate::corpus::Corpus;
-use crate::lab::{LINKED_SECONDS_MAX, Lab, Plan};
+use crate::lab::{LINKED_SECONDS_MAX, Lab, LabConfig};
 
 /// Alerts in force while the board is asked for and alerts arrive.
-const FEW: u64 = 1_000;
+const BOARD_ALERTS: u64 = 1_000;
 /// Alerts in force while the console starts.
 pub(super) const ALERTS: u64 = 10_000;
 /// How often the board is asked for.
-const BOARDS: usize = 300;
+const BOARD_FETCHES: usize = 300;
 /// How long both nodes may take to hold all alerts.
-const HELD_SECONDS_MAX: u64 = 60;
+const CONVERGE_SECONDS_MAX: u64 = 60;
 
 pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> {
     // Only the first two have a node that runs.
-    let mut plan = Plan::of(&ALL_MEMBERS);
+    let mut plan = LabConfig::of(&ALL_MEMBERS);
     plan.parent = dir.map(Path::to_owned);
     let mut lab = Lab::new(&plan)?;
     lab.start(0)?;
     lab.start(1)?;
     lab.wait_until(LINKED_SECONDS_MAX, "link", || Ok(!lab.client(0).links_up()?.is_empty()))?;
 
-    fill(&lab, corpus, 0..FEW)?;
+    fill(&lab, corpus, 0..BOARD_ALERTS)?;
     let boards = read_boards(&lab)?;
     let mut figures = vec![(Figure::BoardP50, quantile(&boards, 0.5)), (Figure::BoardP99, quantile(&boards, 0.99))];
-    if let Some(found) = in_browser(&lab, "arrivals")? {
-        let arrivals = sorted(&found["arrivals_ms"])?;
+    if let Some(results) = in_browser(&lab, "arrivals")? {
+        let arrivals = sorted(&results["arrivals_ms"])?;
         figures.push((Figure::ArrivalP50, quantile(&arrivals, 0.5)));
         figures.push((Figure::ArrivalMax, quantile(&arrivals, 1.0)));
-        figures.push((Figure::OpenConsole, found["load_percent"].as_f64().context("a share")?.max(0.0)));
+        figures
+            .push((Figure::OpenConsole, results["load_percent"].as_f64().context("missing load percentage")?.max(0.0)));
     }
-    fill(&lab, corpus, FEW..ALERTS)?;
-    if let Some(found) = in_browser(&lab, "start")? {
-        figures.push((Figure::ConsoleStart, quantile(&sorted(&found["start_ms"])?, 0.5)));
+    fill(&lab, corpus, BOARD_ALERTS..ALERTS)?;
+    if let Some(results) = in_browser(&lab, "start")? {
+        figures.push((Figure::ConsoleStart, quantile(&sorted(&results["start_ms"])?, 0.5)));
     }
     Ok(figures)
 }
@@ -50,28 +51,28 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
 /// Publishes alerts at the first node until the second has them, too.
 fn fill(lab: &Lab, corpus: &Corpus, numbers: Range<u64>) -> anyhow::Result<()> {
     lab.client(0).bulk(corpus.lines(numbers))?;
-    lab.wait_equal(&[0, 1], HELD_SECONDS_MAX)?;
+    lab.wait_converged(&[0, 1], CONVERGE_SECONDS_MAX)?;
     Ok(())
 }
 
 /// Milliseconds for all pages of a board, in their order.
 fn read_boards(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     let client = lab.client(0);
-    let mut waits = Vec::with_capacity(BOARDS);
-    for _ in 0..BOARDS {
+    let mut latencies = Vec::with_capacity(BOARD_FETCHES);
+    for _ in 0..BOARD_FETCHES {
         let begin = Instant::now();
         let (mut path, mut bodies) = (Some("/api/v1/board?limit=1000".to_owned()), Vec::new());
         while let Some(next) = path.take() {
-            let answer = client.get(&next)?;
-            path = next_page(&answer.text).map(|cursor| format!("/api/v1/board?limit=1000&cursor={cursor}"));
-            bodies.push(answer);
+            let response = client.get(&next)?;
+            path = next_page(&response.text).map(|cursor| format!("/api/v1/board?limit=1000&cursor={cursor}"));
+            bodies.push(response);
         }
-        waits.push(milliseconds(begin.elapsed()));
+        latencies.push(milliseconds(begin.elapsed()));
         let items: usize = bodies.iter().map(|page| page.json()["items"].as_array().map_or(0, Vec::len)).sum();
-        ensure!(items as u64 == FEW, "{items} alerts on a board of {FEW}");
+        ensure!(items as u64 == BOARD_ALERTS, "the board lists {items} alerts, expected {BOARD_ALERTS}");
     }
-    waits.sort_by(f64::total_cmp);
-    Ok(waits)
+    latencies.sort_by(f64::total_cmp);
+    Ok(latencies)
 }
 
 /// The cursor at the end of a page; the page itself is read when the clock has stopped.
@@ -80,14 +81,14 @@ fn next_page(page: &str) -> Option<&str> {
     end.split('"').next()
 }
 
-fn in_browser(lab: &Lab, what: &str) -> anyhow::Result<Option<Value>> {
-    let desks = [lab.client(0), lab.client(1)];
-    let Some(mut program) = clients::in_browser("console_speed.py", &[what], &desks) else { return Ok(None) };
+fn in_browser(lab: &Lab, mode: &str) -> anyhow::Result<Option<Value>> {
+    let nodes = [lab.client(0), lab.client(1)];
+    let Some(mut program) = clients::browser_command("console_speed.py", &[mode], &nodes) else { return Ok(None) };
     Ok(Some(serde_json::from_str(&clients::run(&mut program)?)?))
 }
 
 fn sorted(values: &Value) -> anyhow::Result<Vec<f64>> {
-    let values = values.as_array().context("a list of times")?;
+    let values = values.as_array().context("expected an array of times")?;
     let mut times: Vec<f64> = values.iter().filter_map(Value::as_f64).collect();
     times.sort_by(f64::total_cmp);
     Ok(times)

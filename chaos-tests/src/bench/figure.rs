@@ -80,7 +80,7 @@ pub enum Figure {
     /// Publish to acknowledgement, one caller alone.
     AckP99Alone,
     /// The same beside 1,000 subscribers for whom nothing comes.
-    AckP99BesideIdle,
+    AckP99WithIdle,
     /// The second over the first.
     IdleSlowdown,
     /// All of a board with 1,000 alerts and 13 members.
@@ -131,7 +131,7 @@ impl Target {
     }
 
     /// As it is printed.
-    pub fn show(self) -> String {
+    pub fn label(self) -> String {
         match self {
             Target::AtMost(bound) => format!("<= {bound}"),
             Target::AtLeast(bound) => format!(">= {bound}"),
@@ -141,24 +141,24 @@ impl Target {
 
 /// How a figure is reported.
 #[derive(Clone, Copy, Debug)]
-pub struct Description {
+pub struct FigureSpec {
     /// The scenario.
     pub scenario: &'static str,
     /// What is measured.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Its unit.
     pub unit: &'static str,
     /// What this version must reach.
-    pub must: Option<Target>,
+    pub required: Option<Target>,
     /// Where the project wants to be.
-    pub aim: Option<Target>,
+    pub goal: Option<Target>,
 }
 
 impl Figure {
     /// Name, unit and targets.
-    pub fn describe(self) -> Description {
+    pub fn spec(self) -> FigureSpec {
         use Target::{AtLeast, AtMost};
-        let (scenario, what, unit, must, aim) = match self {
+        let (scenario, description, unit, required, goal) = match self {
             Figure::AckP50 => ("latency", "publish -> acknowledged, p50", "ms", Some(AtMost(0.8)), Some(AtMost(0.5))),
             Figure::AckP99 => ("latency", "publish -> acknowledged, p99", "ms", None, Some(AtMost(1.5))),
             Figure::AckMax => ("latency", "publish -> acknowledged, max", "ms", None, None),
@@ -167,73 +167,73 @@ impl Figure {
             }
             Figure::DeliveredP99 => ("latency", "publish -> delivered, p99", "ms", None, Some(AtMost(2.2))),
             Figure::DeliveredMax => ("latency", "publish -> delivered, max", "ms", None, None),
-            Figure::SingleWire => ("latency", "wire per alert, links' counters", "B", None, None),
-            Figure::SingleWireInterface => ("latency", "wire per alert, interface", "B", None, Some(AtMost(1_500.0))),
-            Figure::SingleCpu => ("latency", "processor per alert, all nodes", "us", None, None),
-            Figure::OneClientRate => {
-                ("publishers", "one client", "alerts/s", Some(AtLeast(2_500.0)), Some(AtLeast(4_000.0)))
+            Figure::SingleWire => ("latency", "network per alert, link counters", "B", None, None),
+            Figure::SingleWireInterface => {
+                ("latency", "network per alert, interface", "B", None, Some(AtMost(1_500.0)))
             }
-            Figure::OneClientP50 => ("publishers", "one client, p50", "ms", None, None),
+            Figure::SingleCpu => ("latency", "CPU per alert, all nodes", "us", None, None),
+            Figure::OneClientRate => {
+                ("publishers", "1 client", "alerts/s", Some(AtLeast(2_500.0)), Some(AtLeast(4_000.0)))
+            }
+            Figure::OneClientP50 => ("publishers", "1 client, p50", "ms", None, None),
             Figure::ManyClientsRate => {
                 ("publishers", "32 clients", "alerts/s", Some(AtLeast(25_000.0)), Some(AtLeast(40_000.0)))
             }
             Figure::ManyClientsP50 => ("publishers", "32 clients, p50", "ms", Some(AtMost(1.2)), None),
             Figure::SubscribersP50 => ("subscribers", "publish -> each of 1,000, p50", "ms", None, None),
             Figure::SubscribersP99 => ("subscribers", "publish -> each of 1,000, p99", "ms", Some(AtMost(15.0)), None),
-            Figure::SubscribersCpu => ("subscribers", "processor of the node", "% of a core", Some(AtMost(60.0)), None),
+            Figure::SubscribersCpu => ("subscribers", "CPU of the node", "% of a core", Some(AtMost(60.0)), None),
             Figure::MembersP50 => ("members", "publish -> delivered, p50", "ms", Some(AtMost(5.0)), Some(AtMost(3.0))),
             Figure::MembersP99 => ("members", "publish -> delivered, p99", "ms", Some(AtMost(10.0)), Some(AtMost(5.0))),
-            Figure::MembersCpu => {
-                ("members", "processor per alert, 13 nodes", "ms", Some(AtMost(12.0)), Some(AtMost(7.0)))
-            }
-            Figure::IdleCpu => ("members", "an idle node", "% of a core", Some(AtMost(0.4)), Some(AtMost(0.2))),
-            Figure::LastTenth => ("throughput", "rate of the last tenth over the first", "x", Some(AtLeast(1.0)), None),
+            Figure::MembersCpu => ("members", "CPU per alert, 13 nodes", "ms", Some(AtMost(12.0)), Some(AtMost(7.0))),
+            Figure::IdleCpu => ("members", "CPU of an idle node", "% of a core", Some(AtMost(0.4)), Some(AtMost(0.2))),
+            Figure::LastTenth => ("throughput", "rate of last tenth / first tenth", "x", Some(AtLeast(1.0)), None),
             Figure::Rate => {
-                ("throughput", "held by every node", "alerts/s", Some(AtLeast(10_000.0)), Some(AtLeast(20_000.0)))
+                ("throughput", "replicated to all nodes", "alerts/s", Some(AtLeast(10_000.0)), Some(AtLeast(20_000.0)))
             }
             Figure::AckRate => ("throughput", "acknowledged", "alerts/s", None, None),
-            Figure::Cpu => ("throughput", "processor per alert, all nodes", "us", None, Some(AtMost(90.0))),
-            Figure::Wire => ("throughput", "wire per alert, links' counters", "B", None, None),
+            Figure::Cpu => ("throughput", "CPU per alert, all nodes", "us", None, Some(AtMost(90.0))),
+            Figure::Wire => ("throughput", "network per alert, link counters", "B", None, None),
             Figure::WireInterface => {
-                ("throughput", "wire per alert, interface", "B", Some(AtMost(900.0)), Some(AtMost(500.0)))
+                ("throughput", "network per alert, interface", "B", Some(AtMost(900.0)), Some(AtMost(500.0)))
             }
             Figure::Memory => ("throughput", "peak memory of a node", "MB", Some(AtMost(200.0)), Some(AtMost(128.0))),
             Figure::Disk => ("throughput", "disk per alert and node", "B", None, Some(AtMost(450.0))),
-            Figure::Relinked => ("heal", "heal -> linked", "s", None, None),
-            Figure::Healed => ("heal", "heal -> equal digests", "s", Some(AtMost(3.0)), Some(AtMost(2.0))),
-            Figure::HealWire => ("heal", "wire / missing payload, links' counters", "", None, None),
+            Figure::Relinked => ("heal", "heal -> reconnected", "s", None, None),
+            Figure::Healed => ("heal", "heal -> converged", "s", Some(AtMost(3.0)), Some(AtMost(2.0))),
+            Figure::HealWire => ("heal", "network / missing payload, link counters", "", None, None),
             Figure::HealWireInterface => {
-                ("heal", "wire / missing payload, interface", "", Some(AtMost(0.6)), Some(AtMost(0.4)))
+                ("heal", "network / missing payload, interface", "", Some(AtMost(0.6)), Some(AtMost(0.4)))
             }
             Figure::RestartStopped => {
-                ("restart", "start after stop -> serves", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
+                ("restart", "start after stop -> ready", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
             }
             Figure::RestartKilled => {
-                ("restart", "start after kill -> serves", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
+                ("restart", "start after kill -> ready", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
             }
-            Figure::RestartMemory => ("restart", "memory once it serves", "MB", None, None),
-            Figure::ImportAgain => ("callers", "1,404 entries again, 40 changed", "s", Some(AtMost(0.3)), None),
-            Figure::UnreadPages => ("callers", "60 unread pages of large alerts", "MB", Some(AtMost(150.0)), None),
-            Figure::AckP99Alone => ("callers", "publish -> acknowledged, p99, alone", "ms", None, None),
-            Figure::AckP99BesideIdle => ("callers", "the same beside 1,000 idle subscribers", "ms", None, None),
-            Figure::IdleSlowdown => ("callers", "the second over the first", "", Some(AtMost(2.0)), None),
+            Figure::RestartMemory => ("restart", "memory when ready", "MB", None, None),
+            Figure::ImportAgain => ("callers", "re-import of 1,404 entries, 40 changed", "s", Some(AtMost(0.3)), None),
+            Figure::UnreadPages => {
+                ("callers", "memory for 60 unread pages of large alerts", "MB", Some(AtMost(150.0)), None)
+            }
+            Figure::AckP99Alone => ("callers", "publish -> acknowledged, p99, baseline", "ms", None, None),
+            Figure::AckP99WithIdle => ("callers", "p99 with 1,000 idle subscribers", "ms", None, None),
+            Figure::IdleSlowdown => ("callers", "p99 with idle subscribers / baseline", "", Some(AtMost(2.0)), None),
             Figure::BoardP50 => ("console", "board of 1,000 alerts, 13 members, p50", "ms", None, None),
             Figure::BoardP99 => ("console", "board of 1,000 alerts, 13 members, p99", "ms", Some(AtMost(20.0)), None),
             Figure::ArrivalP50 => {
-                ("console", "acknowledged elsewhere -> on the board, p50", "ms", Some(AtMost(50.0)), None)
+                ("console", "remote acknowledgement -> on the board, p50", "ms", Some(AtMost(50.0)), None)
             }
-            Figure::ArrivalMax => ("console", "acknowledged elsewhere -> on the board, max", "ms", None, None),
+            Figure::ArrivalMax => ("console", "remote acknowledgement -> on the board, max", "ms", None, None),
             Figure::TaxiiPage => ("outputs", "TAXII page of 1,000 objects, p99", "ms", Some(AtMost(40.0)), None),
             Figure::Webhooks => ("outputs", "webhooks to one receiver", "/s", Some(AtLeast(2000.0)), None),
-            Figure::SinksCost => ("outputs", "bulk import beside 100 sinks, longer by", "%", Some(AtMost(10.0)), None),
-            Figure::SealedBulk => {
-                ("outputs", "sealed bulk import, rate of the open one", "x", Some(AtLeast(0.8)), None)
-            }
-            Figure::OpenConsole => ("console", "processor of the node for it", "% of a core", Some(AtMost(0.5)), None),
+            Figure::SinksCost => ("outputs", "bulk import overhead of 100 sinks", "%", Some(AtMost(10.0)), None),
+            Figure::SealedBulk => ("outputs", "bulk import rate, sealed / unsealed", "x", Some(AtLeast(0.8)), None),
+            Figure::OpenConsole => ("console", "node CPU for an open console", "% of a core", Some(AtMost(0.5)), None),
             Figure::ConsoleStart => {
-                ("console", "reload -> alerts on the board, of 10,000", "ms", Some(AtMost(1_000.0)), None)
+                ("console", "reload -> board shown, 10,000 alerts", "ms", Some(AtMost(1_000.0)), None)
             }
         };
-        Description { scenario, what, unit, must, aim }
+        FigureSpec { scenario, description, unit, required, goal }
     }
 }

@@ -10,47 +10,47 @@ use crate::corpus::Corpus;
 use crate::lab::{Client, Lab};
 
 /// Length of the cut.
-pub(super) const CUT: Duration = Duration::from_secs(30);
+pub(super) const PARTITION_DURATION: Duration = Duration::from_secs(30);
 /// Alerts written on each side meanwhile, evenly over the cut.
 pub(super) const ALERTS_PER_SIDE: u32 = 2_000;
 /// Share of the cut in which they are written; the rest lets the far side settle.
-const WRITING: Duration = Duration::from_secs(28);
+const PUBLISH_DURATION: Duration = Duration::from_secs(28);
 /// The drill's own end, in case this program dies.
 const CUT_SECONDS_MAX: u64 = 120;
 /// How long the nodes may take to be equal again.
 const HEAL_SECONDS_MAX: u64 = 120;
 /// How long the cut may take to show.
-const CUT_SHOWN_SECONDS_MAX: u64 = 20;
+const DISCONNECT_SECONDS_MAX: u64 = 20;
 
-const CUT_OFF: usize = 0;
-const WRITER_OF_THE_REST: usize = 1;
+const ISOLATED: usize = 0;
+const MAJORITY_PUBLISHER: usize = 1;
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
     let mut meter = WireMeter::start(lab)?;
-    lab.client(CUT_OFF).cut(json!("all"), CUT_SECONDS_MAX, "benchmark")?;
+    lab.client(ISOLATED).cut(json!("all"), CUT_SECONDS_MAX, "benchmark")?;
     let begin = Instant::now();
-    lab.wait_until(CUT_SHOWN_SECONDS_MAX, "cut", || Ok(lab.client(CUT_OFF).links_up()?.is_empty()))?;
-    let (cut_off, rest) = std::thread::scope(|scope| {
-        let cut_off = scope.spawn(|| write(lab.client(CUT_OFF), corpus, 0));
-        let rest = scope.spawn(|| write(lab.client(WRITER_OF_THE_REST), corpus, 1_000_000));
-        let cut_off = cut_off.join().map_err(|_| anyhow!("a writer panicked"))??;
-        let rest = rest.join().map_err(|_| anyhow!("a writer panicked"))??;
-        anyhow::Ok((cut_off, rest))
+    lab.wait_until(DISCONNECT_SECONDS_MAX, "cut", || Ok(lab.client(ISOLATED).links_up()?.is_empty()))?;
+    let (isolated_bytes, majority_bytes) = std::thread::scope(|scope| {
+        let isolated_bytes = scope.spawn(|| write(lab.client(ISOLATED), corpus, 0));
+        let majority_bytes = scope.spawn(|| write(lab.client(MAJORITY_PUBLISHER), corpus, 1_000_000));
+        let isolated_bytes = isolated_bytes.join().map_err(|_| anyhow!("publisher thread panicked"))??;
+        let majority_bytes = majority_bytes.join().map_err(|_| anyhow!("publisher thread panicked"))??;
+        anyhow::Ok((isolated_bytes, majority_bytes))
     })?;
     let others: Vec<usize> = (1..lab.len()).collect();
-    lab.wait_equal(&others, HEAL_SECONDS_MAX)?;
-    std::thread::sleep(CUT.saturating_sub(begin.elapsed()));
+    lab.wait_converged(&others, HEAL_SECONDS_MAX)?;
+    std::thread::sleep(PARTITION_DURATION.saturating_sub(begin.elapsed()));
 
     meter.reset()?;
     let healed = Instant::now();
-    lab.client(CUT_OFF).heal()?;
-    lab.wait_until(HEAL_SECONDS_MAX, "links", || Ok(lab.client(CUT_OFF).links_up()?.len() == others.len()))?;
+    lab.client(ISOLATED).heal()?;
+    lab.wait_until(HEAL_SECONDS_MAX, "links", || Ok(lab.client(ISOLATED).links_up()?.len() == others.len()))?;
     let relinked = healed.elapsed().as_secs_f64();
-    lab.wait_all_hold(u64::from(ALERTS_PER_SIDE) * 2, HEAL_SECONDS_MAX)?;
+    lab.wait_alert_count(u64::from(ALERTS_PER_SIDE) * 2, HEAL_SECONDS_MAX)?;
     let equal = healed.elapsed().as_secs_f64();
     let wire = meter.read()?;
     // Each other node lacks what the cut-off one wrote, and it lacks what the others wrote.
-    let missing = cut_off * others.len() as u64 + rest;
+    let missing = isolated_bytes * others.len() as u64 + majority_bytes;
     let mut figures = vec![(Figure::Relinked, relinked), (Figure::Healed, equal)];
     figures.extend(wire_figures(Figure::HealWire, Figure::HealWireInterface, wire, missing as f64));
     Ok(figures)
@@ -63,7 +63,7 @@ fn write(client: &Client, corpus: &Corpus, first: u64) -> anyhow::Result<u64> {
     for number in 0..ALERTS_PER_SIDE {
         let draft = corpus.alert(first + u64::from(number));
         bytes += draft.to_string().len() as u64;
-        let due = begin + WRITING * number / ALERTS_PER_SIDE;
+        let due = begin + PUBLISH_DURATION * number / ALERTS_PER_SIDE;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         client.publish(&draft)?;
     }

@@ -15,7 +15,7 @@ const FSYNCS: usize = 200;
 
 /// Facts of the machine at the start.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Machine {
+pub(super) struct Host {
     processor: String,
     processors: usize,
     memory_mib: u64,
@@ -27,9 +27,9 @@ pub(super) struct Machine {
     date: String,
 }
 
-impl Machine {
+impl Host {
     /// Looks at this machine and at the folder in which the nodes will write.
-    pub(super) fn look(parent: &Path) -> anyhow::Result<Machine> {
+    pub(super) fn inspect(parent: &Path) -> anyhow::Result<Host> {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let after = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
@@ -37,7 +37,7 @@ impl Machine {
         };
         let memory = after(&read("/proc/meminfo"), "MemTotal");
         let memory_kib: u64 = memory.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default();
-        Ok(Machine {
+        Ok(Host {
             processor: after(&read("/proc/cpuinfo"), "model name"),
             processors: std::thread::available_parallelism()?.get(),
             memory_mib: memory_kib / 1024,
@@ -51,7 +51,7 @@ impl Machine {
     }
 }
 
-impl fmt::Display for Machine {
+impl fmt::Display for Host {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
@@ -70,13 +70,13 @@ impl fmt::Display for Machine {
 }
 
 /// The type of the file system with the longest mount point above the folder.
-fn file_system(folder: &Path, mounts: &str) -> String {
-    let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+fn file_system(dir: &Path, mounts: &str) -> String {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let mounts = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         Some((fields.next()?, fields.next()?))
     });
-    let above = mounts.filter(|(point, _)| folder.starts_with(point));
+    let above = mounts.filter(|(point, _)| dir.starts_with(point));
     above.max_by_key(|(point, _)| point.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_tells_the_file_system() {
+    fn file_system_uses_longest_mount_point() {
         let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\nx /tmpfoo xfs rw 0 0\n";
         assert_eq!(file_system(Path::new("/tmp"), mounts), "tmpfs");
         assert_eq!(file_system(Path::new("/usr"), mounts), "ext4");

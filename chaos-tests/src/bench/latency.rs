@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use super::{Figure, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
-use crate::lab::{Follower, Lab, Start};
+use crate::lab::{Lab, Start, StreamSubscriber};
 
 /// What the scenario publishes.
 pub(super) const PACE: Pace = Pace { alerts: 1_500, per_second: 50 };
@@ -25,13 +25,13 @@ pub(super) struct Pace {
 
 impl Pace {
     /// When the alert of a turn is due, counted from the first.
-    pub(super) fn due(self, turn: u32) -> Duration {
-        Duration::from_secs(1) * turn / self.per_second
+    pub(super) fn due(self, index: u32) -> Duration {
+        Duration::from_secs(1) * index / self.per_second
     }
 }
 
 /// What alerts that were published one at a time came to.
-pub(super) struct Singles {
+pub(super) struct LatencySamples {
     /// Milliseconds until each answer, sorted.
     acknowledged: Vec<f64>,
     /// Milliseconds until each delivery at another node, sorted.
@@ -42,14 +42,14 @@ pub(super) struct Singles {
     wire: (f64, Option<f64>),
 }
 
-struct Sent {
+struct Publication {
     node: usize,
     at: Instant,
     acknowledged: Duration,
 }
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let Singles { acknowledged, delivered, cpu, wire } = publish_and_follow(lab, corpus, PACE)?;
+    let LatencySamples { acknowledged, delivered, cpu, wire } = publish_and_follow(lab, corpus, PACE)?;
     let mut figures = vec![
         (Figure::AckP50, quantile(&acknowledged, 0.5)),
         (Figure::AckP99, quantile(&acknowledged, 0.99)),
@@ -64,17 +64,17 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
 }
 
 /// Publishes at the nodes in turn, with a subscriber at each.
-pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyhow::Result<Singles> {
+pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyhow::Result<LatencySamples> {
     publish(lab, corpus, 0..WARM_UP, pace)?;
-    lab.wait_all_hold(WARM_UP, DELIVERY_SECONDS_MAX)?;
-    let followers: Vec<Follower> =
+    lab.wait_alert_count(WARM_UP, DELIVERY_SECONDS_MAX)?;
+    let followers: Vec<StreamSubscriber> =
         lab.nodes().iter().map(|node| node.client().follow(Start::Now)).collect::<Result<_, _>>()?;
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
 
     let sent = publish(lab, corpus, WARM_UP..WARM_UP + pace.alerts, pace)?;
     for follower in &followers {
-        follower.wait(DELIVERY_SECONDS_MAX, "every alert", |events| {
+        follower.wait(DELIVERY_SECONDS_MAX, "delivery of all alerts", |events| {
             events.iter().filter(|event| event.is_new_alert()).count() >= sent.len()
         })?;
     }
@@ -85,7 +85,7 @@ pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyh
     let mut delivered = Vec::new();
     for (index, follower) in followers.iter().enumerate() {
         for event in follower.events().iter().filter(|event| event.is_new_alert()) {
-            let sent = sent.get(&event.subject).context("an alert was delivered that nobody published")?;
+            let sent = sent.get(&event.subject).context("received an alert that was never published")?;
             if sent.node != index {
                 delivered.push(milliseconds(event.at.saturating_duration_since(sent.at)));
             }
@@ -93,7 +93,7 @@ pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyh
     }
     acknowledged.sort_by(f64::total_cmp);
     delivered.sort_by(f64::total_cmp);
-    Ok(Singles { acknowledged, delivered, cpu: cpu / sent.len() as f64, wire })
+    Ok(LatencySamples { acknowledged, delivered, cpu: cpu / sent.len() as f64, wire })
 }
 
 /// Publishes at the nodes in turn, at the rate.
@@ -102,17 +102,17 @@ fn publish(
     corpus: &Corpus,
     numbers: std::ops::Range<u64>,
     pace: Pace,
-) -> anyhow::Result<BTreeMap<String, Sent>> {
+) -> anyhow::Result<BTreeMap<String, Publication>> {
     let begin = Instant::now();
     let mut sent = BTreeMap::new();
-    for (turn, number) in numbers.enumerate() {
+    for (index, number) in numbers.enumerate() {
         let draft = corpus.alert(number);
-        let due = begin + pace.due(u32::try_from(turn)?);
+        let due = begin + pace.due(u32::try_from(index)?);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let node = turn % lab.len();
+        let node = index % lab.len();
         let at = Instant::now();
         let published = lab.client(node).publish(&draft)?;
-        sent.insert(published.id, Sent { node, at, acknowledged: at.elapsed() });
+        sent.insert(published.id, Publication { node, at, acknowledged: at.elapsed() });
     }
     Ok(sent)
 }
@@ -122,8 +122,8 @@ pub(super) fn milliseconds(time: Duration) -> f64 {
 }
 
 /// The value below which this share of a sorted list lies (nearest rank).
-pub(super) fn quantile(sorted: &[f64], share: f64) -> f64 {
-    let rank = (sorted.len() as f64 * share).ceil() as usize;
+pub(super) fn quantile(sorted: &[f64], fraction: f64) -> f64 {
+    let rank = (sorted.len() as f64 * fraction).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
 }
 
@@ -132,7 +132,7 @@ mod tests {
     use super::quantile;
 
     #[test]
-    fn quantiles_are_by_nearest_rank() {
+    fn quantile_uses_nearest_rank() {
         let values: Vec<f64> = (1..=200).map(f64::from).collect();
         assert_eq!([0.5, 0.99, 1.0].map(|share| quantile(&values, share)), [100.0, 198.0, 200.0]);
         assert_eq!(quantile(&[5.0], 0.5), 5.0);

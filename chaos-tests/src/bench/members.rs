@@ -10,20 +10,20 @@ use crate::lab::Lab;
 /// What the scenario publishes.
 pub(super) const PACE: Pace = Pace { alerts: 600, per_second: 20 };
 /// Time in which the nodes tell each other of their new links.
-const STARTING: Duration = Duration::from_secs(10);
+const SETTLE_DURATION: Duration = Duration::from_secs(10);
 /// How long idle nodes are watched.
 const IDLE: Duration = Duration::from_secs(20);
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    std::thread::sleep(STARTING);
+    std::thread::sleep(SETTLE_DURATION);
     let (begin, cpu) = (Instant::now(), cpu_microseconds(lab)?);
     std::thread::sleep(IDLE);
     let idle = (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64() / lab.len() as f64;
-    let singles = publish_and_follow(lab, corpus, PACE)?;
+    let samples = publish_and_follow(lab, corpus, PACE)?;
     Ok(vec![
-        (Figure::MembersP50, quantile(&singles.delivered, 0.5)),
-        (Figure::MembersP99, quantile(&singles.delivered, 0.99)),
-        (Figure::MembersCpu, singles.cpu / 1e3),
+        (Figure::MembersP50, quantile(&samples.delivered, 0.5)),
+        (Figure::MembersP99, quantile(&samples.delivered, 0.99)),
+        (Figure::MembersCpu, samples.cpu / 1e3),
         (Figure::IdleCpu, idle * 100.0),
     ])
 }

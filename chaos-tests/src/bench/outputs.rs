@@ -10,7 +10,7 @@ use super::Figure;
 use super::latency::{milliseconds, quantile};
 use crate::corpus::Corpus;
 use crate::lab::receiver::Receiver;
-use crate::lab::{Lab, Plan};
+use crate::lab::{Lab, LabConfig};
 
 const PAGES: usize = 200;
 const WEBHOOKS: usize = 20_000;
@@ -20,13 +20,13 @@ const ALERTS_PER_REQUEST: u64 = 5_000;
 const MATCH_EVERY: u64 = 100;
 
 pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let node = || Lab::running(&Plan { parent: dir.map(Path::to_owned), ..Plan::of(&["UA"]) });
+    let node = || Lab::running(&LabConfig { parent: dir.map(Path::to_owned), ..LabConfig::of(&["UA"]) });
     let (plain, with_sinks, sealed, receiver) = (node()?, node()?, node()?, Receiver::start()?);
     for sink in 0..SINKS {
         receiver.subscribe(
             with_sinks.client(0),
             &format!("sink-{sink}"),
-            &["kind=request", &format!("sector={}", addressee(sink).0), &format!("severity={}", addressee(sink).1)],
+            &["kind=request", &format!("sector={}", sink_filter(sink).0), &format!("severity={}", sink_filter(sink).1)],
         )?;
     }
     // In turns, so that a slow minute of the machine hits all alike.
@@ -42,7 +42,7 @@ pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyho
         }
     }
     with_sinks.wait_until(60, "delivery", || Ok(receiver.count() as u64 >= alerts / MATCH_EVERY))?;
-    ensure!(sealed.client(0).alert_count()? == alerts, "sealed alerts were refused");
+    ensure!(sealed.client(0).alert_count()? == alerts, "sealed alerts were rejected");
     drop((with_sinks, sealed));
     Ok(vec![
         (Figure::TaxiiPage, quantile(&pages(&plain)?, 0.99)),
@@ -53,7 +53,7 @@ pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyho
 }
 
 /// Sector and severity that one sink alone wants.
-fn addressee(sink: u64) -> (&'static str, &'static str) {
+fn sink_filter(sink: u64) -> (&'static str, &'static str) {
     use vatra_model::schema::enums::{Sector, Severity};
     (Sector::ALL[sink as usize / 5].as_str(), Severity::ALL[sink as usize % 5].as_str())
 }
@@ -61,7 +61,7 @@ fn addressee(sink: u64) -> (&'static str, &'static str) {
 fn line(corpus: &Corpus, number: u64, is_sealed: bool) -> String {
     let mut alert = corpus.alert(number);
     if number.is_multiple_of(MATCH_EVERY) {
-        let (sector, severity) = addressee(number / MATCH_EVERY % SINKS);
+        let (sector, severity) = sink_filter(number / MATCH_EVERY % SINKS);
         (alert["kind"], alert["sectors"], alert["severity"]) = (json!("request"), json!([sector]), json!(severity));
     }
     if is_sealed {
@@ -72,17 +72,17 @@ fn line(corpus: &Corpus, number: u64, is_sealed: bool) -> String {
 
 /// Milliseconds for pages of 1,000 objects, in their order.
 fn pages(lab: &Lab) -> anyhow::Result<Vec<f64>> {
-    let (mut next, mut waits) = (String::new(), Vec::new());
+    let (mut next, mut latencies) = (String::new(), Vec::new());
     for _ in 0..PAGES {
         let began = Instant::now();
-        let answer = lab.client(0).get(&format!("/api/ops/collections/alerts/objects/?limit=1000{next}"))?;
-        waits.push(milliseconds(began.elapsed()));
-        let page = answer.expect_status(200)?;
-        page.get("objects").context("a page has objects")?;
+        let response = lab.client(0).get(&format!("/api/ops/collections/alerts/objects/?limit=1000{next}"))?;
+        latencies.push(milliseconds(began.elapsed()));
+        let page = response.expect_status(200)?;
+        page.get("objects").context("TAXII page has no objects")?;
         next = page["next"].as_str().map(|next| format!("&next={next}")).unwrap_or_default();
     }
-    waits.sort_by(f64::total_cmp);
-    Ok(waits)
+    latencies.sort_by(f64::total_cmp);
+    Ok(latencies)
 }
 
 /// Events a second that one receiver gets of a backlog.

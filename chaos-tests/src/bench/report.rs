@@ -8,49 +8,50 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
 use super::figure::Target;
-use super::host::Machine;
-use super::{Order, Values};
+use super::host::Host;
+use super::{Options, Samples};
 
 /// Prints every figure beside its targets.
-pub(super) fn print(values: &Values) {
+pub(super) fn print(values: &Samples) {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["scenario", "figure", "median", "unit", "spread", "must", "aim"]);
+    table.set_header(["scenario", "figure", "median", "unit", "range", "required", "goal"]);
     for (figure, runs) in values {
-        let about = figure.describe();
+        let spec = figure.spec();
         let [low, median, high] = spread(runs);
-        let spread = if runs.len() > 1 { format!("{} .. {}", number(low), number(high)) } else { String::new() };
+        let spread =
+            if runs.len() > 1 { format!("{} .. {}", format_number(low), format_number(high)) } else { String::new() };
         table.add_row(vec![
-            Cell::new(about.scenario),
-            Cell::new(about.what),
-            Cell::new(number(median)).set_alignment(CellAlignment::Right),
-            Cell::new(about.unit),
+            Cell::new(spec.scenario),
+            Cell::new(spec.description),
+            Cell::new(format_number(median)).set_alignment(CellAlignment::Right),
+            Cell::new(spec.unit),
             Cell::new(spread),
-            Cell::new(verdict(about.must, median)),
-            Cell::new(verdict(about.aim, median)),
+            Cell::new(verdict(spec.required, median)),
+            Cell::new(verdict(spec.goal, median)),
         ]);
     }
     println!("{table}");
 }
 
 /// Writes the figures with everything that is needed to read them later.
-pub(super) fn write(path: &Path, order: &Order, machine: &Machine, values: &Values) -> anyhow::Result<()> {
+pub(super) fn write(path: &Path, options: &Options, host: &Host, values: &Samples) -> anyhow::Result<()> {
     let figures: Vec<Value> = values
         .iter()
         .map(|(figure, runs)| {
-            let about = figure.describe();
+            let spec = figure.spec();
             let [low, median, high] = spread(runs);
             json!({
-                "scenario": about.scenario, "figure": about.what, "unit": about.unit,
+                "scenario": spec.scenario, "figure": spec.description, "unit": spec.unit,
                 "median": median, "min": low, "max": high, "runs": runs,
-                "must": target(about.must, median), "aim": target(about.aim, median),
+                "must": target(spec.required, median), "aim": target(spec.goal, median),
             })
         })
         .collect();
     let report = json!({
-        "machine": machine,
-        "alerts": order.alerts,
-        "runs": order.runs,
+        "machine": host,
+        "alerts": options.alerts,
+        "runs": options.runs,
         "figures": figures,
     });
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -63,8 +64,8 @@ pub(super) fn write(path: &Path, order: &Order, machine: &Machine, values: &Valu
 fn verdict(target: Option<Target>, value: f64) -> String {
     match target {
         None => String::new(),
-        Some(target) if target.is_met(value) => format!("{} met", target.show()),
-        Some(target) => format!("{} MISSED", target.show()),
+        Some(target) if target.is_met(value) => format!("{} met", target.label()),
+        Some(target) => format!("{} MISSED", target.label()),
     }
 }
 
@@ -85,7 +86,7 @@ fn spread(runs: &[f64]) -> [f64; 3] {
 }
 
 /// Three digits that mean something.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),
@@ -99,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_a_few_runs() {
+    fn spread_returns_min_median_max() {
         assert_eq!(spread(&[3.0, 1.0, 2.0]), [1.0, 2.0, 3.0]);
         assert_eq!(spread(&[4.0, 1.0]), [1.0, 2.5, 4.0]);
         assert_eq!(spread(&[7.0]), [7.0, 7.0, 7.0]);
     }
 
     #[test]
-    fn a_missed_target_is_told() {
+    fn verdict_marks_missed_target() {
         assert_eq!(verdict(Some(Target::AtMost(1.0)), 1.5), "<= 1 MISSED");
         assert_eq!(verdict(Some(Target::AtLeast(1.0)), 1.5), ">= 1 met");
         assert_eq!(verdict(None, 1.0), "");

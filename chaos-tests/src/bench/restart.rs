@@ -23,8 +23,8 @@ pub(super) fn measure(lab: &mut Lab, alerts: u64) -> anyhow::Result<Vec<(Figure,
 }
 
 fn check(lab: &Lab, alerts: u64, digest: &str) -> anyhow::Result<()> {
-    let (held, shown) = (lab.client(RESTARTED).alert_count()?, lab.client(RESTARTED).digest()?);
-    ensure!(held == alerts, "the restarted node serves {held} of {alerts} alerts");
-    ensure!(shown == digest, "the restarted node shows another digest than before");
+    let (stored, actual) = (lab.client(RESTARTED).alert_count()?, lab.client(RESTARTED).digest()?);
+    ensure!(stored == alerts, "the restarted node serves {stored} of {alerts} alerts");
+    ensure!(actual == digest, "the node's digest changed across the restart");
     Ok(())
 }

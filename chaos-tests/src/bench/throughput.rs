@@ -11,16 +11,16 @@ use crate::lab::{Client, Lab};
 /// Lines of one bulk request.
 const LINES_PER_REQUEST: u64 = 5_000;
 /// How long everybody may take to hold everything.
-const HELD_SECONDS_MAX: u64 = 300;
+const CONVERGE_SECONDS_MAX: u64 = 300;
 
 /// With fewer alerts a tenth of them is too few requests to tell a rate.
-const TENTHS_FROM_ALERTS: u64 = 500_000;
+const LAST_TENTH_ALERTS_MIN: u64 = 500_000;
 
 /// A request that was answered.
 #[derive(Clone, Copy)]
-struct Answer {
+struct RequestTiming {
     sent: Instant,
-    took: Duration,
+    elapsed: Duration,
     alerts: usize,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
     let begin = Instant::now();
-    let answers: Vec<Vec<Answer>> = std::thread::scope(|scope| {
+    let timings: Vec<Vec<RequestTiming>> = std::thread::scope(|scope| {
         let senders: Vec<_> = requests
             .into_iter()
             .zip(lab.nodes())
@@ -39,12 +39,12 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
             .collect();
         senders
             .into_iter()
-            .map(|sender| sender.join().map_err(|_| anyhow!("a sender panicked"))?)
+            .map(|sender| sender.join().map_err(|_| anyhow!("sender thread panicked"))?)
             .collect::<anyhow::Result<_>>()
     })?;
     let acknowledged = begin.elapsed().as_secs_f64();
-    lab.wait_all_hold(alerts, HELD_SECONDS_MAX)?;
-    let held = begin.elapsed().as_secs_f64();
+    lab.wait_alert_count(alerts, CONVERGE_SECONDS_MAX)?;
+    let replicated = begin.elapsed().as_secs_f64();
 
     let per = alerts as f64;
     let cpu = cpu_microseconds(lab)? - cpu;
@@ -55,14 +55,14 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
         disk = disk.max(node.disk_bytes()?);
     }
     let mut figures = vec![
-        (Figure::Rate, per / held),
+        (Figure::Rate, per / replicated),
         (Figure::AckRate, per / acknowledged),
         (Figure::Cpu, cpu / per),
         (Figure::Memory, memory as f64 / 1e6),
         (Figure::Disk, disk as f64 / per),
     ];
-    if alerts >= TENTHS_FROM_ALERTS {
-        figures.push((Figure::LastTenth, last_tenth_over_first(begin, &answers.concat())));
+    if alerts >= LAST_TENTH_ALERTS_MIN {
+        figures.push((Figure::LastTenth, last_tenth_over_first(begin, &timings.concat())));
     }
     figures.extend(wire_figures(Figure::Wire, Figure::WireInterface, wire, per));
     Ok(figures)
@@ -70,13 +70,15 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
 
 /// The rate at which the last tenth of all alerts was acknowledged, over that of the first. The alerts of a request count
 /// evenly from when it was sent until it was answered.
-fn last_tenth_over_first(begin: Instant, answers: &[Answer]) -> f64 {
+fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
     let done_by = |ms: u32| -> f64 {
         let at = begin + Duration::from_millis(ms.into());
-        let share = |answer: &Answer| at.saturating_duration_since(answer.sent).div_duration_f64(answer.took).min(1.0);
-        answers.iter().map(|answer| share(answer) * answer.alerts as f64).sum()
+        let share = |timing: &RequestTiming| {
+            at.saturating_duration_since(timing.sent).div_duration_f64(timing.elapsed).min(1.0)
+        };
+        timings.iter().map(|timing| share(timing) * timing.alerts as f64).sum()
     };
-    let all = answers.iter().map(|answer| answer.alerts).sum::<usize>() as f64;
+    let all = timings.iter().map(|timing| timing.alerts).sum::<usize>() as f64;
     let ms_until = |alerts: f64| (0..).find(|ms| done_by(*ms) >= alerts).map_or(f64::NAN, f64::from);
     ms_until(0.1 * all) / (ms_until(all) - ms_until(0.9 * all))
 }
@@ -97,19 +99,19 @@ fn requests(corpus: &Corpus, numbers: std::ops::Range<u64>) -> Vec<Vec<u8>> {
     requests
 }
 
-fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<Answer>> {
-    let mut answered = Vec::new();
+fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<RequestTiming>> {
+    let mut timings = Vec::new();
     for lines in requests {
         let sent = lines.iter().filter(|byte| **byte == b'\n').count();
         let begin = Instant::now();
-        let answers = client.bulk(lines)?;
-        ensure!(answers.len() == sent, "{sent} lines sent, {} answered", answers.len());
-        if let Some(refused) = answers.iter().find(|answer| !answer["id"].is_string()) {
-            anyhow::bail!("bulk refused a line: {refused}");
+        let results = client.bulk(lines)?;
+        ensure!(results.len() == sent, "sent {sent} lines but received {} results", results.len());
+        if let Some(rejected) = results.iter().find(|result| !result["id"].is_string()) {
+            anyhow::bail!("bulk import rejected a line: {rejected}");
         }
-        answered.push(Answer { sent: begin, took: begin.elapsed(), alerts: sent });
+        timings.push(RequestTiming { sent: begin, elapsed: begin.elapsed(), alerts: sent });
     }
-    Ok(answered)
+    Ok(timings)
 }
 
 #[cfg(test)]
@@ -117,23 +119,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_even_rate_is_even_and_one_that_halves_is_a_half() {
+    fn last_tenth_ratio_tracks_rate_change() {
         let begin = Instant::now();
         // Three senders in step, as they are; the second half of their requests may take longer.
         let ratio = |later_ms: u64| {
-            let (mut sent, mut answers) = (begin, Vec::new());
-            for turn in 0..34 {
-                let took = Duration::from_millis(if turn < 17 { 100 } else { later_ms });
-                answers.extend([Answer { sent, took, alerts: 5_000 }; 3]);
-                sent += took;
+            let (mut sent, mut timings) = (begin, Vec::new());
+            for index in 0..34 {
+                let elapsed = Duration::from_millis(if index < 17 { 100 } else { later_ms });
+                timings.extend([RequestTiming { sent, elapsed, alerts: 5_000 }; 3]);
+                sent += elapsed;
             }
-            (last_tenth_over_first(begin, &answers) * 100.0).round()
+            (last_tenth_over_first(begin, &timings) * 100.0).round()
         };
         assert_eq!([ratio(100), ratio(200)], [100.0, 50.0]);
     }
 
     #[test]
-    fn every_number_has_one_node() {
+    fn shares_cover_all_alerts_without_overlap() {
         assert_eq!(shares(100, 3), [0..33, 33..66, 66..100]);
         assert_eq!(shares(2, 3), [0..0, 0..1, 1..2]);
     }

@@ -31,16 +31,21 @@ fn main() -> anyhow::Result<ExitCode> {
         "all" => Target::ALL.to_vec(),
         name => vec![name.parse().map_err(anyhow::Error::msg)?],
     };
-    let mut all_hold = true;
+    let mut all_passed = true;
     for target in targets {
-        let kept = replay(target)?;
+        let replayed = replay(target)?;
         let found = arguments.found.clone().unwrap_or_else(|| crashes_dir(target));
         let outcome = fuzz(target, Duration::from_secs(arguments.seconds), arguments.seed, &found)?;
-        println!("{target}: {} kept inputs, {} made, {} findings", kept.inputs, outcome.inputs, outcome.findings.len());
+        println!(
+            "{target}: {} saved inputs replayed, {} generated, {} findings",
+            replayed.inputs,
+            outcome.inputs,
+            outcome.findings.len()
+        );
         for path in &outcome.findings {
             println!("  {}", path.display());
         }
-        all_hold &= outcome.findings.is_empty();
+        all_passed &= outcome.findings.is_empty();
     }
-    Ok(if all_hold { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

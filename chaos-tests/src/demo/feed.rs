@@ -11,25 +11,25 @@ use crate::corpus::Corpus;
 use crate::lab::{Client, Lab};
 
 /// Each node publishes that often.
-const EVERY: Duration = Duration::from_millis(150);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(150);
 /// Distance between the numbers of two nodes' alerts.
 const NUMBERS_PER_NODE: u64 = 100_000;
 
 /// An alert that a node has acknowledged.
 #[derive(Clone, Debug)]
-pub(super) struct Fed {
+pub(super) struct AckedAlert {
     /// Which node.
     pub(super) node: usize,
     /// The alert.
     pub(super) id: String,
     /// From the request to the acknowledgement.
-    pub(super) took: Duration,
+    pub(super) latency: Duration,
 }
 
 /// Publishes at all nodes until it is stopped.
 pub(super) struct Feed {
     stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<anyhow::Result<Vec<Fed>>>>,
+    threads: Vec<JoinHandle<anyhow::Result<Vec<AckedAlert>>>>,
 }
 
 impl Feed {
@@ -46,13 +46,13 @@ impl Feed {
     }
 
     /// Stops and gives what was acknowledged; the first refusal is an error.
-    pub(super) fn stop(mut self) -> anyhow::Result<Vec<Fed>> {
+    pub(super) fn stop(mut self) -> anyhow::Result<Vec<AckedAlert>> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut fed = Vec::new();
+        let mut acked = Vec::new();
         for thread in self.threads.drain(..) {
-            fed.extend(thread.join().map_err(|_| anyhow!("a feeding thread panicked"))??);
+            acked.extend(thread.join().map_err(|_| anyhow!("publisher thread panicked"))??);
         }
-        Ok(fed)
+        Ok(acked)
     }
 }
 
@@ -62,19 +62,25 @@ impl Drop for Feed {
     }
 }
 
-fn publish(client: &Client, corpus: &Corpus, node: usize, first: u64, stop: &AtomicBool) -> anyhow::Result<Vec<Fed>> {
-    let mut fed = Vec::new();
+fn publish(
+    client: &Client,
+    corpus: &Corpus,
+    node: usize,
+    first: u64,
+    stop: &AtomicBool,
+) -> anyhow::Result<Vec<AckedAlert>> {
+    let mut acked = Vec::new();
     let begin = Instant::now();
     for number in 0u32.. {
-        let due = begin + EVERY * number;
+        let due = begin + PUBLISH_INTERVAL * number;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let sent = Instant::now();
         let published = client.publish(&corpus.alert(first + u64::from(number)));
-        let published = published.with_context(|| format!("publish at {}", client.url()))?;
-        fed.push(Fed { node, id: published.id, took: sent.elapsed() });
+        let published = published.with_context(|| format!("failed to publish on {}", client.url()))?;
+        acked.push(AckedAlert { node, id: published.id, latency: sent.elapsed() });
     }
-    Ok(fed)
+    Ok(acked)
 }

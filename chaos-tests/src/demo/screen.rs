@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anstyle::{AnsiColor, Style};
 use serde_json::Value;
 
-use super::shortened;
-use crate::lab::{Client, Event, Follower, Lab, Start, text};
+use super::short_digest;
+use crate::lab::{Client, Event, Lab, Start, StreamSubscriber, text};
 
 /// Columns of the view.
 const WIDTH: usize = 100;
@@ -19,9 +19,9 @@ const ARRIVALS_SHOWN: usize = 9;
 /// Notes shown.
 const NOTES_SHOWN: usize = 6;
 /// Redraw on a terminal.
-const REDRAW: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// A line of progress elsewhere.
-const PROGRESS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Messages that wait for the drawing thread.
 const MESSAGES_MAX: usize = 64;
 
@@ -46,7 +46,7 @@ impl Screen {
     pub(super) fn open(lab: &Lab) -> anyhow::Result<Screen> {
         let mut nodes = Vec::with_capacity(lab.len());
         for node in lab.nodes() {
-            nodes.push(Watched {
+            nodes.push(NodeView {
                 name: node.name().to_owned(),
                 member: node.member().to_owned(),
                 client: node.client().clone(),
@@ -56,7 +56,7 @@ impl Screen {
             });
         }
         let (messages, inbox) = sync_channel(MESSAGES_MAX);
-        let board = Board {
+        let board = Renderer {
             nodes,
             begin: Instant::now(),
             step: String::new(),
@@ -87,17 +87,17 @@ impl Screen {
     }
 }
 
-struct Watched {
+struct NodeView {
     name: String,
     member: String,
     client: Client,
-    follower: Follower,
+    follower: StreamSubscriber,
     seen: usize,
     status: Value,
 }
 
-struct Board {
-    nodes: Vec<Watched>,
+struct Renderer {
+    nodes: Vec<NodeView>,
     begin: Instant,
     step: String,
     notes: VecDeque<String>,
@@ -106,23 +106,23 @@ struct Board {
     lines_drawn: usize,
 }
 
-impl Board {
+impl Renderer {
     fn run(mut self, inbox: &Receiver<Message>) {
-        let every = if self.live { REDRAW } else { PROGRESS };
+        let every = if self.live { REDRAW_INTERVAL } else { PROGRESS_INTERVAL };
         let mut due = Instant::now();
         loop {
             match inbox.recv_timeout(due.saturating_duration_since(Instant::now())) {
                 Ok(message) => self.add(message),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.look();
-                    self.show();
+                    self.poll();
+                    self.render();
                     due = Instant::now() + every;
                 }
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        self.look();
-        self.show();
+        self.poll();
+        self.render();
     }
 
     fn add(&mut self, message: Message) {
@@ -146,28 +146,28 @@ impl Board {
     }
 
     /// Asks every node how it is and collects what has arrived.
-    fn look(&mut self) {
-        let mut news_of_all = Vec::new();
+    fn poll(&mut self) {
+        let mut arrived = Vec::new();
         for node in &mut self.nodes {
             node.status = node.client.status().unwrap_or(Value::Null);
-            let news = node.follower.events_after(node.seen);
-            node.seen += news.len();
-            let alerts = news.into_iter().filter(|event| event.kind.starts_with("vatra.alert."));
-            news_of_all.extend(alerts.map(|event| (event.at, arrival(&node.name, &event, self.begin))));
+            let events = node.follower.events_after(node.seen);
+            node.seen += events.len();
+            let alerts = events.into_iter().filter(|event| event.kind.starts_with("vatra.alert."));
+            arrived.extend(alerts.map(|event| (event.at, format_arrival(&node.name, &event, self.begin))));
         }
-        news_of_all.sort();
-        self.arrivals.extend(news_of_all.into_iter().map(|(_, line)| line));
+        arrived.sort();
+        self.arrivals.extend(arrived.into_iter().map(|(_, line)| line));
         let surplus = self.arrivals.len().saturating_sub(ARRIVALS_SHOWN);
         self.arrivals.drain(..surplus);
     }
 
-    fn show(&mut self) {
+    fn render(&mut self) {
         if !self.live {
             let nodes: Vec<String> = self
                 .nodes
                 .iter()
                 .map(|node| {
-                    let digest = shortened(&text(&node.status, "digest"));
+                    let digest = short_digest(&text(&node.status, "digest"));
                     format!("{} {} alerts, {}, {digest}", node.name, node.status["alerts"], links(&node.status, false))
                 })
                 .collect();
@@ -195,14 +195,11 @@ impl Board {
         let clock = format!("{:>5.1} s", self.begin.elapsed().as_secs_f64());
         let mut lines = vec![
             String::new(),
-            format!("{BOLD}Vatra demo{BOLD:#}  UA, LT and PL: three processes, QUIC links, a store each    {clock}"),
+            format!("{BOLD}Vatra demo{BOLD:#}  UA, LT and PL: three processes, QUIC links, separate stores    {clock}"),
             String::new(),
             format!("  {BOLD}{}{BOLD:#}", clip(&self.step, WIDTH - 2)),
             String::new(),
-            format!(
-                "  {FAINT}{:<6} {:<24} {:>7}  {:<30} {:<12}{FAINT:#}",
-                "node", "links", "alerts", "behind", "digest"
-            ),
+            format!("  {FAINT}{:<6} {:<24} {:>7}  {:<30} {:<12}{FAINT:#}", "node", "links", "alerts", "lag", "digest"),
         ];
         for node in &self.nodes {
             // Padding is computed on the plain text: colour codes have no width.
@@ -213,8 +210,8 @@ impl Board {
                 node.name,
                 links(&node.status, true),
                 node.status["alerts"].to_string(),
-                clip(&behind(&node.status, &node.member), 30),
-                shortened(&text(&node.status, "digest")),
+                clip(&format_lag(&node.status, &node.member), 30),
+                short_digest(&text(&node.status, "digest")),
             ));
         }
         lines.push(String::new());
@@ -233,7 +230,7 @@ impl Board {
 }
 
 /// One line for an event: when, where, from whom, how grave, what.
-fn arrival(node: &str, event: &Event, begin: Instant) -> String {
+fn format_arrival(node: &str, event: &Event, begin: Instant) -> String {
     let view = &event.body["data"];
     let verb = event.kind.rsplit('.').next().unwrap_or_default();
     let at = event.at.saturating_duration_since(begin).as_secs_f64();
@@ -242,9 +239,9 @@ fn arrival(node: &str, event: &Event, begin: Instant) -> String {
 }
 
 fn links(status: &Value, coloured: bool) -> String {
-    let Some(mut links) = status["links"].as_array().cloned() else { return "does not answer".to_owned() };
+    let Some(mut links) = status["links"].as_array().cloned() else { return "not responding".to_owned() };
     links.sort_by_key(|link| text(link, "member"));
-    let shown: Vec<String> = links
+    let labels: Vec<String> = links
         .iter()
         .map(|link| {
             let up = link["state"] == "up";
@@ -253,11 +250,11 @@ fn links(status: &Value, coloured: bool) -> String {
             if coloured { format!("{style}{plain}{style:#}") } else { plain }
         })
         .collect();
-    if shown.is_empty() { "no links".to_owned() } else { shown.join("  ") }
+    if labels.is_empty() { "no links".to_owned() } else { labels.join("  ") }
 }
 
 /// Who this node is behind of, and since when.
-fn behind(status: &Value, own_member: &str) -> String {
+fn format_lag(status: &Value, own_member: &str) -> String {
     let entry = |member: String, lag: &Value| {
         let (entries, seconds) = (lag["entries"].as_f64().unwrap_or(0.0), lag["seconds"].as_f64().unwrap_or(0.0));
         let shown = member != own_member && (entries > 0.0 || seconds >= 1.0);
@@ -272,8 +269,8 @@ fn behind(status: &Value, own_member: &str) -> String {
     match shown.is_empty() {
         false => shown.join(", "),
         // Who hears nobody does not know.
-        true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => "not known: cut off".to_owned(),
-        true => "nothing".to_owned(),
+        true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => "unknown (isolated)".to_owned(),
+        true => "none".to_owned(),
     }
 }
 
@@ -294,17 +291,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_is_read_from_objects_and_lists() {
+    fn lag_is_parsed_from_objects_and_arrays() {
         let object = json!({"behind": {"LT": {"entries": 3, "seconds": 12.2}, "PL": {"entries": 0, "seconds": 0}}});
-        assert_eq!(behind(&object, "UA"), "LT 3 entries 12 s");
+        assert_eq!(format_lag(&object, "UA"), "LT 3 entries 12 s");
         let list = json!({"behind": [{"member": "UA", "entries": 9, "seconds": 1}]});
-        assert_eq!(behind(&list, "UA"), "nothing");
+        assert_eq!(format_lag(&list, "UA"), "none");
         let alone = json!({"behind": {}, "links": [{"member": "LT", "state": "down"}]});
-        assert_eq!(behind(&alone, "UA"), "not known: cut off");
+        assert_eq!(format_lag(&alone, "UA"), "unknown (isolated)");
     }
 
     #[test]
-    fn foreign_text_cannot_move_the_cursor_or_the_width() {
+    fn clip_strips_control_characters_and_truncates() {
         assert_eq!(clip("a\x1b[2Jb\nc", 10), "a[2Jbc");
         assert_eq!(clip("abcdef", 4), "abc…");
         assert_eq!(clip("abcd", 4), "abcd");

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::{seconds, shortened};
+use super::{format_duration, short_digest};
 
 /// The measured times of one demo in which everything was as promised.
-pub(super) struct Verdict {
+pub(super) struct Summary {
     /// From the cut until UA showed no link.
-    pub(super) noticed_by_ua: Duration,
+    pub(super) detected_by_ua: Duration,
     /// From the cut until LT and PL showed UA as gone.
-    pub(super) noticed_by_others: Duration,
+    pub(super) detected_by_others: Duration,
     /// Alerts that each member wrote while UA was cut off.
-    pub(super) apart: [usize; 3],
+    pub(super) published_during_partition: [usize; 3],
     /// The slowest acknowledgement in that time.
     pub(super) slowest_publish: Duration,
     /// From the heal until UA's links were up.
@@ -28,23 +28,26 @@ pub(super) struct Verdict {
     pub(super) digest: String,
 }
 
-impl Verdict {
+impl Summary {
     pub(super) fn print(&self) {
-        let [ua, lt, pl] = self.apart;
+        let [ua, lt, pl] = self.published_during_partition;
         let per_missing = self.wire_bytes / self.missing.max(1);
-        println!("\nVerdict: as promised. UA was cut off, nobody had to wait, nothing was lost, all three agree.\n");
-        for (what, figure) in [
-            ("cut noticed by UA", seconds(self.noticed_by_ua)),
-            ("cut noticed by LT and PL", seconds(self.noticed_by_others)),
-            ("alerts written while cut off", format!("UA {ua}, LT {lt}, PL {pl}")),
-            ("slowest acknowledgement meanwhile", seconds(self.slowest_publish)),
-            ("reconnected after the heal", seconds(self.reconnected)),
-            ("all digests equal after the heal", seconds(self.converged)),
-            ("bytes on the wire per missing alert", format!("{per_missing} ({} copies were missing)", self.missing)),
-            ("alerts at every node", self.alerts.to_string()),
-            ("digest at every node", format!("{}…", shortened(&self.digest))),
+        println!(
+            "\nResult: PASS. All nodes stayed available during the partition, no alert was lost, and all three \
+             converged.\n"
+        );
+        for (label, figure) in [
+            ("partition detected by UA", format_duration(self.detected_by_ua)),
+            ("partition detected by LT and PL", format_duration(self.detected_by_others)),
+            ("alerts published during partition", format!("UA {ua}, LT {lt}, PL {pl}")),
+            ("maximum publish latency in partition", format_duration(self.slowest_publish)),
+            ("time to reconnect after heal", format_duration(self.reconnected)),
+            ("time to converge after heal", format_duration(self.converged)),
+            ("bytes sent per missing alert", format!("{per_missing} ({} deliveries outstanding)", self.missing)),
+            ("alerts on every node", self.alerts.to_string()),
+            ("digest on every node", format!("{}…", short_digest(&self.digest))),
         ] {
-            println!("  {what:<37} {figure}");
+            println!("  {label:<37} {figure}");
         }
     }
 }

@@ -19,56 +19,56 @@ const AUTOMERGE: &[&[u8]] = &[
 ];
 
 /// An input made from one of the corpus and parts of others.
-pub(super) fn mutate(random: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
-    let pick = |random: &mut StdRng| corpus.get(random.random_range(0..corpus.len().max(1))).cloned();
-    let mut bytes = pick(random).unwrap_or_default();
-    for _ in 0..random.random_range(1..=STEPS_MAX) {
-        let other = pick(random).unwrap_or_default();
-        step(random, &mut bytes, &other);
+pub(super) fn mutate(rng: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
+    let pick = |rng: &mut StdRng| corpus.get(rng.random_range(0..corpus.len().max(1))).cloned();
+    let mut bytes = pick(rng).unwrap_or_default();
+    for _ in 0..rng.random_range(1..=STEPS_MAX) {
+        let other = pick(rng).unwrap_or_default();
+        mutate_once(rng, &mut bytes, &other);
     }
     bytes.truncate(INPUT_BYTES_MAX);
     bytes
 }
 
-fn step(random: &mut StdRng, bytes: &mut Vec<u8>, other: &[u8]) {
-    let at = random.random_range(0..=bytes.len());
-    let span = |random: &mut StdRng, len: usize| random.random_range(0..=len.min(64));
-    match random.random_range(0..10_u32) {
+fn mutate_once(rng: &mut StdRng, bytes: &mut Vec<u8>, other: &[u8]) {
+    let at = rng.random_range(0..=bytes.len());
+    let span = |rng: &mut StdRng, len: usize| rng.random_range(0..=len.min(64));
+    match rng.random_range(0..10_u32) {
         0 => bytes.truncate(at),
         1 => {
-            let end = at + span(random, bytes.len() - at);
+            let end = at + span(rng, bytes.len() - at);
             bytes.drain(at..end);
         }
         2 => {
-            let end = at + span(random, bytes.len() - at);
-            let again = bytes[at..end].repeat(random.random_range(1..40));
-            bytes.splice(at..at, again);
+            let end = at + span(rng, bytes.len() - at);
+            let repeated = bytes[at..end].repeat(rng.random_range(1..40));
+            bytes.splice(at..at, repeated);
         }
         3 => {
-            let from = random.random_range(0..=other.len());
-            let taken = other[from..from + span(random, other.len() - from)].to_vec();
-            bytes.splice(at..at, taken);
+            let from = rng.random_range(0..=other.len());
+            let fragment = other[from..from + span(rng, other.len() - from)].to_vec();
+            bytes.splice(at..at, fragment);
         }
         4 => {
-            let edge = EDGES[random.random_range(0..EDGES.len())].to_le_bytes();
-            let width = [1, 2, 4, 8][random.random_range(0..4)];
+            let edge = EDGES[rng.random_range(0..EDGES.len())].to_le_bytes();
+            let width = [1, 2, 4, 8][rng.random_range(0..4)];
             overwrite(bytes, at, &edge[..width]);
         }
         5 => {
-            let head = CBOR_HEADS[random.random_range(0..CBOR_HEADS.len())];
-            bytes.splice(at..at, std::iter::repeat_n(head, random.random_range(1..40)));
+            let head = CBOR_HEADS[rng.random_range(0..CBOR_HEADS.len())];
+            bytes.splice(at..at, std::iter::repeat_n(head, rng.random_range(1..40)));
         }
         6 => {
-            let chunk = AUTOMERGE[random.random_range(0..AUTOMERGE.len())];
+            let chunk = AUTOMERGE[rng.random_range(0..AUTOMERGE.len())];
             bytes.splice(at..at, chunk.iter().copied());
         }
         7 => {
-            let noise: Vec<u8> = (0..random.random_range(1..16)).map(|_| random.random()).collect();
+            let noise: Vec<u8> = (0..rng.random_range(1..16)).map(|_| rng.random()).collect();
             overwrite(bytes, at, &noise);
         }
         _ => {
             if let Some(byte) = bytes.get_mut(at) {
-                *byte ^= 1 << random.random_range(0..8);
+                *byte ^= 1 << rng.random_range(0..8);
             }
         }
     }
@@ -86,18 +86,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inputs_differ_stay_bounded_and_can_be_made_again() {
+    fn mutations_are_distinct_bounded_and_deterministic() {
         let corpus = vec![vec![7; 200], b"another input".to_vec()];
-        let made = |seed| {
-            let mut random = StdRng::seed_from_u64(seed);
-            (0..2_000).map(|_| mutate(&mut random, &corpus)).collect::<Vec<_>>()
+        let generate = |seed| {
+            let mut rng = StdRng::seed_from_u64(seed);
+            (0..2_000).map(|_| mutate(&mut rng, &corpus)).collect::<Vec<_>>()
         };
-        let first = made(1);
-        assert_eq!(first, made(1));
-        assert_ne!(first, made(2));
+        let first = generate(1);
+        assert_eq!(first, generate(1));
+        assert_ne!(first, generate(2));
         let distinct: std::collections::BTreeSet<_> = first.iter().collect();
-        assert!(distinct.len() > 1_500, "{} of 2000 differ", distinct.len());
+        assert!(distinct.len() > 1_500, "only {} of 2000 inputs are distinct", distinct.len());
         assert!(first.iter().all(|bytes| bytes.len() <= INPUT_BYTES_MAX));
-        assert!(mutate(&mut StdRng::seed_from_u64(3), &[]).len() <= INPUT_BYTES_MAX, "nothing is needed to begin");
+        assert!(
+            mutate(&mut StdRng::seed_from_u64(3), &[]).len() <= INPUT_BYTES_MAX,
+            "an empty corpus must be accepted"
+        );
     }
 }

@@ -37,10 +37,10 @@ pub fn crashes_dir(target: Target) -> PathBuf {
 }
 
 /// The kept inputs of a target: its corpus and what crashed it once.
-pub fn kept(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
+pub fn saved_inputs(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut inputs = Vec::new();
-    for folder in [dir("corpus", target), crashes_dir(target)] {
-        let Ok(files) = fs::read_dir(&folder) else { continue };
+    for input_dir in [dir("corpus", target), crashes_dir(target)] {
+        let Ok(files) = fs::read_dir(&input_dir) else { continue };
         for file in files {
             let path = file?.path();
             let bytes = fs::read(&path).with_context(|| path.display().to_string())?;
@@ -57,7 +57,7 @@ pub fn kept(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
 /// At the first input for which something does not hold.
 pub fn replay(target: Target) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::default();
-    for (path, bytes) in kept(target)? {
+    for (path, bytes) in saved_inputs(target)? {
         println!("{target}: {}", path.display());
         target.run(&bytes);
         outcome.inputs += 1;
@@ -70,37 +70,37 @@ pub fn replay(target: Target) -> anyhow::Result<Outcome> {
 }
 
 /// Tries inputs made of the kept ones until time is up or enough was found.
-pub fn fuzz(target: Target, during: Duration, seed: u64, found: &Path) -> anyhow::Result<Outcome> {
+pub fn fuzz(target: Target, duration: Duration, seed: u64, findings_dir: &Path) -> anyhow::Result<Outcome> {
     const FINDINGS_MAX: usize = 10;
-    let mut corpus: Vec<Vec<u8>> = kept(target)?.into_iter().map(|(_, bytes)| bytes).collect();
+    let mut corpus: Vec<Vec<u8>> = saved_inputs(target)?.into_iter().map(|(_, bytes)| bytes).collect();
     corpus.extend(target.seeds());
-    fs::create_dir_all(found).with_context(|| found.display().to_string())?;
+    fs::create_dir_all(findings_dir).with_context(|| findings_dir.display().to_string())?;
     // What is under work survives a crash that cannot be caught.
-    let at_work_path = found.join(format!("{target}-at-work"));
-    let at_work = fs::File::create(&at_work_path).with_context(|| at_work_path.display().to_string())?;
-    let mut random = StdRng::seed_from_u64(seed);
+    let current_path = findings_dir.join(format!("{target}-at-work"));
+    let current = fs::File::create(&current_path).with_context(|| current_path.display().to_string())?;
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut outcome = Outcome::default();
-    let end = Instant::now() + during;
+    let end = Instant::now() + duration;
     while Instant::now() < end && outcome.findings.len() < FINDINGS_MAX {
-        let bytes = mutate(&mut random, &corpus);
-        let bytes = target.dress(&mut random, bytes);
-        at_work.set_len(0)?;
-        at_work.write_all_at(&bytes, 0)?;
+        let bytes = mutate(&mut rng, &corpus);
+        let bytes = target.repack(&mut rng, bytes);
+        current.set_len(0)?;
+        current.write_all_at(&bytes, 0)?;
         let begin = Instant::now();
-        let held = catch_unwind(AssertUnwindSafe(|| target.run(&bytes))).is_ok();
+        let passed = catch_unwind(AssertUnwindSafe(|| target.run(&bytes))).is_ok();
         outcome.inputs += 1;
-        if !held || begin.elapsed() > INPUT_TIME_MAX {
-            outcome.findings.push(keep(found, target, &bytes)?);
+        if !passed || begin.elapsed() > INPUT_TIME_MAX {
+            outcome.findings.push(save_finding(findings_dir, target, &bytes)?);
         }
     }
-    drop(at_work);
-    fs::remove_file(&at_work_path)?;
+    drop(current);
+    fs::remove_file(&current_path)?;
     Ok(outcome)
 }
 
-fn keep(found: &Path, target: Target, bytes: &[u8]) -> anyhow::Result<PathBuf> {
+fn save_finding(findings_dir: &Path, target: Target, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     let name = hex::encode(&Sha256::digest(bytes)[..8]);
-    let path = found.join(format!("{target}-{name}"));
+    let path = findings_dir.join(format!("{target}-{name}"));
     let mut file = fs::File::create(&path).with_context(|| path.display().to_string())?;
     file.write_all(bytes)?;
     Ok(path)

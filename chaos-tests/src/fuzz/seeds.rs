@@ -1,9 +1,9 @@
 //! Good inputs to begin with: a small federation, its entries, and what its nodes say.
 
 use sha2::{Digest, Sha256};
-use vatra_bundle::{BundleId, BundleWriter, Intake, Manifest, Receipt};
+use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Change, Create, Edit, LogOpen, Naming, Op, RecordKind, Value, record_id};
+use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Value, record_id};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
@@ -30,7 +30,7 @@ pub(super) const IMPORTS: &[&[u8]] = &[
 const INCARNATION: Incarnation = Incarnation(7);
 
 pub(super) fn member() -> MemberCode {
-    "UA".parse().expect("a code")
+    "UA".parse().expect("valid member code")
 }
 
 fn root() -> Secret {
@@ -55,7 +55,7 @@ pub(super) fn certificate() -> SignedCertificate {
         not_before: WallMs(1),
         serial: 1,
     };
-    certificate.sign(&root()).expect("good names")
+    certificate.sign(&root()).expect("valid certificate names")
 }
 
 pub(super) fn charter(epochs: u64) -> Charter {
@@ -77,16 +77,16 @@ pub(super) fn charter(epochs: u64) -> Charter {
         retention: None,
     };
     let sign = |epoch: &CharterEpoch| {
-        let mut signed = SignedEpoch::draft(epoch.clone()).expect("a good epoch");
+        let mut signed = SignedEpoch::draft(epoch.clone()).expect("valid epoch");
         signed.sign(&root());
         signed
     };
-    let mut charter = Charter::found(sign(&epoch)).expect("all have signed");
+    let mut charter = Charter::from_first_epoch(sign(&epoch)).expect("all members have signed");
     for number in 2..=epochs {
         let last_valid = vec![(LogId([4; 16]), Seq(5), EntryHash([6; 32]))];
         epoch.revocations = vec![Revocation { name: String::new(), only_of: None, key: NodeKey([9; 32]), last_valid }];
         (epoch.epoch, epoch.previous) = (number, charter.hash());
-        charter.extend(sign(&epoch)).expect("it follows");
+        charter.extend(sign(&epoch)).expect("the epoch extends the charter");
     }
     charter
 }
@@ -109,7 +109,13 @@ fn create() -> Create {
         Op::Add { set: "indicators".into(), key: "ip 192.0.2.1".into(), value: Value::Text("{}".into()) },
         set("starts", Value::Int(1_800_000_000_000)),
     ];
-    Create { kind: RecordKind::Alert, writers: vec![member()], naming: Naming::Nonce([8; 16]), ops, audience: None }
+    Create {
+        kind: RecordKind::Alert,
+        writers: vec![member()],
+        id_source: IdSource::Nonce([8; 16]),
+        ops,
+        audience: None,
+    }
 }
 
 /// The record that the changes are of.
@@ -127,7 +133,7 @@ pub(super) fn changes() -> Vec<Change> {
     let contact = Create {
         kind: RecordKind::Contact,
         writers: vec![member()],
-        naming: Naming::External("urn:contact:1".into()),
+        id_source: IdSource::External("urn:contact:1".into()),
         ops: vec![text("name", "Duty officer"), text("role", "duty")],
         audience: None,
     };
@@ -211,8 +217,8 @@ pub(super) fn messages() -> Vec<Message> {
     };
     let want = Want { request: 1, log: log(), from: 0, to: 100, classes: WantClasses::Urgent, budget: 1 << 20 };
     let encoded = changes().iter().map(Change::encode).collect();
-    let entry = entry(0, encoded).expect("a small entry");
-    let run = Run::of(&[entry.entry()]).expect("one entry");
+    let entry = entry(0, encoded).expect("entry is within limits");
+    let run = Run::of(&[entry.entry()]).expect("a single entry forms a run");
     vec![
         Message::Hello(hello),
         Message::WantCharter { after: 3 },
@@ -223,7 +229,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Want(want),
         Message::Entries(EntriesFrame { request: Some(1), logs: vec![descriptor()], runs: vec![run] }),
         Message::Done { request: 1, more: true },
-        Message::Refused { reason: "LT is not a member".into() },
+        Message::Rejected { reason: "LT is not a member".into() },
     ]
 }
 
@@ -241,10 +247,11 @@ pub(super) fn bundle() -> Vec<u8> {
         logs: Vec::new(),
     };
     let secret = node();
-    let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter).expect("memory has room");
-    let entry = entry(0, changes().iter().map(Change::encode).collect()).expect("a small entry");
-    writer.add(entry.into_entry(), &descriptor()).expect("memory has room");
-    writer.finish().expect("memory has room").0
+    let mut writer =
+        BundleWriter::begin(Vec::new(), &secret, &manifest, &charter).expect("writing to memory cannot fail");
+    let entry = entry(0, changes().iter().map(Change::encode).collect()).expect("entry is within limits");
+    writer.add(entry.into_entry(), &descriptor()).expect("writing to memory cannot fail");
+    writer.finish().expect("writing to memory cannot fail").0
 }
 
 /// What a node says of it that took it in.
@@ -252,9 +259,9 @@ pub(super) fn receipt() -> Vec<u8> {
     let receipt = Receipt {
         founding: charter(1).founding_hash(),
         certificate: certificate().encode(),
-        given: WallMs(9),
+        issued: WallMs(9),
         frontier: Frontier([(log(), Head { height: 1, head: EntryHash([7; 32]) })].into()),
-        intake: Some(Intake { bundle: BundleId([1; 32]), new: 1, held: 0, refused: 0 }),
+        import: Some(ImportCounts { bundle: BundleId([1; 32]), new: 1, duplicate: 0, rejected: 0 }),
     };
     receipt.sign(&node())
 }
@@ -269,9 +276,9 @@ pub(super) const SEALING_SECRET: [u8; 32] = [5; 32];
 
 /// A sealed log of that member's.
 pub(super) fn sealed_log() -> SealedLog {
-    let audience = vec![member()].try_into().expect("one member");
+    let audience = vec![member()].try_into().expect("valid audience");
     let readers = Readers::with_keys(&audience, |_| Some(public_key(&SEALING_SECRET)));
-    SealedLog::new(LogKey::draw(&[6; 32], 0), Realm::OPS, vatra_model::LogId([7; 16]), readers)
+    SealedLog::new(LogKey::derive(&[6; 32], 0), Realm::OPS, vatra_model::LogId([7; 16]), readers)
 }
 
 /// Head and wraps of its entry 0, and a change of it.

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use vatra_bundle::{BundleReader, Part, ReadLimits, SignedReceipt};
+use vatra_bundle::{BundleItem, BundleReader, ReadLimits, SignedReceipt};
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::change::{Change, LogSealing};
@@ -19,7 +19,7 @@ use vatra_model::pack::Packer;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{Beacon, Message, SignedBeacon};
 use vatra_model::{ChangeId, Entry, EntryHeader, Hlc, Public, Realm, SectionId, codec};
-use vatra_record::{Applied, AuthoredChange, Record};
+use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
 use vatra_seal::{SealedLog, SealingKeys};
 
@@ -100,13 +100,13 @@ impl Target {
     }
 
     /// Puts a changed inside back into what holds it, now and then, so that the checks behind are reached.
-    pub(super) fn dress(self, random: &mut StdRng, bytes: Vec<u8>) -> Vec<u8> {
-        if self != Target::Frame || random.random_range(0..4) == 0 {
+    pub(super) fn repack(self, rng: &mut StdRng, bytes: Vec<u8>) -> Vec<u8> {
+        if self != Target::Frame || rng.random_range(0..4) == 0 {
             return bytes;
         }
         // Mutated packed bytes seldom unpack; pack a mutated inside instead.
         match Packer::new().unpack(&bytes, FRAME_INFLATED_BYTES_MAX) {
-            Ok(plain) => Packer::new().pack(&super::mutate::mutate(random, &[plain])),
+            Ok(plain) => Packer::new().pack(&super::mutate::mutate(rng, &[plain])),
             Err(_) => Packer::new().pack(&bytes),
         }
     }
@@ -155,13 +155,14 @@ impl FromStr for Target {
 
     fn from_str(name: &str) -> Result<Target, String> {
         let known = Target::ALL.into_iter().find(|target| target.name() == name);
-        known
-            .ok_or_else(|| format!("there is no target {name}; known are {}", Target::ALL.map(Target::name).join(", ")))
+        known.ok_or_else(|| {
+            format!("unknown target {name}; expected one of {}", Target::ALL.map(Target::name).join(", "))
+        })
     }
 }
 
 fn entry_bytes(seq: u64, changes: &[Change]) -> Vec<u8> {
-    let entry = seeds::entry(seq, changes.iter().map(Change::encode).collect()).expect("a small entry");
+    let entry = seeds::entry(seq, changes.iter().map(Change::encode).collect()).expect("entry is within limits");
     let entry = entry.entry();
     [&entry.header.encode()[..], &entry.signature, &entry.encode_changes()].concat()
 }
@@ -169,17 +170,17 @@ fn entry_bytes(seq: u64, changes: &[Change]) -> Vec<u8> {
 fn entry(bytes: &[u8]) {
     let Some((head, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else { return };
     let Ok(header) = EntryHeader::decode(head) else { return };
-    assert_eq!(header.encode(), *head, "a header has one form");
+    assert_eq!(header.encode(), *head, "header encoding is not canonical");
     let Some((signature, rest)) = rest.split_first_chunk::<64>() else { return };
     let Ok(changes) = Entry::decode_changes(rest, header.change_count) else { return };
     let entry = Entry { header, signature: *signature, changes };
-    assert_eq!(entry.encode_changes(), rest, "changes have one form");
-    let public = Public::new(&seeds::node().node_key().0).expect("a good key");
+    assert_eq!(entry.encode_changes(), rest, "change encoding is not canonical");
+    let public = Public::new(&seeds::node().node_key().0).expect("valid key");
     if let Ok(checked) = entry.check(&public) {
         assert!(checked.entry().changes.len() <= ENTRY_CHANGES_MAX);
         // Nobody but the key's holder signs: this is one of the seeds, with parts erased at most.
         let good = Target::Entry.seeds();
-        assert!(good.iter().any(|good| good[..HEADER_LEN] == *head), "a forged entry passed");
+        assert!(good.iter().any(|good| good[..HEADER_LEN] == *head), "a forged entry passed verification");
     }
     // What a member with a key may sign goes on to the record.
     for slot in checked_changes(rest, header.change_count) {
@@ -204,8 +205,8 @@ fn frame(bytes: &[u8]) {
     match message {
         Message::Entries(frame) => {
             let trust = Trust::new(seeds::charter(1));
-            let mut heard = ReceivedDescriptors::default();
-            if let Ok(received) = heard.open(&trust, frame) {
+            let mut descriptors = ReceivedDescriptors::default();
+            if let Ok(received) = descriptors.verify(&trust, frame) {
                 assert!(received.entries.len() <= FRAME_ENTRIES_MAX);
             }
         }
@@ -231,10 +232,10 @@ fn change(bytes: &[u8]) {
     assert!(ops.len() <= CHANGE_OPS_MAX);
     let newer = ops.iter().any(|op| matches!(op, vatra_model::Op::Unknown { .. }));
     if known && !newer {
-        assert_eq!(Change::decode(&change.encode()).as_ref(), Ok(&change), "what was read is written the same");
+        assert_eq!(Change::decode(&change.encode()).as_ref(), Ok(&change), "change does not survive a round trip");
     }
     let record = record_of(std::slice::from_ref(&change));
-    let loaded = Record::load(&record.save()).expect("a record is read as it was saved");
+    let loaded = Record::load(&record.save()).expect("a saved record must load");
     assert_eq!(loaded.view(), record.view());
     assert_eq!(loaded.derived_hashes(), record.derived_hashes());
 }
@@ -249,10 +250,10 @@ fn record_of(changes: &[Change]) -> Record {
         let authored = AuthoredChange { id, author, origin, hlc: Hlc(1_000 + number as u64), change };
         let verdict = record.apply(authored);
         if number == 0 {
-            assert_eq!(verdict, Applied::Applied);
+            assert_eq!(verdict, ApplyOutcome::Applied);
         }
-        if verdict == Applied::Applied {
-            assert_eq!(record.apply(authored), Applied::Duplicate, "a change counts once");
+        if verdict == ApplyOutcome::Applied {
+            assert_eq!(record.apply(authored), ApplyOutcome::Duplicate, "a repeated change must be a duplicate");
         }
     }
     let _ = (record.view(), record.history(), record.deps_for_edit(SectionId::Core));
@@ -261,7 +262,7 @@ fn record_of(changes: &[Change]) -> Record {
 
 fn charter(bytes: &[u8]) {
     if let Ok(charter) = Charter::decode(bytes) {
-        let again = Charter::decode(&charter.encode()).expect("a charter is read as it was written");
+        let again = Charter::decode(&charter.encode()).expect("an encoded charter must decode");
         assert_eq!((again.hash(), again.founding_hash()), (charter.hash(), charter.founding_hash()));
     }
     if let Ok(epoch) = SignedEpoch::decode(bytes) {
@@ -284,7 +285,7 @@ fn beacon(bytes: &[u8]) {
     let signed = SignedBeacon::sign(&beacon, &seeds::node());
     let trust = Trust::new(seeds::charter(1));
     if let Ok(Some(_)) = trust.check_beacon(signed) {
-        assert_eq!(beacon.node, seeds::node().node_key(), "a beacon speaks for its own node alone");
+        assert_eq!(beacon.node, seeds::node().node_key(), "a beacon for another node was accepted");
     }
 }
 
@@ -294,25 +295,25 @@ fn bundle(bytes: &[u8]) {
     let limits = ReadLimits { inflated_bytes_max: INFLATED_BYTES_MAX };
     if let Ok(mut reader) = BundleReader::open(bytes, Some(&ours), limits) {
         let (mut entries, mut inflated) = (0, 0);
-        let whole = loop {
-            match reader.next_part() {
-                Ok(Some(Part::Entries(chunk))) => {
+        let complete = loop {
+            match reader.next_item() {
+                Ok(Some(BundleItem::Entries(chunk))) => {
                     entries += chunk.entries.len() as u64;
                     inflated += chunk.inflated_bytes as u64;
                 }
-                Ok(Some(Part::Forks(_) | Part::Optional { .. })) => {}
+                Ok(Some(BundleItem::Forks(_) | BundleItem::Optional { .. })) => {}
                 Ok(None) => break true,
                 Err(_) => break false,
             }
         };
         assert!(inflated <= INFLATED_BYTES_MAX);
         assert!(
-            !whole || (entries == reader.entry_count() && bytes.starts_with(&seeds::bundle())),
-            "a forged bundle is whole"
+            !complete || (entries == reader.entry_count() && bytes.starts_with(&seeds::bundle())),
+            "a forged bundle was read to the end"
         );
     }
     if let Ok(signed) = SignedReceipt::open(bytes) {
-        assert_eq!(signed.receipt().sign(&seeds::node()), seeds::receipt(), "a forged receipt passed");
+        assert_eq!(signed.receipt().sign(&seeds::node()), seeds::receipt(), "a forged receipt passed verification");
     }
 }
 
@@ -330,13 +331,16 @@ fn import(bytes: &[u8]) {
         ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), relabel_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
     for format in Format::ALL {
         let imported: Vec<Imported> = vatra_formats::import(bytes, format, &defaults).collect();
-        assert!(vatra_formats::import(bytes, format, &defaults).eq(imported.iter().cloned()), "a file means one thing");
+        assert!(
+            vatra_formats::import(bytes, format, &defaults).eq(imported.iter().cloned()),
+            "import is not deterministic"
+        );
         for item in imported {
             let Ok(ImportedItem::Alert(mut draft)) = item.result else { continue };
             assert_eq!(draft.check(), Ok(()));
             // Indicators that one change cannot hold get parts of their own.
             draft.indicators.clear();
-            draft.into_create(seeds::member(), [0; 16]).expect("an imported draft fits");
+            draft.into_create(seeds::member(), [0; 16]).expect("an imported draft must fit in one change");
         }
     }
 }

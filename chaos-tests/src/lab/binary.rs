@@ -15,17 +15,17 @@ pub fn find() -> anyhow::Result<PathBuf> {
         if path.is_file() {
             return Ok(path);
         }
-        bail!("{BINARY_VARIABLE} names {}, which is no file", path.display());
+        bail!("{BINARY_VARIABLE} is set to {}, which is not a file", path.display());
     }
-    let program = env::current_exe().context("find this program")?;
-    let profile = profile_dir(&program).with_context(|| format!("no folder above {}", program.display()))?;
+    let program = env::current_exe().context("failed to locate the current executable")?;
+    let profile = profile_dir(&program).with_context(|| format!("{} has no parent directory", program.display()))?;
     let path = profile.join("vatra");
     if path.is_file() {
         return Ok(path);
     }
     let release = if profile.ends_with("release") { " --release" } else { "" };
     bail!(
-        "no vatra binary at {}: build it with `cargo build -p vatra{release}`, or name one in {BINARY_VARIABLE}",
+        "vatra binary not found at {}: build it with `cargo build -p vatra{release}`, or set {BINARY_VARIABLE}",
         path.display()
     )
 }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_and_programs_find_the_same_folder() {
+    fn tests_and_binaries_share_profile_dir() {
         for program in ["/t/debug/deps/cuts-0a1b", "/t/debug/vatra-chaos"] {
             assert_eq!(profile_dir(Path::new(program)), Some(Path::new("/t/debug")));
         }

@@ -20,13 +20,13 @@ pub struct Cli<'a> {
 
 /// What a command printed and how it ended.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct CommandOutput {
     /// The exit code; none when a signal ended it.
     pub code: Option<i32>,
     /// Standard output.
-    pub out: String,
+    pub stdout: String,
     /// Standard error.
-    pub err: String,
+    pub stderr: String,
 }
 
 impl<'a> Cli<'a> {
@@ -35,17 +35,20 @@ impl<'a> Cli<'a> {
     }
 
     /// Runs a command for this node, `--dir` added.
-    pub fn run<I: AsRef<std::ffi::OsStr>>(&self, arguments: impl IntoIterator<Item = I>) -> anyhow::Result<Outcome> {
+    pub fn run<I: AsRef<std::ffi::OsStr>>(
+        &self,
+        arguments: impl IntoIterator<Item = I>,
+    ) -> anyhow::Result<CommandOutput> {
         run(Command::new(self.binary).args(arguments).arg("--dir").arg(&self.dir))
     }
 }
 
 /// Runs a command to its end. An operator's own settings do not reach it; one that does not end is
 /// killed and is an error.
-pub(crate) fn run(command: &mut Command) -> anyhow::Result<Outcome> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
     command.env_remove("VATRA_API").env_remove("VATRA_TOKEN");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("run {command:?}"))?;
+    let mut child = command.spawn().with_context(|| format!("failed to run {command:?}"))?;
     let out = read_all(child.stdout.take().context("standard output is piped")?);
     let err = read_all(child.stderr.take().context("standard error is piped")?);
     let deadline = Instant::now() + Duration::from_secs(COMMAND_SECONDS_MAX);
@@ -56,15 +59,15 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<Outcome> {
         if Instant::now() >= deadline {
             child.kill()?;
             child.wait()?;
-            bail!("{command:?} did not end within {COMMAND_SECONDS_MAX} s");
+            bail!("{command:?} timed out after {COMMAND_SECONDS_MAX} s");
         }
         std::thread::sleep(Duration::from_millis(2));
     };
     let text = |reader: JoinHandle<Vec<u8>>| {
-        let bytes = reader.join().map_err(|_| anyhow!("a reader panicked"))?;
+        let bytes = reader.join().map_err(|_| anyhow!("output reader thread panicked"))?;
         anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
-    Ok(Outcome { code: status.code(), out: text(out)?, err: text(err)? })
+    Ok(CommandOutput { code: status.code(), stdout: text(out)?, stderr: text(err)? })
 }
 
 fn read_all(mut source: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
@@ -76,21 +79,21 @@ fn read_all(mut source: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
     })
 }
 
-impl Outcome {
+impl CommandOutput {
     /// This outcome if it ended with the code, an error with all it printed otherwise.
-    pub fn expect_code(self, code: i32) -> anyhow::Result<Outcome> {
+    pub fn expect_code(self, code: i32) -> anyhow::Result<CommandOutput> {
         anyhow::ensure!(
             self.code == Some(code),
-            "exit code {:?} instead of {code}\nstdout: {}\nstderr: {}",
+            "exit code {:?}, expected {code}\nstdout: {}\nstderr: {}",
             self.code,
-            self.out,
-            self.err
+            self.stdout,
+            self.stderr
         );
         Ok(self)
     }
 
     /// Standard output as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
-        serde_json::from_str(&self.out).with_context(|| format!("not JSON: {}", self.out))
+        serde_json::from_str(&self.stdout).with_context(|| format!("invalid JSON: {}", self.stdout))
     }
 }

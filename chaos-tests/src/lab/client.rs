@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::{Method, Request};
 
-use super::stream::{Follower, Format, Start};
+use super::stream::{Format, Start, StreamSubscriber};
 
 /// A caller gives up after this long.
 const REQUEST_SECONDS_MAX: u64 = 60;
 /// Largest answer that is read.
-const ANSWER_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Talks to one node with its token.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Client {
 
 /// An answer of whatever status.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The HTTP status.
     pub status: u16,
     /// The media type.
@@ -38,7 +38,7 @@ pub struct Answer {
     pub text: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The body as JSON; null when it is none.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or(Value::Null)
@@ -46,8 +46,8 @@ impl Answer {
 
     /// The body as JSON if the status is this one, an error with the body otherwise.
     pub fn expect_status(&self, status: u16) -> anyhow::Result<Value> {
-        ensure!(self.status == status, "HTTP {} instead of {status}: {}", self.status, self.text);
-        serde_json::from_str(&self.text).with_context(|| format!("not JSON: {:?}", self.text))
+        ensure!(self.status == status, "HTTP {}, expected {status}: {}", self.status, self.text);
+        serde_json::from_str(&self.text).with_context(|| format!("invalid JSON: {:?}", self.text))
     }
 }
 
@@ -75,11 +75,11 @@ pub struct LinkUp {
 
 impl Client {
     pub(super) fn new(address: SocketAddr, token: &str) -> Client {
-        Client::impatient(address, token, REQUEST_SECONDS_MAX)
+        Client::with_timeout(address, token, REQUEST_SECONDS_MAX)
     }
 
     /// One that gives a request up after so many seconds.
-    pub(crate) fn impatient(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
+    pub(crate) fn with_timeout(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .proxy(None)
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// One request with a body of any kind.
-    pub fn send(&self, method: Method, path: &str, content_type: &str, body: Vec<u8>) -> anyhow::Result<Answer> {
+    pub fn send(&self, method: Method, path: &str, content_type: &str, body: Vec<u8>) -> anyhow::Result<HttpResponse> {
         self.send_with(method, path, &[("content-type", content_type)], body)
     }
 
@@ -115,7 +115,7 @@ impl Client {
         path: &str,
         headers: &[(&str, &str)],
         body: Vec<u8>,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<HttpResponse> {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url()));
         if !self.token.is_empty() {
             request = request.header("authorization", format!("Bearer {}", self.token));
@@ -123,34 +123,34 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let answer =
+        let response =
             if body.is_empty() { self.agent.run(request.body(())?) } else { self.agent.run(request.body(body)?) };
-        let mut answer = answer.with_context(|| format!("{}{path}", self.url()))?;
+        let mut response = response.with_context(|| format!("{}{path}", self.url()))?;
         let header = |name: &str| {
-            answer.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+            response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
         };
         let (content_type, etag) = (header("content-type"), header("etag"));
-        Ok(Answer {
-            status: answer.status().as_u16(),
+        Ok(HttpResponse {
+            status: response.status().as_u16(),
             content_type,
             etag,
             added_last: header("x-taxii-date-added-last"),
-            text: answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string()?,
+            text: response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?,
         })
     }
 
     /// Reads a resource.
-    pub fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    pub fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
         self.send_with(Method::GET, path, &[], Vec::new())
     }
 
     /// Sends JSON.
-    pub fn json(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub fn json(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
         self.send(method, path, "application/json", serde_json::to_vec(body)?)
     }
 
     /// Posts JSON.
-    pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
         self.json(Method::POST, path, body)
     }
 
@@ -167,7 +167,7 @@ impl Client {
 
     /// How many alerts the node holds.
     pub fn alert_count(&self) -> anyhow::Result<u64> {
-        self.status()?["alerts"].as_u64().context("the status has no number of alerts")
+        self.status()?["alerts"].as_u64().context("the status has no alert count")
     }
 
     /// The links that are up.
@@ -177,21 +177,21 @@ impl Client {
 
     /// Publishes an alert; an error unless the node takes it.
     pub fn publish(&self, draft: &Value) -> anyhow::Result<Published> {
-        let answer = self.post("/api/v1/alerts", draft)?.expect_status(201)?;
-        let number = |name: &str| answer[name].as_u64().with_context(|| format!("no {name} in {answer}"));
+        let response = self.post("/api/v1/alerts", draft)?.expect_status(201)?;
+        let number = |name: &str| response[name].as_u64().with_context(|| format!("no {name} in {response}"));
         let text =
-            |name: &str| answer[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {answer}"));
+            |name: &str| response[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {response}"));
         Ok(Published { id: text("id")?, position: number("position")?, log: text("log")?, seq: number("seq")? })
     }
 
     /// Sends alerts, one JSON text a line, to the bulk route; gives the answer's lines.
     pub fn bulk(&self, lines: Vec<u8>) -> anyhow::Result<Vec<Value>> {
-        let answer = self.send(Method::POST, "/api/v1/alerts/bulk", "application/x-ndjson", lines)?;
-        ensure!(answer.status == 200, "bulk: HTTP {}: {}", answer.status, answer.text);
-        answer
+        let response = self.send(Method::POST, "/api/v1/alerts/bulk", "application/x-ndjson", lines)?;
+        ensure!(response.status == 200, "bulk: HTTP {}: {}", response.status, response.text);
+        response
             .text
             .lines()
-            .map(|line| serde_json::from_str(line).with_context(|| format!("bulk answer {line:?}")))
+            .map(|line| serde_json::from_str(line).with_context(|| format!("invalid bulk response line {line:?}")))
             .collect()
     }
 
@@ -202,49 +202,49 @@ impl Client {
 
     /// Whether the node shows an alert.
     pub fn has_alert(&self, id: &str) -> anyhow::Result<bool> {
-        let answer = self.get(&format!("/api/v1/alerts/{id}"))?;
-        match answer.status {
+        let response = self.get(&format!("/api/v1/alerts/{id}"))?;
+        match response.status {
             200 => Ok(true),
             404 => Ok(false),
-            status => anyhow::bail!("HTTP {status}: {}", answer.text),
+            status => anyhow::bail!("HTTP {status}: {}", response.text),
         }
     }
 
     /// Changes fields of an alert.
     pub fn update(&self, id: &str, patch: &Value) -> anyhow::Result<Value> {
-        let answer = self.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), patch)?;
-        answer.expect_status(200)
+        let response = self.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), patch)?;
+        response.expect_status(200)
     }
 
     /// Gives this member's answer to an alert.
     pub fn respond(&self, id: &str, response: &Value) -> anyhow::Result<Value> {
-        let answer = self.json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), response)?;
-        answer.expect_status(200)
+        let reply = self.json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), response)?;
+        reply.expect_status(200)
     }
 
     /// Cuts this node off from members (`"all"` or a list of codes) for some seconds.
     pub fn cut(&self, members: Value, seconds: u64, reason: &str) -> anyhow::Result<()> {
         let body = json!({"members": members, "seconds": seconds, "reason": reason});
-        let answer = self.post("/api/v1/links/cut", &body)?;
-        ensure!((200..300).contains(&answer.status), "cut: HTTP {}: {}", answer.status, answer.text);
+        let response = self.post("/api/v1/links/cut", &body)?;
+        ensure!((200..300).contains(&response.status), "cut: HTTP {}: {}", response.status, response.text);
         Ok(())
     }
 
     /// Ends every cut made at this node.
     pub fn heal(&self) -> anyhow::Result<()> {
-        let answer = self.send_with(Method::POST, "/api/v1/links/heal", &[], Vec::new())?;
-        ensure!((200..300).contains(&answer.status), "heal: HTTP {}: {}", answer.status, answer.text);
+        let response = self.send_with(Method::POST, "/api/v1/links/heal", &[], Vec::new())?;
+        ensure!((200..300).contains(&response.status), "heal: HTTP {}: {}", response.status, response.text);
         Ok(())
     }
 
     /// Follows the node's stream of events.
-    pub fn follow(&self, start: Start) -> anyhow::Result<Follower> {
-        Follower::open(self.address, &self.token, Format::Sse, &start)
+    pub fn follow(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
+        StreamSubscriber::open(self.address, &self.token, Format::Sse, &start)
     }
 
     /// Follows it as lines of JSON.
-    pub fn follow_lines(&self, start: Start) -> anyhow::Result<Follower> {
-        Follower::open(self.address, &self.token, Format::Ndjson, &start)
+    pub fn follow_lines(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
+        StreamSubscriber::open(self.address, &self.token, Format::Ndjson, &start)
     }
 }
 

@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// Changes where its configuration says that a peer listens; it takes effect at its next start.
-    pub fn set_address_of_peer(&self, before: SocketAddr, now: SocketAddr) -> anyhow::Result<()> {
+    pub fn replace_peer_address(&self, before: SocketAddr, now: SocketAddr) -> anyhow::Result<()> {
         let path = self.dir.join("node.toml");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let (old, new) = (format!("address = \"{before}\""), format!("address = \"{now}\""));
@@ -115,7 +115,7 @@ impl Node {
 
     /// Processor time and memory since its start.
     pub fn usage(&self) -> anyhow::Result<Usage> {
-        usage::of_process(self.pid().with_context(|| format!("{} does not run", self.name))?)
+        usage::of_process(self.pid().with_context(|| format!("{} is not running", self.name))?)
     }
 
     /// Bytes that its store takes on the disk.
@@ -142,13 +142,13 @@ impl Node {
     }
 
     pub(super) fn start(&mut self, binary: &Path) -> anyhow::Result<()> {
-        self.start_by(Command::new(binary))
+        self.start_with(Command::new(binary))
     }
 
     /// Starts it by a command that ends with the binary.
-    pub(crate) fn start_by(&mut self, mut command: Command) -> anyhow::Result<()> {
+    pub(crate) fn start_with(&mut self, mut command: Command) -> anyhow::Result<()> {
         if self.is_running() {
-            bail!("{} runs already", self.name);
+            bail!("{} is already running", self.name);
         }
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| self.log.display().to_string())?;
@@ -160,7 +160,7 @@ impl Node {
         if self.detached {
             command.process_group(0);
         }
-        self.process = Some(command.spawn().with_context(|| format!("start {command:?}"))?);
+        self.process = Some(command.spawn().with_context(|| format!("failed to start {command:?}"))?);
         Ok(())
     }
 
@@ -218,13 +218,13 @@ impl Node {
     }
 
     /// Tells the process by SIGHUP to read its configuration again.
-    pub fn hang_up(&self) -> anyhow::Result<()> {
+    pub fn reload(&self) -> anyhow::Result<()> {
         self.signal(Signal::HUP)
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let process = self.process.as_ref().with_context(|| format!("{} does not run", self.name))?;
-        kill_process(Pid::from_child(process), signal).with_context(|| format!("signal {}", self.name))
+        let process = self.process.as_ref().with_context(|| format!("{} is not running", self.name))?;
+        kill_process(Pid::from_child(process), signal).with_context(|| format!("failed to signal {}", self.name))
     }
 
     /// Gives the process up: it lives on without us.

@@ -24,7 +24,7 @@ impl PortBlock {
     /// Finds a block whose first ports are free for this many nodes.
     pub fn claim(nodes: usize) -> anyhow::Result<PortBlock> {
         if nodes == 0 || nodes > NODES_MAX {
-            bail!("a lab has 1 to {NODES_MAX} nodes, not {nodes}");
+            bail!("a lab must have 1 to {NODES_MAX} nodes, got {nodes}");
         }
         let start = rand::random_range(0..BLOCKS);
         for step in 0..BLOCKS {
@@ -35,7 +35,7 @@ impl PortBlock {
                 return Ok(PortBlock { base, _guard: guard });
             }
         }
-        bail!("no block of {} free ports from {FIRST_PORT} on", nodes * 2)
+        bail!("no block of {} free ports found, starting at port {FIRST_PORT}", nodes * 2)
     }
 
     /// The first port, as `vatra lab new --base-port` takes it.
@@ -54,7 +54,7 @@ impl PortBlock {
     }
 
     fn address(&self, offset: usize) -> SocketAddr {
-        let offset = u16::try_from(offset).expect("a block has fewer ports than a u16 counts");
+        let offset = u16::try_from(offset).expect("a port offset fits in u16");
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.base + offset))
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_labs_never_share_a_port() {
+    fn port_blocks_do_not_overlap() {
         let first = PortBlock::claim(NODES_MAX).unwrap();
         let second = PortBlock::claim(3).unwrap();
         assert_ne!(first.base(), second.base());
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lab_has_nodes_but_not_too_many() {
+    fn claim_rejects_invalid_node_count() {
         assert!(PortBlock::claim(0).is_err());
         assert!(PortBlock::claim(NODES_MAX + 1).is_err());
     }

@@ -18,27 +18,27 @@ pub struct Receiver {
 
 struct State {
     status_of: fn(&str) -> u16,
-    taken: Vec<String>,
+    accepted: Vec<String>,
 }
 
 impl Receiver {
     /// One that takes everything.
     pub fn start() -> anyhow::Result<Receiver> {
-        Receiver::on(Ipv4Addr::LOCALHOST)
+        Receiver::bind(Ipv4Addr::LOCALHOST)
     }
 
     /// The same at an address of this machine.
-    pub fn on(address: Ipv4Addr) -> anyhow::Result<Receiver> {
+    pub fn bind(address: Ipv4Addr) -> anyhow::Result<Receiver> {
         let listener = TcpListener::bind((address, 0))?;
         let receiver = Receiver {
             address: listener.local_addr()?,
-            state: Arc::new(Mutex::new(State { status_of: |_| 200, taken: Vec::new() })),
+            state: Arc::new(Mutex::new(State { status_of: |_| 200, accepted: Vec::new() })),
         };
         let listening = receiver.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let receiver = listening.clone();
-                std::thread::spawn(move || receiver.converse(&stream));
+                std::thread::spawn(move || receiver.serve_connection(&stream));
             }
         });
         Ok(receiver)
@@ -48,7 +48,7 @@ impl Receiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn converse(&self, mut stream: &TcpStream) -> Option<()> {
+    fn serve_connection(&self, mut stream: &TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);
         loop {
             let head =
@@ -57,7 +57,7 @@ impl Receiver {
             reader.read_exact(&mut body).ok()?;
             let (body, status_of) = (String::from_utf8(body).ok()?, self.state().status_of);
             let status = Some(status_of(&body)).filter(|status| *status > 0)?;
-            self.state().taken.extend((status == 200).then_some(body));
+            self.state().accepted.extend((status == 200).then_some(body));
             stream.write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes()).ok()?;
         }
     }
@@ -80,29 +80,29 @@ impl Receiver {
     }
 
     /// Answers each body with this status from now on; with 0 it hangs up.
-    pub fn answer(&self, status_of: fn(&str) -> u16) {
+    pub fn respond_with(&self, status_of: fn(&str) -> u16) {
         self.state().status_of = status_of;
     }
 
     /// How many events it has taken.
     pub fn count(&self) -> usize {
-        self.state().taken.len()
+        self.state().accepted.len()
     }
 
     /// These events.
     pub fn events(&self) -> Vec<Value> {
-        self.state().taken.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
+        self.state().accepted.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
     }
 
     /// Those since the last call; they are not kept.
     #[must_use]
     pub fn take_events(&self) -> Vec<Value> {
-        self.state().taken.drain(..).map(|body| serde_json::from_str(&body).unwrap_or_default()).collect()
+        self.state().accepted.drain(..).map(|body| serde_json::from_str(&body).unwrap_or_default()).collect()
     }
 
     /// Whether it has taken an event of each of these records.
     pub fn has(&self, ids: &[String]) -> bool {
         let state = self.state();
-        ids.iter().all(|id| state.taken.iter().any(|body| body.contains(id)))
+        ids.iter().all(|id| state.accepted.iter().any(|body| body.contains(id)))
     }
 }

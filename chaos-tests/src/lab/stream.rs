@@ -19,7 +19,7 @@ const EVENTS_MAX: usize = 1_000_000;
 /// Longest line of a stream.
 const LINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A node that does not accept us by then is not there.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a stream begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,24 +66,24 @@ impl Event {
 }
 
 #[derive(Default)]
-struct Heard {
+struct StreamState {
     events: Vec<Event>,
     ended: Option<String>,
     pause: Duration,
 }
 
-type Incoming = Arc<(Mutex<Heard>, Condvar)>;
+type Incoming = Arc<(Mutex<StreamState>, Condvar)>;
 
 /// A subscriber; ends with its value.
-pub struct Follower {
+pub struct StreamSubscriber {
     socket: TcpStream,
-    heard: Incoming,
+    state: Incoming,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Follower {
+impl StreamSubscriber {
     /// Subscribes and waits for the answer's head.
-    pub fn open(address: SocketAddr, token: &str, format: Format, start: &Start) -> anyhow::Result<Follower> {
+    pub fn open(address: SocketAddr, token: &str, format: Format, start: &Start) -> anyhow::Result<StreamSubscriber> {
         let (path, media) = match format {
             Format::Sse => ("/api/v1/stream", "text/event-stream"),
             Format::Ndjson => ("/api/v1/stream.ndjson", "application/x-ndjson"),
@@ -95,7 +95,7 @@ impl Follower {
             (Start::After(cursor), Format::Sse) => (String::new(), format!("Last-Event-ID: {cursor}\r\n")),
             (Start::After(cursor), Format::Ndjson) => (format!("?cursor={cursor}"), String::new()),
         };
-        let mut socket = TcpStream::connect_timeout(&address, CONNECT).with_context(|| address.to_string())?;
+        let mut socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).with_context(|| address.to_string())?;
         socket.set_nodelay(true)?;
         write!(
             socket,
@@ -104,8 +104,8 @@ impl Follower {
         )?;
         let mut reader = BufReader::with_capacity(256 * 1024, socket.try_clone()?);
         let chunked = read_head(&mut reader)?;
-        let heard: Incoming = Arc::default();
-        let shared = Arc::clone(&heard);
+        let state: Incoming = Arc::default();
+        let shared = Arc::clone(&state);
         let thread = std::thread::Builder::new().name(format!("follow {address}")).spawn(move || {
             let ended = match chunked {
                 true => {
@@ -121,68 +121,79 @@ impl Follower {
             lock(&shared.0).ended = Some(reason);
             shared.1.notify_all();
         })?;
-        Ok(Follower { socket, heard, thread: Some(thread) })
+        Ok(StreamSubscriber { socket, state, thread: Some(thread) })
     }
 
     /// Reads nothing from the socket for so long after each event.
     pub fn pause_after_each(&self, pause: Duration) {
-        lock(&self.heard.0).pause = pause;
-        self.heard.1.notify_all();
+        lock(&self.state.0).pause = pause;
+        self.state.1.notify_all();
     }
 
     /// All events so far.
     pub fn events(&self) -> Vec<Event> {
-        lock(&self.heard.0).events.clone()
+        lock(&self.state.0).events.clone()
     }
 
     /// The events that came after the first `count` ones.
     pub fn events_after(&self, count: usize) -> Vec<Event> {
-        lock(&self.heard.0).events.get(count..).unwrap_or_default().to_vec()
+        lock(&self.state.0).events.get(count..).unwrap_or_default().to_vec()
     }
 
     /// The events that came since the last call; they are not kept.
     #[must_use]
     pub fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut lock(&self.heard.0).events)
+        std::mem::take(&mut lock(&self.state.0).events)
     }
 
     /// How many events came so far.
     pub fn count(&self) -> usize {
-        lock(&self.heard.0).events.len()
+        lock(&self.state.0).events.len()
     }
 
     /// Why the stream ended, if it did.
     pub fn ended(&self) -> Option<String> {
-        lock(&self.heard.0).ended.clone()
+        lock(&self.state.0).ended.clone()
     }
 
     /// The newest cursor; none before the first event that carries one.
     pub fn cursor(&self) -> Option<String> {
-        let heard = lock(&self.heard.0);
-        heard.events.iter().rev().find(|event| !event.cursor.is_empty()).map(|event| event.cursor.clone())
+        let state = lock(&self.state.0);
+        state.events.iter().rev().find(|event| !event.cursor.is_empty()).map(|event| event.cursor.clone())
     }
 
     /// Waits until the events satisfy a condition, without polling.
-    pub fn wait(&self, seconds_max: u64, what: &str, condition: impl Fn(&[Event]) -> bool) -> anyhow::Result<()> {
+    pub fn wait(
+        &self,
+        seconds_max: u64,
+        description: &str,
+        condition: impl Fn(&[Event]) -> bool,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(seconds_max);
-        let mut heard = lock(&self.heard.0);
+        let mut state = lock(&self.state.0);
         loop {
-            if condition(&heard.events) {
+            if condition(&state.events) {
                 return Ok(());
             }
-            if let Some(reason) = &heard.ended {
-                bail!("the stream ended before {what}: {reason}; {} events came", heard.events.len());
+            if let Some(reason) = &state.ended {
+                bail!(
+                    "the stream ended while waiting for {description}: {reason}; received {} events",
+                    state.events.len()
+                );
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                bail!("no {what} on the stream after {seconds_max} s; {} events came", heard.events.len());
+                bail!(
+                    "timed out after {seconds_max} s waiting for {description} on the stream; received {} events",
+                    state.events.len()
+                );
             }
-            heard = self.heard.1.wait_timeout(heard, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.state.1.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 }
 
-impl Drop for Follower {
+impl Drop for StreamSubscriber {
     fn drop(&mut self) {
         self.pause_after_each(Duration::ZERO);
         // The thread reads until the socket ends; an error means that it has ended already.
@@ -195,7 +206,7 @@ impl Drop for Follower {
 
 /// Reads status line and headers; says whether the body comes in chunks.
 fn read_head(reader: &mut impl BufRead) -> anyhow::Result<bool> {
-    let status = next_line(reader)?.context("the node closed before it answered")?;
+    let status = next_line(reader)?.context("the node closed the connection before responding")?;
     let code = status.split_ascii_whitespace().nth(1).unwrap_or_default().to_owned();
     let mut chunked = false;
     while let Some(line) = next_line(reader)? {
@@ -219,7 +230,7 @@ fn next_line(reader: &mut impl BufRead) -> anyhow::Result<Option<String>> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    ensure!(bytes.ends_with(b"\n"), "a line is cut off or longer than {LINE_BYTES_MAX} bytes");
+    ensure!(bytes.ends_with(b"\n"), "a line is truncated or longer than {LINE_BYTES_MAX} bytes");
     bytes.truncate(bytes.trim_ascii_end().len());
     Ok(Some(String::from_utf8(bytes)?))
 }
@@ -231,7 +242,7 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
         match format {
             Format::Ndjson => {
                 if !line.is_empty() {
-                    take_event(&line, String::new(), shared)?;
+                    push_event(&line, String::new(), shared)?;
                 }
             }
             // Fields up to an empty line (WHATWG HTML, section 9.2).
@@ -244,7 +255,7 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
                     }
                     data.push_str(value.strip_prefix(' ').unwrap_or(value));
                 } else if line.is_empty() && !data.is_empty() {
-                    take_event(&data, cursor.clone(), shared)?;
+                    push_event(&data, cursor.clone(), shared)?;
                     data.clear();
                 }
             }
@@ -253,17 +264,17 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
     Ok(())
 }
 
-fn take_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<()> {
+fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<()> {
     let at = Instant::now();
-    let body: Value = serde_json::from_str(data).with_context(|| format!("event data {data:?}"))?;
+    let body: Value = serde_json::from_str(data).with_context(|| format!("invalid event data {data:?}"))?;
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
     let event = Event { at, cursor, kind: text("type"), subject: text("subject"), body };
-    let mut heard = lock(&shared.0);
-    ensure!(heard.events.len() < EVENTS_MAX, "more than {EVENTS_MAX} events");
-    heard.events.push(event);
+    let mut state = lock(&shared.0);
+    ensure!(state.events.len() < EVENTS_MAX, "more than {EVENTS_MAX} events");
+    state.events.push(event);
     shared.1.notify_all();
-    let pause = heard.pause;
-    drop(shared.1.wait_timeout_while(heard, pause, |heard| !pause.is_zero() && heard.pause == pause));
+    let pause = state.pause;
+    drop(shared.1.wait_timeout_while(state, pause, |state| !pause.is_zero() && state.pause == pause));
     Ok(())
 }
 
@@ -276,20 +287,21 @@ struct Chunks<R> {
 impl<R: BufRead> Read for Chunks<R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         if self.left == 0 {
-            let invalid = |what: String| std::io::Error::new(std::io::ErrorKind::InvalidData, what);
+            let invalid = |message: String| std::io::Error::new(std::io::ErrorKind::InvalidData, message);
             let mut line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
             if line.as_deref() == Some("") {
                 // The end of the chunk before.
                 line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
             }
             let Some(line) = line else { return Ok(0) };
-            self.left = usize::from_str_radix(&line, 16).map_err(|_| invalid(format!("chunk size {line:?}")))?;
+            self.left =
+                usize::from_str_radix(&line, 16).map_err(|_| invalid(format!("invalid chunk size {line:?}")))?;
             if self.left == 0 {
                 return Ok(0);
             }
         }
-        let room = buffer.len().min(self.left);
-        let length = self.inner.read(&mut buffer[..room])?;
+        let limit = buffer.len().min(self.left);
+        let length = self.inner.read(&mut buffer[..limit])?;
         self.left -= length;
         Ok(length)
     }
@@ -299,7 +311,7 @@ impl<R: BufRead> Read for Chunks<R> {
 mod tests {
     use super::*;
 
-    fn heard(text: &str, chunk: Option<usize>) -> Vec<Event> {
+    fn parse_events(text: &str, chunk: Option<usize>) -> Vec<Event> {
         let shared: Incoming = Arc::default();
         match chunk {
             None => read_events(text.as_bytes(), Format::Sse, &shared).unwrap(),
@@ -318,10 +330,10 @@ mod tests {
     }
 
     #[test]
-    fn events_are_read_whole_and_in_chunks_of_any_size() {
+    fn sse_parsing_is_independent_of_chunk_size() {
         let text = ": heartbeat\n\nevent: vatra.alert.created\nid: s.1\ndata: {\"type\":\"vatra.alert.created\",\ndata: \"subject\":\"ab\"}\n\nid: s.2\n\ndata:{\"type\":\"x\"}\n\n";
         for chunk in [None, Some(1), Some(7), Some(4096)] {
-            let events = heard(text, chunk);
+            let events = parse_events(text, chunk);
             assert_eq!(events.len(), 2, "chunks of {chunk:?}");
             assert_eq!((events[0].cursor.as_str(), events[0].subject.as_str()), ("s.1", "ab"));
             assert!(events[0].is_new_alert());
@@ -330,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_an_error_with_its_body() {
+    fn error_status_is_reported_with_body() {
         let mut reader = BufReader::new(&b"HTTP/1.1 401 Unauthorized\r\nx: y\r\n\r\nno token"[..]);
         let error = read_head(&mut reader).unwrap_err().to_string();
         assert!(error.contains("401") && error.contains("no token"), "{error}");

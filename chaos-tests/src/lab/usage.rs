@@ -25,12 +25,12 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
         fs::read_to_string(&path).with_context(|| path.clone())
     };
     let ticks_per_second = rustix::param::clock_ticks_per_second();
-    let ticks = cpu_ticks(&read("stat")?).context("fields 14 and 15 of /proc/PID/stat")?;
+    let ticks = cpu_ticks(&read("stat")?).context("failed to parse fields 14 and 15 of /proc/PID/stat")?;
     let status = read("status")?;
     Ok(Usage {
         cpu: Duration::from_millis(ticks * 1_000 / ticks_per_second.max(1)),
-        rss_peak_bytes: kilobytes(&status, "VmHWM:").context("VmHWM in /proc/PID/status")? * 1024,
-        rss_bytes: kilobytes(&status, "VmRSS:").context("VmRSS in /proc/PID/status")? * 1024,
+        rss_peak_bytes: kilobytes(&status, "VmHWM:").context("VmHWM is missing from /proc/PID/status")? * 1024,
+        rss_bytes: kilobytes(&status, "VmRSS:").context("VmRSS is missing from /proc/PID/status")? * 1024,
     })
 }
 
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_texts_are_read() {
+    fn proc_files_are_parsed() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9";
         assert_eq!(cpu_ticks(stat), Some(200));
         let status = "Name:\tvatra\nVmHWM:\t   2048 kB\nVmRSS:\t   1024 kB\n";
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_costs_something() {
+    fn own_process_has_resident_memory() {
         let usage = of_process(std::process::id()).unwrap();
         assert!(usage.rss_peak_bytes >= usage.rss_bytes && usage.rss_bytes > 100_000);
     }

@@ -15,16 +15,16 @@ use super::lock;
 use crate::scenario::format::line::{LineChange, Rate};
 use crate::scenario::format::quantity::Share;
 use crate::scenario::network::{Direction, Network};
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 /// How often a waiting thread looks whether the network is still there.
-const LOOK: Duration = Duration::from_millis(200);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Bytes of the headers of IPv4 and UDP, which take time on a line too.
 const HEADER_BYTES: u64 = 28;
 /// Bytes that wait before a line with a rate, unless its `queue` says otherwise.
 const QUEUE_BYTES: u64 = 128 * 1024;
 /// Datagrams under way on all lines; more count as dropped by a queue.
-const FLYING_MAX: usize = 200_000;
+const IN_FLIGHT_MAX: usize = 200_000;
 
 /// The lines between some nodes; they end with this value.
 pub struct Wan(Arc<Shared>);
@@ -34,21 +34,21 @@ struct Shared {
     ends: Vec<(UdpSocket, SocketAddr)>,
     began: Instant,
     state: Mutex<State>,
-    sooner: Condvar,
+    earlier_arrival: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    lines: BTreeMap<Direction, Line>,
+    paths: BTreeMap<Direction, PathState>,
     /// By microsecond of arrival, then in the order in which they were sent.
-    flying: BTreeMap<(u64, u64), (Direction, Vec<u8>)>,
+    in_flight: BTreeMap<(u64, u64), (Direction, Vec<u8>)>,
     sent: u64,
 }
 
 /// One direction. Times are microseconds.
-struct Line {
+struct PathState {
     shape: LineChange,
-    chance: Chance,
+    rng: SimRng,
     is_cut: bool,
     is_in_burst: bool,
     free_at: u64,
@@ -56,24 +56,24 @@ struct Line {
     counts: BTreeMap<&'static str, u64>,
 }
 
-impl Line {
-    fn new(chance: Chance) -> Line {
+impl PathState {
+    fn new(rng: SimRng) -> PathState {
         let (shape, counts) = Default::default();
-        Line { shape, chance, is_cut: false, is_in_burst: false, free_at: 0, last_arrival: 0, counts }
+        PathState { shape, rng, is_cut: false, is_in_burst: false, free_at: 0, last_arrival: 0, counts }
     }
 
-    fn count(&mut self, name: &'static str, is_so: bool) -> bool {
-        *self.counts.entry(name).or_default() += u64::from(is_so);
-        is_so
+    fn count(&mut self, name: &'static str, occurred: bool) -> bool {
+        *self.counts.entry(name).or_default() += u64::from(occurred);
+        occurred
     }
 
     fn hits(&mut self, name: &'static str, share: Option<Share>) -> bool {
-        let is_hit = share.is_some_and(|share| self.chance.hits(share));
+        let is_hit = share.is_some_and(|share| self.rng.hits(share));
         self.count(name, is_hit)
     }
 
     /// When a datagram arrives: never, once or twice.
-    fn carry(&mut self, now: u64, bytes: &mut [u8]) -> Vec<u64> {
+    fn transmit(&mut self, now: u64, bytes: &mut [u8]) -> Vec<u64> {
         let (shape, size) = (self.shape, bytes.len() as u64);
         if self.count("dropped_by_cut", self.is_cut)
             || self.count("black_holes", shape.mtu.is_some_and(|mtu| size > mtu.0))
@@ -82,16 +82,16 @@ impl Line {
         }
         self.free_at = self.free_at.max(now);
         if let Some(Rate::Limited(rate)) = shape.rate {
-            let takes = |bytes: u64| bytes * 8_000_000 / rate.0;
-            let is_full = self.free_at - now > takes(shape.queue.map_or(QUEUE_BYTES, |queue| queue.0));
+            let transmit_time = |bytes: u64| bytes * 8_000_000 / rate.0;
+            let is_full = self.free_at - now > transmit_time(shape.queue.map_or(QUEUE_BYTES, |queue| queue.0));
             if self.count("dropped_by_queue", is_full) {
                 return Vec::new();
             }
-            self.free_at += takes(size + HEADER_BYTES);
+            self.free_at += transmit_time(size + HEADER_BYTES);
         }
         // A line is good or bad for a while (Gilbert and Elliott).
-        let turns = if self.is_in_burst { shape.burst_end.or(Some(LineChange::BURST_END)) } else { shape.burst };
-        self.is_in_burst ^= turns.is_some_and(|share| self.chance.hits(share));
+        let transition = if self.is_in_burst { shape.burst_end.or(Some(LineChange::BURST_END)) } else { shape.burst };
+        self.is_in_burst ^= transition.is_some_and(|share| self.rng.hits(share));
         if self.hits("lost_packets", shape.loss)
             || self.hits("burst_losses", self.is_in_burst.then_some(LineChange::BURST_LOSS))
         {
@@ -99,11 +99,11 @@ impl Line {
         }
         // The kernel gives it a good checksum, so that QUIC has to find the damage.
         if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
-            bytes[self.chance.below(size) as usize] ^= 1 << self.chance.below(8);
+            bytes[self.rng.below(size) as usize] ^= 1 << self.rng.below(8);
         }
         let (delay, jitter) = (shape.delay.unwrap_or_default().0, shape.jitter.unwrap_or_default().0);
-        self.last_arrival = self.last_arrival.max(self.free_at + delay + self.chance.below(jitter + 1));
-        let late = if self.hits("reordered", shape.reorder) { 1_000 + self.chance.below(delay + 1) } else { 0 };
+        self.last_arrival = self.last_arrival.max(self.free_at + delay + self.rng.below(jitter + 1));
+        let late = if self.hits("reordered", shape.reorder) { 1_000 + self.rng.below(delay + 1) } else { 0 };
         vec![self.last_arrival + late; 1 + usize::from(self.hits("duplicates", shape.duplicate))]
     }
 }
@@ -114,14 +114,14 @@ impl Wan {
     pub fn start(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
         let mut ends = Vec::new();
         for (public, own) in nodes {
-            let socket = UdpSocket::bind(public).with_context(|| format!("listen on {public}"))?;
-            socket.set_read_timeout(Some(LOOK))?;
+            let socket = UdpSocket::bind(public).with_context(|| format!("failed to bind {public}"))?;
+            socket.set_read_timeout(Some(SHUTDOWN_POLL_INTERVAL))?;
             ends.push((socket, *own));
         }
         let lines =
-            directions.iter().map(|way| (*way, Line::new(Chance::new(seed, &format!("line {way:?}"))))).collect();
-        let state = Mutex::new(State { lines, ..State::default() });
-        let shared = Arc::new(Shared { ends, began: Instant::now(), state, sooner: Condvar::new() });
+            directions.iter().map(|way| (*way, PathState::new(SimRng::new(seed, &format!("line {way:?}"))))).collect();
+        let state = Mutex::new(State { paths: lines, ..State::default() });
+        let shared = Arc::new(Shared { ends, began: Instant::now(), state, earlier_arrival: Condvar::new() });
         for to in 0..nodes.len() {
             let mut buffer = vec![0; 65_536];
             repeat(Arc::downgrade(&shared), move |shared| shared.receive(to, &mut buffer));
@@ -137,14 +137,14 @@ impl Wan {
 
     /// Cuts all lines, or heals them.
     pub fn cut_all(&self, is_cut: bool) {
-        lock(&self.0.state).lines.values_mut().for_each(|line| line.is_cut = is_cut);
+        lock(&self.0.state).paths.values_mut().for_each(|line| line.is_cut = is_cut);
     }
 
     /// What all lines did so far, by the names of the counters of scenarios.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
-        for (name, count) in lock(&self.0.state).lines.values().flat_map(|line| &line.counts) {
+        for (name, count) in lock(&self.0.state).paths.values().flat_map(|line| &line.counts) {
             *sums.entry(*name).or_default() += count;
         }
         sums
@@ -153,28 +153,28 @@ impl Wan {
 
 impl Network for Wan {
     fn directions(&self) -> Vec<Direction> {
-        lock(&self.0.state).lines.keys().copied().collect()
+        lock(&self.0.state).paths.keys().copied().collect()
     }
 
     fn set_cut(&mut self, direction: Direction, is_cut: bool) {
-        lock(&self.0.state).lines.entry(direction).and_modify(|line| line.is_cut = is_cut);
+        lock(&self.0.state).paths.entry(direction).and_modify(|line| line.is_cut = is_cut);
     }
 
-    fn set_line(&mut self, direction: Direction, shape: LineChange) {
-        lock(&self.0.state).lines.entry(direction).and_modify(|line| line.shape = shape);
+    fn set_conditions(&mut self, direction: Direction, shape: LineChange) {
+        lock(&self.0.state).paths.entry(direction).and_modify(|line| line.shape = shape);
     }
 }
 
 impl Drop for Wan {
     fn drop(&mut self) {
-        lock(&self.0.state).lines.clear();
+        lock(&self.0.state).paths.clear();
     }
 }
 
 /// Does something on a thread of its own for as long as there are lines.
 fn repeat(shared: Weak<Shared>, mut work: impl FnMut(&Shared) + Send + 'static) {
     std::thread::spawn(move || {
-        while let Some(shared) = shared.upgrade().filter(|shared| !lock(&shared.state).lines.is_empty()) {
+        while let Some(shared) = shared.upgrade().filter(|shared| !lock(&shared.state).paths.is_empty()) {
             work(&shared);
         }
     });
@@ -188,14 +188,14 @@ impl Shared {
     fn receive(&self, to: usize, buffer: &mut [u8]) {
         let Ok((length, source)) = self.ends[to].0.recv_from(buffer) else { return };
         let Some(from) = self.ends.iter().position(|(_, own)| *own == source) else { return };
-        let State { lines, flying, sent } = &mut *lock(&self.state);
+        let State { paths: lines, in_flight: flying, sent } = &mut *lock(&self.state);
         let Some(line) = lines.get_mut(&(from, to)) else { return };
-        if line.count("dropped_by_queue", flying.len() >= FLYING_MAX) {
+        if line.count("dropped_by_queue", flying.len() >= IN_FLIGHT_MAX) {
             return;
         }
-        for arrival in line.carry(self.now(), &mut buffer[..length]) {
+        for arrival in line.transmit(self.now(), &mut buffer[..length]) {
             if flying.first_key_value().is_none_or(|((next, _), _)| arrival < *next) {
-                self.sooner.notify_one();
+                self.earlier_arrival.notify_one();
             }
             *sent += 1;
             flying.insert((arrival, *sent), ((from, to), buffer[..length].to_vec()));
@@ -204,12 +204,13 @@ impl Shared {
 
     fn deliver(&self) {
         let mut state = lock(&self.state);
-        let next = state.flying.first_key_value().map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
+        let next = state.in_flight.first_key_value().map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
         if next != Some(0) {
-            let waited = self.sooner.wait_timeout(state, next.map_or(LOOK, Duration::from_micros));
+            let waited =
+                self.earlier_arrival.wait_timeout(state, next.map_or(SHUTDOWN_POLL_INTERVAL, Duration::from_micros));
             return drop(waited.unwrap_or_else(PoisonError::into_inner));
         }
-        let Some((_, ((from, to), bytes))) = state.flying.pop_first() else { return };
+        let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else { return };
         drop(state);
         // A node that does not listen is like one that is away.
         let _ = self.ends[from].0.send_to(&bytes, self.ends[to].1);
@@ -223,19 +224,21 @@ mod tests {
     /// Sends 10,000 datagrams of 1,000 bytes with their headers, one each millisecond; gives their arrivals, and how many were
     /// changed.
     fn send(keys: &str) -> (Vec<u64>, usize) {
-        let mut line =
-            Line { shape: toml::from_str(keys).expect("keys of a line"), ..Line::new(Chance::new(1, "test")) };
+        let mut line = PathState {
+            shape: toml::from_str(keys).expect("valid path settings"),
+            ..PathState::new(SimRng::new(1, "test"))
+        };
         let (mut arrivals, mut changed) = (Vec::new(), 0);
         for number in 0..10_000 {
             let mut bytes = [0; 972];
-            arrivals.extend(line.carry(number * 1_000, &mut bytes));
+            arrivals.extend(line.transmit(number * 1_000, &mut bytes));
             changed += usize::from(bytes != [0; 972]);
         }
         (arrivals, changed)
     }
 
     #[test]
-    fn a_line_does_as_much_as_it_is_told() {
+    fn impairments_match_configured_rates() {
         let arriving = [
             ("", 10_000),
             ("loss = '10%'", 9_000),

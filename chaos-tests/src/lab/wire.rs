@@ -9,16 +9,16 @@ use super::{Client, Lab};
 
 /// Bytes that a node's links have sent since it started, as the node counts them itself: frames as they
 /// enter QUIC.
-pub fn own_bytes(client: &Client) -> anyhow::Result<u64> {
+pub fn link_bytes(client: &Client) -> anyhow::Result<u64> {
     let status = client.status()?;
     let links = status["links"].as_array().context("the status has no links")?;
     let bytes = links.iter().map(|link| link["bytes_out"].as_u64());
-    bytes.sum::<Option<u64>>().with_context(|| format!("a link without bytes_out: {links:?}"))
+    bytes.sum::<Option<u64>>().with_context(|| format!("a link has no bytes_out field: {links:?}"))
 }
 
 /// The same for a whole lab.
-pub fn own_bytes_of_all(lab: &Lab) -> anyhow::Result<u64> {
-    lab.nodes().iter().map(|node| own_bytes(node.client())).sum()
+pub fn total_link_bytes(lab: &Lab) -> anyhow::Result<u64> {
+    lab.nodes().iter().map(|node| link_bytes(node.client())).sum()
 }
 
 /// The sum of a metric over its labels; none when it is not there.
@@ -41,7 +41,7 @@ pub struct InterfaceCounter {
 impl InterfaceCounter {
     /// Sets the counter up; the error says why this machine cannot.
     pub fn install(lab: &Lab) -> anyhow::Result<InterfaceCounter> {
-        ensure!(rustix::process::geteuid().is_root(), "not root");
+        ensure!(rustix::process::geteuid().is_root(), "requires root privileges");
         let ports: Vec<String> = lab.nodes().iter().map(|node| node.mesh().port().to_string()).collect();
         let table = format!("vatra_lab_{}_{}", std::process::id(), ports[0]);
         let script = format!(
@@ -56,7 +56,7 @@ impl InterfaceCounter {
     /// Bytes of IP packets that the nodes have sent since the counter was set up.
     pub fn bytes(&self) -> anyhow::Result<u64> {
         let text = nft(&["-j", "list", "table", "inet", &self.table], "")?;
-        let listing: Value = serde_json::from_str(&text).context("nft lists JSON")?;
+        let listing: Value = serde_json::from_str(&text).context("nft returned invalid JSON")?;
         counter_bytes(&listing).with_context(|| format!("no counter in {text}"))
     }
 }
@@ -64,7 +64,7 @@ impl InterfaceCounter {
 impl Drop for InterfaceCounter {
     fn drop(&mut self) {
         if let Err(error) = nft(&["delete", "table", "inet", &self.table], "") {
-            eprintln!("nftables table {} is left behind: {error:#}", self.table);
+            eprintln!("failed to delete nftables table {}: {error:#}", self.table);
         }
     }
 }
@@ -78,7 +78,7 @@ fn counter_bytes(listing: &Value) -> Option<u64> {
 fn nft(arguments: &[&str], input: &str) -> anyhow::Result<String> {
     let mut command = Command::new("nft");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().context("nft cannot be run (Debian package nftables)")?;
+    let mut child = command.spawn().context("failed to run nft (Debian package nftables)")?;
     if let Some(mut stdin) = child.stdin.take() {
         std::io::Write::write_all(&mut stdin, input.as_bytes())?;
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_is_summed_over_its_labels() {
+    fn metric_sum_adds_all_label_sets() {
         let text = "# TYPE a_total counter\na_total{lane=\"x y\"} 5\na_total{lane=\"z\"} 7\na_total_more 9\nb 3\n";
         assert_eq!(metric_sum(text, "a_total"), Some(12));
         assert_eq!(metric_sum(text, "b"), Some(3));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_counter_is_found_in_a_listing() {
+    fn counter_is_parsed_from_nft_listing() {
         let listing = json!({"nftables": [
             {"metainfo": {}}, {"table": {}}, {"chain": {}},
             {"rule": {"expr": [{"match": {}}, {"counter": {"packets": 1, "bytes": 128}}]}},

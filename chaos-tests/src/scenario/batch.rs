@@ -12,7 +12,7 @@ use crate::scenario::verdict::Outcome;
 
 /// One run to make.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct RunRequest {
     /// The scenario; `None` = drawn from the seed.
     pub scenario: Option<Scenario>,
     /// The file that it came from.
@@ -21,11 +21,11 @@ pub struct Order {
     pub seed: u64,
 }
 
-impl Order {
+impl RunRequest {
     /// A run of a scenario that is drawn from the seed.
     #[must_use]
-    pub fn drawn(seed: u64) -> Order {
-        Order { scenario: None, file: None, seed }
+    pub fn generated(seed: u64) -> RunRequest {
+        RunRequest { scenario: None, file: None, seed }
     }
 
     /// What is run.
@@ -55,51 +55,55 @@ impl Order {
 
 /// How many runs to make at the same time: as many as asked for, or one for each processor.
 #[must_use]
-pub fn jobs(asked: Option<u16>) -> usize {
-    let processors = || thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    asked.map_or_else(processors, usize::from)
+pub fn jobs(requested: Option<u16>) -> usize {
+    let cpus = || thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    requested.map_or_else(cpus, usize::from)
 }
 
 /// Runs everything on so many threads. `tell` hears of each run in order, and says whether to go on.
 ///
 /// # Errors
 /// The harness panicked.
-pub fn run(orders: &[Order], jobs: usize, mut tell: impl FnMut(&Order, Outcome) -> bool) -> Result<(), HarnessPanic> {
+pub fn run(
+    requests: &[RunRequest],
+    jobs: usize,
+    mut on_outcome: impl FnMut(&RunRequest, Outcome) -> bool,
+) -> Result<(), HarnessPanic> {
     let next = AtomicUsize::new(0);
-    let is_over = AtomicBool::new(false);
+    let stopped = AtomicBool::new(false);
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
-        for _ in 0..jobs.clamp(1, orders.len().max(1)) {
+        for _ in 0..jobs.clamp(1, requests.len().max(1)) {
             let sender = sender.clone();
-            let (next, is_over) = (&next, &is_over);
+            let (next, stopped) = (&next, &stopped);
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !stopped.load(Ordering::Relaxed) {
                     let index = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(order) = orders.get(index) else { return };
-                    if sender.send((index, order.run())).is_err() {
+                    let Some(request) = requests.get(index) else { return };
+                    if sender.send((index, request.run())).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(sender);
-        let told = in_order(&receiver, orders, &mut tell);
-        is_over.store(true, Ordering::Relaxed);
-        told
+        let result = in_order(&receiver, requests, &mut on_outcome);
+        stopped.store(true, Ordering::Relaxed);
+        result
     })
 }
 
 fn in_order(
     receiver: &mpsc::Receiver<(usize, Result<Outcome, HarnessPanic>)>,
-    orders: &[Order],
-    tell: &mut impl FnMut(&Order, Outcome) -> bool,
+    requests: &[RunRequest],
+    on_outcome: &mut impl FnMut(&RunRequest, Outcome) -> bool,
 ) -> Result<(), HarnessPanic> {
     let mut early: BTreeMap<usize, Outcome> = BTreeMap::new();
     let mut next = 0;
     for (index, outcome) in receiver {
         early.insert(index, outcome?);
         while let Some(outcome) = early.remove(&next) {
-            if !tell(&orders[next], outcome) {
+            if !on_outcome(&requests[next], outcome) {
                 return Ok(());
             }
             next += 1;

@@ -15,11 +15,11 @@ use clap::{Args, Subcommand};
 use crate::scenario::simulated;
 use crate::scenario::verdict::HARNESS_EXIT_CODE;
 
-pub use self::chaos::Chaos;
+pub use self::chaos::ChaosCommand;
 
 /// What the simulator does.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum SimCommand {
     /// Run a scenario.
     Run(Run),
     /// Run many seeds: of a scenario, or each of a scenario drawn from the seed.
@@ -73,7 +73,7 @@ pub struct Run {
 #[derive(Debug, Args)]
 pub struct Seeds {
     /// Seeds from A up to but not including B, as in Rust.
-    #[arg(value_name = "A..B", value_parser = seeds::range)]
+    #[arg(value_name = "A..B", value_parser = seeds::parse_range)]
     pub seeds: std::ops::Range<u64>,
     /// The scenario; without, each seed draws its own mesh, lines, work and faults.
     #[arg(long, value_name = "FILE")]
@@ -117,7 +117,7 @@ pub struct Swarm {
 pub struct Replay {
     /// A seed, or a report of `--report`.
     #[arg(value_name = "SEED|REPORT")]
-    pub what: String,
+    pub input: String,
     /// Print the report as JSON.
     #[arg(long)]
     pub json: bool,
@@ -134,7 +134,7 @@ pub struct Replay {
 pub struct Shrink {
     /// A seed, a report of `--report`, a scenario file, or a name from `list`.
     #[arg(value_name = "SEED|REPORT|FILE")]
-    pub what: String,
+    pub input: String,
     /// The seed, of a scenario file.
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
@@ -192,29 +192,29 @@ pub struct Explain {
 
 /// Does what the command line says.
 #[must_use]
-pub fn execute(verb: Verb) -> ExitCode {
-    let done = match verb {
-        Verb::Run(order) => run::run(&order),
-        Verb::Seeds(order) => seeds::seeds(&order),
-        Verb::Swarm(order) => seeds::swarm(&order),
-        Verb::Replay(order) => run::replay(&order),
-        Verb::Shrink(order) => run::shrink(&order),
-        Verb::Diff(order) => compare::diff(&order),
-        Verb::Why(order) => compare::why(&order),
-        Verb::List(order) => describe::list(&order),
-        Verb::Explain(order) => describe::explain(&order),
+pub fn execute(command: SimCommand) -> ExitCode {
+    let result = match command {
+        SimCommand::Run(args) => run::run(&args),
+        SimCommand::Seeds(args) => seeds::seeds(&args),
+        SimCommand::Swarm(args) => seeds::swarm(&args),
+        SimCommand::Replay(args) => run::replay(&args),
+        SimCommand::Shrink(args) => run::shrink(&args),
+        SimCommand::Diff(args) => compare::diff(&args),
+        SimCommand::Why(args) => compare::why(&args),
+        SimCommand::List(args) => describe::list(&args),
+        SimCommand::Explain(args) => describe::explain(&args),
     };
-    exit_code(done)
+    exit_code(result)
 }
 
 /// The same of what serves both backends.
 #[must_use]
-pub fn execute_chaos(command: Chaos) -> ExitCode {
+pub fn execute_chaos(command: ChaosCommand) -> ExitCode {
     exit_code(chaos::execute(command))
 }
 
-fn exit_code(done: anyhow::Result<u8>) -> ExitCode {
-    match done {
+fn exit_code(result: anyhow::Result<u8>) -> ExitCode {
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(error) if out::is_closed_pipe(&error) => ExitCode::from(out::CLOSED_EXIT_CODE),
         Err(error) => {
@@ -225,7 +225,7 @@ fn exit_code(done: anyhow::Result<u8>) -> ExitCode {
 }
 
 /// A scenario from the command line, if the simulator can run it.
-fn load(name: &str) -> anyhow::Result<crate::scenario::library::Loaded> {
+fn load(name: &str) -> anyhow::Result<crate::scenario::library::LoadedScenario> {
     let loaded = crate::scenario::library::load(name)?;
     simulated::check(&loaded.scenario).map_err(|error| error.in_file(name, &loaded.text))?;
     Ok(loaded)

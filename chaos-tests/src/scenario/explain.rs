@@ -7,85 +7,97 @@ use crate::scenario::format::Scenario;
 use crate::scenario::format::line::Profile;
 use crate::scenario::format::step::When;
 use crate::scenario::format::verbs::{Lasting, ROWS, Row};
-use crate::scenario::simulated::{COUNTERS, NODE_COUNTERS, PROCESSES, REFUSED};
+use crate::scenario::simulated::{COUNTERS, NODE_COUNTERS, PROCESS_BACKENDS, UNSUPPORTED};
 use crate::scenario::verdict::INVARIANTS;
 use crate::sim::hostile::Act;
 
 /// The keys of a file, but for the arguments of verbs.
 const KEYS: &[(&str, &str)] = &[
-    ("schema", "the version of the format: 1"),
-    ("name", "what reports call the scenario"),
-    ("why", "what it is for"),
-    ("seed", "everything that is drawn comes from it, unless --seed gives another"),
-    ("backends", "what may run it: sim and netns by default"),
-    ("duration", "how long people write and faults happen"),
-    ("settle", "time for a healed mesh to agree; 15s by default"),
-    ("mesh", "who takes part"),
-    ("mesh.nodes", "members with one node each: names, or how many"),
-    ("mesh.observers", "members that read and relay, and write nothing"),
-    ("mesh.byzantine", "nodes that may turn hostile; nothing is promised to them"),
-    ("mesh.topology", "who is linked with whom: full, line, ring or star"),
-    ("mesh.links", "the pairs that are linked, instead of a topology"),
-    ("mesh.version", "nodes that begin with the \"previous\" version, which --previous names"),
+    ("schema", "version of the file format; must be 1"),
+    ("name", "name of the scenario in reports"),
+    ("why", "purpose of the scenario"),
+    ("seed", "seed for all random choices; --seed overrides it"),
+    ("backends", "backends that may run the scenario (default: sim and netns)"),
+    ("duration", "duration of the workload and the faults"),
+    ("settle", "time allowed for the healed mesh to converge (default: 15s)"),
+    ("mesh", "the nodes and their links"),
+    ("mesh.nodes", "members with one node each, as a list of names or a count"),
+    ("mesh.observers", "members that read and relay but do not write"),
+    ("mesh.byzantine", "nodes that may behave maliciously; the guarantees do not apply to them"),
+    ("mesh.topology", "link topology: full, line, ring or star"),
+    ("mesh.links", "explicit list of linked pairs, instead of a topology"),
+    ("mesh.version", "nodes that start with the \"previous\" version, whose binary is given by --previous"),
     (
         "link",
-        "what lines are like: [link.default], [link.\"a<->b\"], [link.\"a->*\"]; later tables stand over earlier ones",
+        "network conditions: [link.default], [link.\"a<->b\"], [link.\"a->*\"]; later tables override earlier ones",
     ),
-    ("link.profile", "a kind of line; the other keys stand over it"),
-    ("link.delay", "time one way"),
-    ("link.jitter", "added to the delay by chance, up to this; the order is kept"),
-    ("link.loss", "share of packets that are lost one by one"),
-    ("link.burst", "share of packets after which a burst begins that loses six in ten"),
-    ("link.burst_end", "share of packets after which a burst ends; 20% by default"),
-    ("link.duplicate", "share of packets that come twice"),
-    ("link.reorder", "share of packets that others overtake"),
-    ("link.corrupt", "share of packets with a flipped bit"),
-    ("link.rate", "bits a second, or \"unlimited\""),
-    ("link.queue", "bytes that wait before a line until more is dropped"),
-    ("link.mtu", "the largest payload of UDP that gets through"),
-    ("link.cost", "lan, wan or metered, for the simulator; real nodes measure it"),
-    ("workload", "what people do"),
-    ("workload.alerts", "writes in the whole mesh, as \"5/s\""),
-    ("workload.updates", "share of them that update an alert of one's own, or answer another's"),
-    ("workload.retracts", "share of them that cancel one"),
-    ("workload.sealed", "share of new alerts that are for one other member only"),
-    ("workload.size", "text of an alert: \"300B\", \"200B..4KiB\" or \"zipf 200B..16KiB\""),
-    ("workload.subscribers", "subscribers in the whole mesh; each node has one in any case"),
-    ("workload.readers", "polls of TAXII in the whole mesh, as \"5/s\""),
-    ("workload.trace", "real timing to replay, beside the rest"),
-    ("workload.trace.file", "\"cnw\", or lines of JSON with t, alert, and bytes or the answering country cc"),
-    ("workload.trace.speed", "how many times as fast"),
-    ("workload.trace.pause_max", "longer pauses are shortened to this"),
-    ("step", "one fault or act: [[step]]"),
-    ("step.do", "its verb"),
-    ("step.at", "when it happens, once; a range is drawn"),
-    ("step.from", "when it first happens"),
-    ("step.to", "when it last may happen"),
-    ("step.every", "time between two of them; a range is drawn each time"),
-    ("step.when", "it happens once a counter reaches a number: \"kills >= 3\", \"ee.links == 0\""),
-    ("step.for", "time after which it is undone"),
-    ("swarm", "faults by chance, beside the steps"),
-    ("swarm.kinds", "what is drawn from"),
-    ("swarm.period", "time from one fault to the next"),
-    ("swarm.quiet", "share of the run without any, at its end"),
-    ("core", "who is healed first when the duration is over"),
-    ("core.keep_broken", "who is not; drawn by default"),
-    ("expect", "what must come of a run, beyond the invariants"),
-    ("expect.converge_after_heal", "time from the end of the duration, when the core is healed, until it agrees"),
+    ("link.profile", "preset network conditions; the other keys override the preset"),
+    ("link.delay", "one-way delay"),
+    ("link.jitter", "maximum random addition to the delay; does not reorder packets"),
+    ("link.loss", "probability that a packet is lost, independently of others"),
+    ("link.burst", "probability per packet that a burst with 60% loss starts"),
+    ("link.burst_end", "probability per packet that a burst ends (default: 20%)"),
+    ("link.duplicate", "probability that a packet is duplicated"),
+    ("link.reorder", "probability that a packet is reordered"),
+    ("link.corrupt", "probability that a packet has a flipped bit"),
+    ("link.rate", "bandwidth in bits per second, or \"unlimited\""),
+    ("link.queue", "queue size in bytes; packets are dropped when the queue is full"),
+    ("link.mtu", "maximum UDP payload size; larger packets are dropped"),
+    ("link.cost", "link cost in the simulator: lan, wan or metered; real nodes measure it"),
+    ("workload", "the client load"),
+    ("workload.alerts", "write rate of the whole mesh, such as \"5/s\""),
+    ("workload.updates", "fraction of writes that update the member's own alert or respond to another member's"),
+    ("workload.retracts", "fraction of writes that cancel an alert"),
+    ("workload.sealed", "fraction of new alerts that are sealed for one other member"),
+    ("workload.size", "size of an alert's text: \"300B\", \"200B..4KiB\" or \"zipf 200B..16KiB\""),
+    ("workload.subscribers", "number of stream subscribers in the whole mesh; every node always has one"),
+    ("workload.readers", "TAXII polling rate of the whole mesh, such as \"5/s\""),
+    ("workload.trace", "recorded trace to replay in addition to the other load"),
+    (
+        "workload.trace.file",
+        "\"cnw\", or a JSON Lines file with t, alert, and either bytes or the responding country cc",
+    ),
+    ("workload.trace.speed", "speed-up factor of the replay"),
+    ("workload.trace.pause_max", "maximum pause between events; longer pauses are shortened"),
+    ("step", "a fault or an action: [[step]]"),
+    ("step.do", "the verb of the step"),
+    ("step.at", "time of a single occurrence; a range is sampled at random"),
+    ("step.from", "time of the first occurrence"),
+    ("step.to", "latest time of the last occurrence"),
+    ("step.every", "interval between occurrences; a range is sampled for each interval"),
+    ("step.when", "counter condition that triggers the step once: \"kills >= 3\", \"ee.links == 0\""),
+    ("step.for", "time after which the step is undone"),
+    ("swarm", "random faults, in addition to the steps"),
+    ("swarm.kinds", "kinds of fault to choose from"),
+    ("swarm.period", "interval between faults"),
+    ("swarm.quiet", "fraction of the run, at its end, that has no random faults"),
+    ("core", "the nodes that are healed first when the duration ends"),
+    ("core.keep_broken", "nodes that are excluded from the core and stay faulty (default: random)"),
+    ("expect", "requirements in addition to the invariants"),
+    (
+        "expect.converge_after_heal",
+        "time from the end of the duration, when the core is healed, until the core converges",
+    ),
     (
         "expect.converge_after_own_heal",
-        "time from the last heal or restart by a step until all have what was written before",
+        "time from the last heal or restart by a step until all nodes have all earlier writes",
     ),
-    ("expect.local_write_p99", "time within which 99 of 100 writes are answered"),
-    ("expect.propagation_p50", "time within which half of all writes reach each other node, cuts included"),
-    ("expect.propagation_p99", "the same for 99 of 100"),
-    ("expect.metric", "counters with what they must be at the end"),
-    ("must_bite", "counters with what they must reach by the steps; else the run is void"),
+    ("expect.local_write_p99", "p99 latency from a write to its acknowledgement"),
+    (
+        "expect.propagation_p50",
+        "median latency from a write to its arrival at each other node, including time spent partitioned",
+    ),
+    (
+        "expect.propagation_p99",
+        "p99 latency from a write to its arrival at each other node, including time spent partitioned",
+    ),
+    ("expect.metric", "required final values of counters"),
+    ("must_bite", "counter values that prove that the steps took effect; otherwise the run is void"),
 ];
 
 /// All that a word means, if it is one of the format's.
 #[must_use]
-pub fn word(word: &str) -> Option<String> {
+pub fn term(word: &str) -> Option<String> {
     let mut text = meaning(word).unwrap_or_default();
     for (key, about) in KEYS.iter().filter(|(key, _)| *key == word || key.split('.').any(|part| part == word)) {
         let _ = writeln!(text, "{key}: {about}.");
@@ -101,7 +113,7 @@ pub fn word(word: &str) -> Option<String> {
 fn meaning(word: &str) -> Option<String> {
     if let Some(act) = Act::from_name(word) {
         return Some(format!(
-            "{word}: {}. An act of \"byz\", and the counter of how often it was done.\n",
+            "{word}: {}. An act of the \"byz\" verb, and the counter of its occurrences.\n",
             act.about()
         ));
     }
@@ -109,22 +121,22 @@ fn meaning(word: &str) -> Option<String> {
         return Some(verb(row));
     }
     if let Some(invariant) = INVARIANTS.iter().find(|invariant| invariant.id.eq_ignore_ascii_case(word)) {
-        let shown = if invariant.shown_by.is_empty() {
-            "The simulator cannot show it broken.".to_owned()
+        let simulator = if invariant.checked_by.is_empty() {
+            "The simulator cannot detect a violation.".to_owned()
         } else {
-            format!("The simulator looks at: {}.", invariant.shown_by)
+            format!("The simulator checks: {}.", invariant.checked_by)
         };
-        let real = netns::CHECKED.iter().find(|(id, _)| *id == invariant.id).map_or("nothing of it", |(_, how)| how);
+        let real = netns::CHECKED.iter().find(|(id, _)| *id == invariant.id).map_or("nothing", |(_, how)| how);
         return Some(format!(
-            "{}: {}.\n{shown}\nClients of real processes see: {real}.\n",
-            invariant.id, invariant.promise
+            "{}: {}.\n{simulator}\nOn real processes, the checker detects: {real}.\n",
+            invariant.id, invariant.statement
         ));
     }
     if let Some(counter) = COUNTERS.iter().find(|counter| counter.name == word) {
-        return Some(format!("{word}: {}. For [must_bite], [expect.metric] and \"when\".\n", counter.about));
+        return Some(format!("{word}: {}. Usable in [must_bite], [expect.metric] and \"when\".\n", counter.about));
     }
     if let Some((_, about)) = NODE_COUNTERS.iter().find(|(name, _)| *name == word) {
-        return Some(format!("{word}: {about}. Of one node, for \"when\": \"NODE.{word} >= 1\".\n"));
+        return Some(format!("{word}: {about}. A per-node counter, usable in \"when\": \"NODE.{word} >= 1\".\n"));
     }
     let (profile, (_, about)) =
         Profile::ALL.map(|profile| (profile, profile.about())).into_iter().find(|(_, (name, _))| *name == word)?;
@@ -136,40 +148,45 @@ fn verb(row: &Row) -> String {
     let mut text = format!("{}: {}.\n", row.name, row.about.trim());
     // What `set` makes of lines stands in the step itself.
     for parameter in row.parameters.iter().filter(|parameter| parameter.kind != "LineChange") {
-        let need = if parameter.is_required() { "needed" } else { "optional" };
+        let need = if parameter.is_required() { "required" } else { "optional" };
         let _ = writeln!(text, "  {} ({need}): {}; {}", parameter.key, parameter.about(), (parameter.expected)());
     }
     let lasting = match row.lasting {
-        Lasting::No => "It is over at once.",
-        Lasting::May => "\"for\" undoes it after that time; without, it lasts until \"heal\" or the end.",
-        Lasting::Must => "\"for\" says how long it lasts.",
+        Lasting::No => "Takes effect immediately and has no duration.",
+        Lasting::May => "\"for\" sets the duration; without it, the effect lasts until \"heal\" or the end of the run.",
+        Lasting::Must => "\"for\" is required and sets the duration.",
     };
     let _ = writeln!(text, "  {lasting}");
-    for refused in REFUSED.iter().filter(|refused| refused.verb == row.name) {
-        let what = refused.only.map_or_else(|| "it".to_owned(), |(key, word)| format!("{key} = \"{word}\""));
-        let able = PROCESSES.join(", ");
-        let _ = writeln!(text, "  The simulator refuses {what}: {}. Backends that can: {able}.", refused.why);
+    for unsupported in UNSUPPORTED.iter().filter(|unsupported| unsupported.verb == row.name) {
+        let subject =
+            unsupported.only.map_or_else(|| "this verb".to_owned(), |(key, word)| format!("{key} = \"{word}\""));
+        let backends = PROCESS_BACKENDS.join(", ");
+        let _ = writeln!(
+            text,
+            "  The simulator does not support {subject}: {}. Supported backends: {backends}.",
+            unsupported.reason
+        );
     }
     text
 }
 
 /// Everything that can be explained.
 #[must_use]
-pub fn words() -> String {
+pub fn terms() -> String {
     let list = |names: Vec<&str>| names.join(", ");
     let mut text = String::new();
     let mut part = |title: &str, names: Vec<&str>| {
         let _ = writeln!(text, "{title}: {}", list(names));
     };
     part("verbs", ROWS.iter().map(|row| row.name).collect());
-    let refused = REFUSED.iter().filter(|refused| refused.only.is_none());
-    part("verbs that the simulator refuses", refused.map(|refused| refused.verb).collect());
+    let unsupported = UNSUPPORTED.iter().filter(|unsupported| unsupported.only.is_none());
+    part("verbs that the simulator does not support", unsupported.map(|unsupported| unsupported.verb).collect());
     part("keys", KEYS.iter().map(|(key, _)| *key).collect());
-    part("hostile acts", Act::ALL.map(Act::name).into());
+    part("Byzantine acts", Act::ALL.map(Act::name).into());
     part("invariants", INVARIANTS.iter().map(|invariant| invariant.id).collect());
     part("counters", COUNTERS.iter().map(|counter| counter.name).collect());
-    part("counters of a node", NODE_COUNTERS.iter().map(|(name, _)| *name).collect());
-    part("profiles of lines", Profile::ALL.iter().map(|profile| profile.about().0).collect());
+    part("per-node counters", NODE_COUNTERS.iter().map(|(name, _)| *name).collect());
+    part("link profiles", Profile::ALL.iter().map(|profile| profile.about().0).collect());
     text
 }
 
@@ -177,27 +194,28 @@ pub fn words() -> String {
 #[must_use]
 pub fn scenario(scenario: &Scenario) -> String {
     let mut text = format!("{}: {}\n", scenario.name, scenario.why);
-    let names: Vec<&str> = scenario.everybody().collect();
+    let names: Vec<&str> = scenario.node_names().collect();
     let _ = writeln!(text, "  {} nodes: {}", names.len(), names.join(", "));
     for (links, line) in &scenario.links {
         let keys = toml::to_string(line).unwrap_or_default().replace(" =", "").replace('"', "");
-        let _ = writeln!(text, "  lines {links}: {}", keys.trim_end().replace('\n', ", "));
+        let _ = writeln!(text, "  links {links}: {}", keys.trim_end().replace('\n', ", "));
     }
-    let _ = writeln!(text, "  people write {} alerts for {}", scenario.workload.alerts, scenario.duration);
+    let _ = writeln!(text, "  workload: {} alerts for {}", scenario.workload.alerts, scenario.duration);
     for step in &scenario.steps {
         let when = match &step.when {
             When::At(at) => format!("at {at}"),
             When::Every { from, to, every } => format!("from {from} to {to}, every {every}"),
             When::Once(condition) => format!("when {condition}"),
         };
-        let lasts = step.lasts.map(|lasts| format!(" for {lasts}")).unwrap_or_default();
+        let lasts = step.duration.map(|lasts| format!(" for {lasts}")).unwrap_or_default();
         let _ = writeln!(text, "  {when}: {}{lasts}", step.action.brief());
     }
     if let Some(swarm) = &scenario.swarm {
-        let _ = writeln!(text, "  every {} a fault by chance, none in the last {}", swarm.period, swarm.quiet);
+        let _ =
+            writeln!(text, "  a random fault every {}, except in the last {} of the run", swarm.period, swarm.quiet);
     }
     if let Some(is) = &scenario.expect.converge_after_heal {
-        let _ = writeln!(text, "  the healed core must agree within {}: {is}", scenario.settle);
+        let _ = writeln!(text, "  the healed core must converge within {}: {is}", scenario.settle);
     }
     for (name, is) in &scenario.must_bite {
         let _ = writeln!(text, "  void unless {name} {is}");
@@ -211,11 +229,12 @@ mod tests {
 
     /// A key that is none is refused with a list of those that there are.
     #[test]
-    fn every_key_is_explained() {
+    fn all_scenario_keys_have_descriptions() {
         for table in ["", "mesh.", "link.default.", "workload.", "workload.trace.", "swarm.", "core.", "expect."] {
-            let refused = Scenario::read("x", &format!("schema = 1\n{table}aaa = 1")).expect_err("no key").why;
-            let keys = Vec::from_iter(refused.split('`').skip(3).step_by(2));
-            assert!(!keys.is_empty(), "{refused}");
+            let error_text =
+                Scenario::read("x", &format!("schema = 1\n{table}aaa = 1")).expect_err("the key is unknown").message;
+            let keys = Vec::from_iter(error_text.split('`').skip(3).step_by(2));
+            assert!(!keys.is_empty(), "{error_text}");
             for key in keys.iter().map(|key| format!("{}{key}", table.replace("default.", ""))) {
                 assert!(KEYS.iter().any(|(known, _)| *known == key), "{key}");
             }

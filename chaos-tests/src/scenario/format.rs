@@ -52,15 +52,15 @@ pub struct Scenario {
     #[serde(default)]
     pub why: String,
     /// Everything that is drawn comes from it.
-    #[serde(default = "usual_seed")]
+    #[serde(default = "default_seed")]
     pub seed: u64,
     /// What can run it.
-    #[serde(default = "usual_backends")]
+    #[serde(default = "default_backends")]
     pub backends: Vec<Backend>,
     /// How long faults last.
     pub duration: Span,
     /// Time for a healed mesh to agree.
-    #[serde(default = "usual_settle")]
+    #[serde(default = "default_settle")]
     pub settle: Span,
     /// Who takes part.
     pub mesh: Mesh,
@@ -71,7 +71,7 @@ pub struct Scenario {
     #[serde(default)]
     pub workload: Workload,
     /// What goes wrong, and when.
-    #[serde(rename = "step", default, deserialize_with = "read_apart", skip_serializing)]
+    #[serde(rename = "step", default, deserialize_with = "skip_steps", skip_serializing)]
     pub steps: Vec<Step>,
     /// What goes wrong by chance.
     pub swarm: Option<Swarm>,
@@ -86,15 +86,15 @@ pub struct Scenario {
     pub must_bite: Vec<(String, Comparison<u64>)>,
 }
 
-fn usual_seed() -> u64 {
+fn default_seed() -> u64 {
     1
 }
 
-fn usual_backends() -> Vec<Backend> {
+fn default_backends() -> Vec<Backend> {
     vec![Backend::Sim, Backend::Netns]
 }
 
-fn usual_settle() -> Span {
+fn default_settle() -> Span {
     Span(15_000_000)
 }
 
@@ -103,7 +103,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Steps are read one by one, each by its verb.
-fn read_apart<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Step>, D::Error> {
+fn skip_steps<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Step>, D::Error> {
     Vec::<IgnoredAny>::deserialize(deserializer).map(|_| Vec::new())
 }
 
@@ -130,18 +130,18 @@ pub struct Swarm {
     /// Time from one fault to the next.
     pub period: Between<Span>,
     /// Share of the run without any, at its end.
-    #[serde(default = "usual_quiet")]
+    #[serde(default = "default_quiet")]
     pub quiet: Share,
 }
 
-fn usual_quiet() -> Share {
+fn default_quiet() -> Share {
     Share(250_000)
 }
 
 /// A kind of fault that a swarm draws from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "they are verbs or groups of verbs")]
+#[expect(missing_docs, reason = "each variant names a verb or a group of verbs")]
 pub enum SwarmKind {
     Partition,
     OneWay,
@@ -200,7 +200,7 @@ impl Scenario {
     fn parse(text: &str) -> Result<Scenario, FileError> {
         let root = DeTable::parse(text).map_err(|error| FileError {
             line: line_at(text, error.span().map_or(0, |span| span.start)),
-            ..FileError::at("", format!("this is no TOML: {}", error.message().replace('\n', " ")))
+            ..FileError::at("", format!("invalid TOML: {}", error.message().replace('\n', " ")))
         })?;
         let span = root.span();
         let mut root = Spanned::new(span, DeValue::Table(root.into_inner()));
@@ -217,12 +217,12 @@ impl Scenario {
         // The default stands below everything else, wherever it is written.
         scenario.links.sort_by_key(|(links, _)| *links != Links::Default);
         scenario.links.iter_mut().for_each(|(_, line)| *line = line.resolved());
-        scenario.must_make_sense()?;
+        scenario.validate()?;
         Ok(scenario)
     }
 
     /// Names of all nodes, observers last.
-    pub fn everybody(&self) -> impl Iterator<Item = &str> {
+    pub fn node_names(&self) -> impl Iterator<Item = &str> {
         self.mesh.nodes.iter().chain(&self.mesh.observers).map(String::as_str)
     }
 }

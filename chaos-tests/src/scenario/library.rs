@@ -60,7 +60,7 @@ library!(
 
 /// A scenario with where it came from.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedScenario {
     /// How it was named.
     pub name: String,
     /// Its text.
@@ -73,16 +73,16 @@ pub struct Loaded {
 ///
 /// # Errors
 /// The file cannot be read, or is no scenario.
-pub fn load(name: &str) -> Result<Loaded, FileError> {
+pub fn load(name: &str) -> Result<LoadedScenario, FileError> {
     let plain = name.strip_suffix(".toml").unwrap_or(name);
-    let own = LIBRARY.iter().find(|(own, _)| *own == plain);
-    let text = match (Path::new(name).is_file(), own) {
+    let builtin = LIBRARY.iter().find(|(builtin, _)| *builtin == plain);
+    let text = match (Path::new(name).is_file(), builtin) {
         (false, Some((_, text))) => (*text).to_owned(),
         _ => std::fs::read_to_string(name).map_err(|error| FileError {
             file: name.to_owned(),
-            ..FileError::at("", format!("the file cannot be read: {error}"))
+            ..FileError::at("", format!("failed to read the file: {error}"))
         })?,
     };
     let scenario = Scenario::read(name, &text)?;
-    Ok(Loaded { name: name.to_owned(), text, scenario })
+    Ok(LoadedScenario { name: name.to_owned(), text, scenario })
 }

@@ -27,14 +27,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use indicatif::ProgressBar;
 
-pub use self::checker::{CHECKED, judge};
-pub use self::director::inside;
+pub use self::checker::{CHECKED, check_history};
+pub use self::director::run_inner;
 pub use self::support::{Injector, check};
-use super::batch::Order;
+use super::batch::RunRequest;
 
 /// What the second process is told.
 #[derive(Debug, clap::Args)]
-pub struct Inside {
+pub struct InnerArgs {
     /// Folder for the nodes; it has the scenario.
     work: PathBuf,
     /// Folder for the history and the nodes' logs.
@@ -50,18 +50,21 @@ pub struct Inside {
 /// # Errors
 /// The harness failed or was interrupted. No process, namespace, mount or store is left either way.
 pub fn run(
-    order: &Order,
+    request: &RunRequest,
     report: &Path,
     previous: Option<&Path>,
     bar: &ProgressBar,
     interrupted: &AtomicBool,
 ) -> anyhow::Result<()> {
-    let scenario = super::format::Scenario { seed: order.seed, ..order.scenario() };
+    let scenario = super::format::Scenario { seed: request.seed, ..request.scenario() };
     let work = tempfile::Builder::new().prefix("vatra-chaos-").tempdir()?;
     fs::write(work.path().join("scenario.toml"), scenario.to_string())?;
     let errors = work.path().join("errors");
-    let mut reproduce =
-        format!("vatra-chaos run {} --backend netns --seed {}", order.file.as_deref().unwrap_or("FILE"), order.seed);
+    let mut reproduce = format!(
+        "vatra-chaos run {} --backend netns --seed {}",
+        request.file.as_deref().unwrap_or("FILE"),
+        request.seed
+    );
     reproduce.extend(previous.map(|binary| format!(" --previous {}", binary.display())));
 
     let seconds = scenario.duration.ms() / 1_000;
@@ -69,8 +72,8 @@ pub fn run(
     command.arg(std::env::current_exe()?).arg("inside").args([work.path(), report]).arg(reproduce).args(previous);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(File::create(&errors)?);
     // Ctrl-C is for this process, which removes the folder afterwards.
-    let mut child = command.process_group(0).spawn().context("setpriv, of util-linux")?;
-    let notes = BufReader::new(child.stdout.take().context("it is piped")?);
+    let mut child = command.process_group(0).spawn().context("failed to run setpriv (from util-linux)")?;
+    let notes = BufReader::new(child.stdout.take().context("standard output is piped")?);
     bar.set_length(seconds);
     let status = std::thread::scope(|scope| {
         scope.spawn(|| notes.lines().map_while(Result::ok).for_each(|note| bar.set_message(note)));
@@ -93,6 +96,6 @@ pub fn run(
         ours.for_each(|line| drop(system::execute(system::command("losetup --detach").args(line.split(' ').next()))));
     }
     ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-    ensure!(status.success(), "the run ended with {status}: {}", fs::read_to_string(errors)?.trim());
+    ensure!(status.success(), "the run exited with {status}: {}", fs::read_to_string(errors)?.trim());
     Ok(())
 }

@@ -8,11 +8,11 @@ use super::format::line::{LineChange, Profile};
 use super::format::quantity::Span;
 use super::format::selector::Links;
 use super::format::verbs::Action;
-use super::plan::{OCCURRENCES_MAX, Occurrence, draw};
-use crate::sim::rng::Chance;
+use super::plan::{OCCURRENCES_MAX, Occurrence, sample_span};
+use crate::sim::rng::SimRng;
 
 /// A step that is under way.
-pub type Ticket = u64;
+pub type FaultId = u64;
 /// The node that sends and the one that receives.
 pub type Direction = (usize, usize);
 
@@ -23,7 +23,7 @@ pub trait Network {
     /// Nothing gets through, or it does again.
     fn set_cut(&mut self, direction: Direction, is_cut: bool);
     /// Makes a line what a scenario says.
-    fn set_line(&mut self, direction: Direction, line: LineChange);
+    fn set_conditions(&mut self, direction: Direction, line: LineChange);
 }
 
 /// Lines that a step cuts, or lets work again.
@@ -37,20 +37,20 @@ pub struct Switch {
 
 /// What is cut and changed.
 #[derive(Debug, Default)]
-pub struct Lines {
-    cuts: BTreeMap<Direction, BTreeSet<Ticket>>,
-    changes: Vec<(Ticket, Direction, LineChange)>,
+pub struct NetworkFaults {
+    cuts: BTreeMap<Direction, BTreeSet<FaultId>>,
+    changes: Vec<(FaultId, Direction, LineChange)>,
 }
 
-impl Lines {
+impl NetworkFaults {
     /// Gives how many lines were cut that still carried something.
-    pub fn switch(&mut self, network: &mut impl Network, ticket: Ticket, switch: &Switch) -> u64 {
+    pub fn switch(&mut self, network: &mut impl Network, fault_id: FaultId, switch: &Switch) -> u64 {
         let mut count = 0;
         for direction in &switch.directions {
-            let tickets = self.cuts.entry(*direction).or_default();
-            let was_whole = tickets.is_empty();
-            let _is_new = if switch.is_cut { tickets.insert(ticket) } else { tickets.remove(&ticket) };
-            if was_whole != tickets.is_empty() {
+            let cut_by = self.cuts.entry(*direction).or_default();
+            let was_open = cut_by.is_empty();
+            let _is_new = if switch.is_cut { cut_by.insert(fault_id) } else { cut_by.remove(&fault_id) };
+            if was_open != cut_by.is_empty() {
                 network.set_cut(*direction, switch.is_cut);
                 count += u64::from(switch.is_cut);
             }
@@ -59,55 +59,55 @@ impl Lines {
     }
 
     /// Cuts a node off from everybody.
-    pub fn isolate(&mut self, network: &mut impl Network, ticket: Ticket, node: usize) {
+    pub fn isolate(&mut self, network: &mut impl Network, fault_id: FaultId, node: usize) {
         let directions = network.directions().into_iter().filter(|(from, to)| [*from, *to].contains(&node)).collect();
-        self.switch(network, ticket, &Switch { after_ms: 0, is_cut: true, directions });
+        self.switch(network, fault_id, &Switch { after_ms: 0, is_cut: true, directions });
     }
 
     /// A step changes lines; [`Lines::reshape`] makes it so.
     pub fn change(
         &mut self,
         network: &impl Network,
-        ticket: Ticket,
+        fault_id: FaultId,
         names: &[String],
         links: &Links,
         line: LineChange,
     ) {
-        let meant = network.directions().into_iter().filter(|(from, to)| links.matches(&names[*from], &names[*to]));
-        self.changes.extend(meant.map(|direction| (ticket, direction, line)));
+        let selected = network.directions().into_iter().filter(|(from, to)| links.matches(&names[*from], &names[*to]));
+        self.changes.extend(selected.map(|direction| (fault_id, direction, line)));
     }
 
     /// A step no longer cuts or changes anything.
-    pub fn end(&mut self, network: &mut impl Network, ticket: Ticket) {
-        self.changes.retain(|(other, _, _)| *other != ticket);
+    pub fn end(&mut self, network: &mut impl Network, fault_id: FaultId) {
+        self.changes.retain(|(other, _, _)| *other != fault_id);
         let directions = self.cuts.keys().copied().collect();
-        self.switch(network, ticket, &Switch { after_ms: 0, is_cut: false, directions });
+        self.switch(network, fault_id, &Switch { after_ms: 0, is_cut: false, directions });
     }
 
     /// Makes all lines what file and steps say now.
     pub fn reshape(&self, network: &mut impl Network, scenario: &Scenario, names: &[String]) {
         for (from, to) in network.directions() {
             let changes = self.changes.iter().filter(|(_, direction, _)| *direction == (from, to));
-            let base = line_between(scenario, &names[from], &names[to]);
-            network.set_line((from, to), changes.fold(base, |line, (_, _, change)| change.over(line)));
+            let base = configured_conditions(scenario, &names[from], &names[to]);
+            network.set_conditions((from, to), changes.fold(base, |line, (_, _, change)| change.over(line)));
         }
     }
 
     /// Nothing is cut or changed any more where this holds.
-    pub fn forget(&mut self, network: &mut impl Network, mut is_meant: impl FnMut(usize, usize) -> bool) {
-        for (direction, tickets) in &mut self.cuts {
-            if is_meant(direction.0, direction.1) && !std::mem::take(tickets).is_empty() {
+    pub fn clear(&mut self, network: &mut impl Network, mut is_selected: impl FnMut(usize, usize) -> bool) {
+        for (direction, cut_by) in &mut self.cuts {
+            if is_selected(direction.0, direction.1) && !std::mem::take(cut_by).is_empty() {
                 network.set_cut(*direction, false);
             }
         }
-        self.changes.retain(|(_, direction, _)| !is_meant(direction.0, direction.1));
+        self.changes.retain(|(_, direction, _)| !is_selected(direction.0, direction.1));
     }
 }
 
 /// What the file says of the line from one node to another: later rules stand over earlier ones, and what none says is as
 /// between neighbours.
 #[must_use]
-pub fn line_between(scenario: &Scenario, from: &str, to: &str) -> LineChange {
+pub fn configured_conditions(scenario: &Scenario, from: &str, to: &str) -> LineChange {
     let rules = scenario.links.iter().filter(|(links, _)| links.matches(from, to));
     rules.fold(LineChange { cost: None, ..Profile::Near.line() }, |line, (_, change)| change.over(line))
 }
@@ -118,19 +118,21 @@ pub fn switches(
     nodes: &[usize],
     names: &[String],
     network: &impl Network,
-    mut chance: Chance,
+    mut rng: SimRng,
 ) -> Option<Vec<Switch>> {
-    let switch = |after_ms, is_cut, is_meant: &dyn Fn(usize, usize) -> bool| {
-        let directions = network.directions().into_iter().filter(|(from, to)| is_meant(*from, *to)).collect();
+    let switch = |after_ms, is_cut, is_selected: &dyn Fn(usize, usize) -> bool| {
+        let directions = network.directions().into_iter().filter(|(from, to)| is_selected(*from, *to)).collect();
         Switch { after_ms, is_cut, directions }
     };
-    let cut = |is_meant: &dyn Fn(usize, usize) -> bool| vec![switch(0, true, is_meant)];
+    let cut = |is_selected: &dyn Fn(usize, usize) -> bool| vec![switch(0, true, is_selected)];
     // Those that the step does not name stay as they are among themselves and to the rest.
-    let leave = |are_neighbours: &dyn Fn(usize, usize) -> bool| {
-        let place = |node| nodes.iter().position(|other| *other == node);
-        cut(&|from, to| place(from).zip(place(to)).is_some_and(|(a, b)| !are_neighbours(a, b) && !are_neighbours(b, a)))
+    let keep_only = |are_neighbours: &dyn Fn(usize, usize) -> bool| {
+        let position = |node| nodes.iter().position(|other| *other == node);
+        cut(&|from, to| {
+            position(from).zip(position(to)).is_some_and(|(a, b)| !are_neighbours(a, b) && !are_neighbours(b, a))
+        })
     };
-    let lasts = step.lasts.map_or(0, Span::ms);
+    let duration_ms = step.duration.map_or(0, Span::ms);
     Some(match &step.action {
         Action::Partition { groups } => {
             cut(&|a, b| !groups.0.iter().any(|group| [a, b].iter().all(|node| group.names().contains(&names[*node]))))
@@ -138,24 +140,24 @@ pub fn switches(
         Action::Isolate { .. } => cut(&|from, to| nodes.contains(&from) || nodes.contains(&to)),
         Action::Deaf { .. } => cut(&|_, to| nodes.contains(&to)),
         Action::Mute { .. } => cut(&|from, _| nodes.contains(&from)),
-        Action::Ring { .. } => leave(&|a, b| (a + 1) % nodes.len() == b),
-        Action::Line { .. } => leave(&|a, b| a + 1 == b),
-        Action::Star { .. } => leave(&|a, _| a == 0),
+        Action::Ring { .. } => keep_only(&|a, b| (a + 1) % nodes.len() == b),
+        Action::Line { .. } => keep_only(&|a, b| a + 1 == b),
+        Action::Star { .. } => keep_only(&|a, _| a == 0),
         Action::Cut { link } => cut(&|from, to| link.matches(&names[from], &names[to])),
         Action::Flap { link, period } => {
-            let times = std::iter::successors(Some(0), |at| Some(at + draw(&mut chance, *period).ms()));
-            let turns = times.take_while(|at| *at < lasts).take(OCCURRENCES_MAX).enumerate();
-            turns
-                .map(|(turn, at)| switch(at, turn % 2 == 0, &|from, to| link.matches(&names[from], &names[to])))
+            let times = std::iter::successors(Some(0), |at| Some(at + sample_span(&mut rng, *period).ms()));
+            let toggles = times.take_while(|at| *at < duration_ms).take(OCCURRENCES_MAX).enumerate();
+            toggles
+                .map(|(toggle, at)| switch(at, toggle % 2 == 0, &|from, to| link.matches(&names[from], &names[to])))
                 .collect()
         }
         // Nodes go one after another in the first half, and come back in another order in the second.
         Action::Swizzle { .. } => {
             let (mut order, mut all) = (nodes.to_vec(), Vec::new());
-            for (is_cut, begin) in [(true, 0), (false, lasts / 2)] {
-                chance.shuffle(&mut order);
+            for (is_cut, begin) in [(true, 0), (false, duration_ms / 2)] {
+                rng.shuffle(&mut order);
                 for node in &order {
-                    all.push(switch(begin + chance.below(lasts / 2), is_cut, &|from, to| [from, to].contains(node)));
+                    all.push(switch(begin + rng.below(duration_ms / 2), is_cut, &|from, to| [from, to].contains(node)));
                 }
             }
             all
@@ -165,7 +167,7 @@ pub fn switches(
 }
 
 /// The largest part of these nodes that is linked among itself.
-pub fn largest_linked(network: &impl Network, nodes: &[usize]) -> Vec<usize> {
+pub fn largest_component(network: &impl Network, nodes: &[usize]) -> Vec<usize> {
     let directions = network.directions();
     let part_of = |start: &usize| {
         let mut part = BTreeSet::from([*start]);

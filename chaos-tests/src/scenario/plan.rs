@@ -12,7 +12,7 @@ use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::verbs::{Action, Open};
 use crate::scenario::format::{Core, Scenario};
 use crate::scenario::swarm;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 /// Things that happen in one run.
 pub const OCCURRENCES_MAX: usize = 20_000;
@@ -23,7 +23,7 @@ pub struct Plan {
     /// By time.
     pub timed: Vec<Occurrence>,
     /// What waits for something to be so.
-    pub waiting: Vec<(Condition, Occurrence)>,
+    pub conditional: Vec<(Condition, Occurrence)>,
     /// Names of nodes that stay broken in the liveness phase.
     pub keep_broken: Vec<String>,
 }
@@ -34,7 +34,7 @@ pub struct Occurrence {
     /// When.
     pub at: Span,
     /// How long it lasts.
-    pub lasts: Option<Span>,
+    pub duration: Option<Span>,
     /// What it is: no choice is left in it.
     pub action: Action,
 }
@@ -43,7 +43,7 @@ impl Occurrence {
     /// On one line, for a log.
     #[must_use]
     pub fn brief(&self) -> String {
-        self.action.brief() + &self.lasts.map(|lasts| format!(" for {lasts}")).unwrap_or_default()
+        self.action.brief() + &self.duration.map(|duration| format!(" for {duration}")).unwrap_or_default()
     }
 
     /// As a step of a file.
@@ -51,36 +51,36 @@ impl Occurrence {
     pub fn step(&self) -> Step {
         Step {
             when: When::At(Between::just(self.at)),
-            lasts: self.lasts.map(Between::just),
+            duration: self.duration.map(Between::just),
             action: self.action.clone(),
         }
     }
 }
 
 /// A time from a range, in whole milliseconds where the range is not finer.
-pub fn draw(chance: &mut Chance, range: Between<Span>) -> Span {
-    let drawn = chance.between(range.low.0, range.high.0);
-    Span((drawn / 1_000 * 1_000).max(range.low.0))
+pub fn sample_span(rng: &mut SimRng, range: Between<Span>) -> Span {
+    let sampled = rng.between(range.low.0, range.high.0);
+    Span((sampled / 1_000 * 1_000).max(range.low.0))
 }
 
 impl Plan {
     /// Draws everything that a scenario leaves open.
     #[must_use]
     pub fn new(scenario: &Scenario, seed: u64) -> Plan {
-        let mut draws = Draws { scenario, links: links_of(scenario) };
-        let mut plan = Plan { timed: Vec::new(), waiting: Vec::new(), keep_broken: draws.keep_broken(seed) };
-        let mut alike: BTreeMap<String, u64> = BTreeMap::new();
+        let mut resolver = Resolver { scenario, links: links_of(scenario) };
+        let mut plan = Plan { timed: Vec::new(), conditional: Vec::new(), keep_broken: resolver.keep_broken(seed) };
+        let mut duplicates: BTreeMap<String, u64> = BTreeMap::new();
         for step in &scenario.steps {
             let text = step.to_string();
-            let number = alike.entry(text.clone()).or_insert(0);
-            let mut chance = Chance::new(seed, &format!("step {number} {text}"));
+            let number = duplicates.entry(text.clone()).or_insert(0);
+            let mut rng = SimRng::new(seed, &format!("step {number} {text}"));
             *number += 1;
-            draws.step(&mut chance, step, &mut plan);
+            resolver.step(&mut rng, step, &mut plan);
         }
         if let Some(swarm) = &scenario.swarm {
-            let mut chance = Chance::new(seed, "swarm");
-            for step in swarm::steps(swarm, scenario, &mut chance) {
-                draws.step(&mut chance, &step, &mut plan);
+            let mut rng = SimRng::new(seed, "swarm");
+            for step in swarm::steps(swarm, scenario, &mut rng) {
+                resolver.step(&mut rng, &step, &mut plan);
             }
         }
         plan.timed.sort_by_key(|occurrence| occurrence.at);
@@ -92,7 +92,7 @@ impl Plan {
     pub fn actions(&self) -> impl Iterator<Item = &Action> {
         self.timed
             .iter()
-            .chain(self.waiting.iter().map(|(_, occurrence)| occurrence))
+            .chain(self.conditional.iter().map(|(_, occurrence)| occurrence))
             .map(|occurrence| &occurrence.action)
     }
 
@@ -106,13 +106,13 @@ impl Plan {
     /// The scenario that says exactly this: nothing in it is left to chance.
     #[must_use]
     pub fn fixed(&self, scenario: &Scenario, seed: u64) -> Scenario {
-        let waiting = self
-            .waiting
+        let conditional = self
+            .conditional
             .iter()
             .map(|(condition, occurrence)| Step { when: When::Once(condition.clone()), ..occurrence.step() });
         Scenario {
             seed,
-            steps: self.timed.iter().map(Occurrence::step).chain(waiting).collect(),
+            steps: self.timed.iter().map(Occurrence::step).chain(conditional).collect(),
             swarm: None,
             core: Core { keep_broken: Some(Nodes::Named(self.keep_broken.clone())) },
             ..scenario.clone()
@@ -123,7 +123,7 @@ impl Plan {
 /// Pairs of names that are linked.
 #[must_use]
 pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
-    let names: Vec<&str> = scenario.everybody().collect();
+    let names: Vec<&str> = scenario.node_names().collect();
     let count = names.len();
     let pair = |a: usize, b: usize| (names[a].to_owned(), names[b].to_owned());
     let all = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
@@ -140,123 +140,123 @@ pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
     }
 }
 
-struct Draws<'s> {
+struct Resolver<'s> {
     scenario: &'s Scenario,
     links: Vec<(String, String)>,
 }
 
-impl Draws<'_> {
-    fn step(&mut self, chance: &mut Chance, step: &Step, plan: &mut Plan) {
+impl Resolver<'_> {
+    fn step(&mut self, rng: &mut SimRng, step: &Step, plan: &mut Plan) {
         let end = self.scenario.duration;
         match &step.when {
             When::At(at) => {
-                let at = draw(chance, *at);
-                let occurrence = self.occurrence(chance, at, step);
+                let at = sample_span(rng, *at);
+                let occurrence = self.occurrence(rng, at, step);
                 plan.timed.push(occurrence);
             }
             When::Every { from, to, every } => {
                 let mut at = *from;
                 while at <= *to && at < end && plan.timed.len() < OCCURRENCES_MAX {
-                    let occurrence = self.occurrence(chance, at, step);
+                    let occurrence = self.occurrence(rng, at, step);
                     plan.timed.push(occurrence);
-                    at = Span(at.0 + draw(chance, *every).0);
+                    at = Span(at.0 + sample_span(rng, *every).0);
                 }
             }
             When::Once(condition) => {
-                let occurrence = self.occurrence(chance, Span(0), step);
-                plan.waiting.push((condition.clone(), occurrence));
+                let occurrence = self.occurrence(rng, Span(0), step);
+                plan.conditional.push((condition.clone(), occurrence));
             }
         }
     }
 
-    fn occurrence(&mut self, chance: &mut Chance, at: Span, step: &Step) -> Occurrence {
-        let lasts = step.lasts.map(|range| draw(chance, range));
-        let action = self.action(chance, &step.action);
+    fn occurrence(&mut self, rng: &mut SimRng, at: Span, step: &Step) -> Occurrence {
+        let duration = step.duration.map(|range| sample_span(rng, range));
+        let action = self.action(rng, &step.action);
         // A whole millisecond is what a run can tell apart.
-        Occurrence { at: Span(at.0 / 1_000 * 1_000), lasts, action }
+        Occurrence { at: Span(at.0 / 1_000 * 1_000), duration, action }
     }
 
-    fn action(&mut self, chance: &mut Chance, action: &Action) -> Action {
-        let mut drawn = action.clone();
+    fn action(&mut self, rng: &mut SimRng, action: &Action) -> Action {
+        let mut resolved = action.clone();
         // Drawn anew at each change.
         let is_flap = matches!(action, Action::Flap { .. });
-        for open in drawn.open() {
-            match open {
-                Open::Nodes(nodes) => *nodes = Nodes::Named(choose(chance, nodes, &self.among(action))),
+        for argument in resolved.open() {
+            match argument {
+                Open::Nodes(nodes) => *nodes = Nodes::Named(choose(rng, nodes, &self.candidates(action))),
                 Open::Links(links) if *links == Links::Random => {
-                    let pair = chance.pick(&self.links).cloned();
+                    let pair = rng.pick(&self.links).cloned();
                     *links =
                         pair.map_or(Links::All, |(a, b)| Links::Matching { from: Some(a), to: Some(b), both: true });
                 }
-                Open::Groups(groups) => groups.0 = self.groups(chance, &groups.0),
-                Open::Span(range) if !is_flap => *range = Between::just(draw(chance, *range)),
+                Open::Groups(groups) => groups.0 = self.groups(rng, &groups.0),
+                Open::Span(range) if !is_flap => *range = Between::just(sample_span(rng, *range)),
                 Open::Links(_) | Open::Span(_) => {}
             }
         }
-        drawn
+        resolved
     }
 
     /// Whom chance may choose.
-    fn among(&self, action: &Action) -> Vec<String> {
+    fn candidates(&self, action: &Action) -> Vec<String> {
         match action {
             Action::Byz { .. } => self.scenario.mesh.byzantine.clone(),
-            _ => self.scenario.everybody().map(str::to_owned).collect(),
+            _ => self.scenario.node_names().map(str::to_owned).collect(),
         }
     }
 
-    fn groups(&self, chance: &mut Chance, groups: &[Nodes]) -> Vec<Nodes> {
-        let all: Vec<String> = self.scenario.everybody().map(str::to_owned).collect();
+    fn groups(&self, rng: &mut SimRng, groups: &[Nodes]) -> Vec<Nodes> {
+        let all: Vec<String> = self.scenario.node_names().map(str::to_owned).collect();
         let mut taken: Vec<String> = Vec::new();
-        let mut drawn: Vec<Option<Vec<String>>> = Vec::new();
+        let mut resolved: Vec<Option<Vec<String>>> = Vec::new();
         for group in groups {
             let left: Vec<String> = all.iter().filter(|name| !taken.contains(name)).cloned().collect();
             let names = match group {
                 Nodes::All => None,
                 Nodes::Named(names) => Some(names.clone()),
-                Nodes::Minority => Some(choose(chance, &Nodes::Minority, &all)),
-                other => Some(choose(chance, other, &left)),
+                Nodes::Minority => Some(choose(rng, &Nodes::Minority, &all)),
+                other => Some(choose(rng, other, &left)),
             };
             taken.extend(names.iter().flatten().cloned());
-            drawn.push(names);
+            resolved.push(names);
         }
         let rest = |names: Option<Vec<String>>| {
             Nodes::Named(names.unwrap_or_else(|| all.iter().filter(|name| !taken.contains(name)).cloned().collect()))
         };
         // A group that nobody is left for is none.
-        drawn.into_iter().map(rest).filter(|group| *group != Nodes::Named(Vec::new())).collect()
+        resolved.into_iter().map(rest).filter(|group| *group != Nodes::Named(Vec::new())).collect()
     }
 
     /// Nodes that stay broken: those that the file names, else fewer than half by chance, so that the rest is
     /// linked, two honest ones of it with each other. Hostile ones are broken anyway.
     fn keep_broken(&self, seed: u64) -> Vec<String> {
-        let mut chance = Chance::new(seed, "core");
-        let correct: Vec<String> = self
+        let mut rng = SimRng::new(seed, "core");
+        let honest: Vec<String> = self
             .scenario
-            .everybody()
+            .node_names()
             .filter(|name| !self.scenario.mesh.byzantine.iter().any(|byzantine| byzantine == name))
             .map(str::to_owned)
             .collect();
         match &self.scenario.core.keep_broken {
             Some(Nodes::Named(names)) => names.clone(),
-            Some(other) => self.as_far_as_linked(choose(&mut chance, other, &correct)),
+            Some(other) => self.retain_while_connected(choose(&mut rng, other, &honest)),
             None => {
-                let most = (correct.len().max(1) - 1) / 2;
-                let count = chance.below(most as u64 + 1) as usize;
-                let mut names = correct;
-                chance.shuffle(&mut names);
+                let most = (honest.len().max(1) - 1) / 2;
+                let count = rng.below(most as u64 + 1) as usize;
+                let mut names = honest;
+                rng.shuffle(&mut names);
                 names.truncate(count);
-                self.as_far_as_linked(names)
+                self.retain_while_connected(names)
             }
         }
     }
 
-    fn as_far_as_linked(&self, candidates: Vec<String>) -> Vec<String> {
+    fn retain_while_connected(&self, candidates: Vec<String>) -> Vec<String> {
         let mut broken: Vec<String> = Vec::new();
         for name in candidates {
             broken.push(name);
-            let core: Vec<&str> = self.scenario.everybody().filter(|name| !broken.iter().any(|b| b == name)).collect();
+            let core: Vec<&str> = self.scenario.node_names().filter(|name| !broken.iter().any(|b| b == name)).collect();
             let is_broken = |name: &str| broken.iter().any(|other| other == name);
-            if !are_linked(&core, &self.links) || !self.scenario.leaves_a_core(is_broken) {
+            if !are_connected(&core, &self.links) || !self.scenario.leaves_core(is_broken) {
                 broken.pop();
             }
         }
@@ -266,7 +266,7 @@ impl Draws<'_> {
 
 /// Whether each of these nodes reaches each other over links among themselves.
 #[must_use]
-pub fn are_linked(names: &[&str], links: &[(String, String)]) -> bool {
+pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
     let Some(first) = names.first() else { return false };
     let mut reached = vec![*first];
     let mut next = 0;
@@ -283,26 +283,26 @@ pub fn are_linked(names: &[&str], links: &[(String, String)]) -> bool {
 }
 
 /// The names that a choice comes to.
-fn choose(chance: &mut Chance, nodes: &Nodes, among: &[String]) -> Vec<String> {
-    let some = |chance: &mut Chance, count: usize| {
-        let mut names = among.to_vec();
-        chance.shuffle(&mut names);
+fn choose(rng: &mut SimRng, nodes: &Nodes, candidates: &[String]) -> Vec<String> {
+    let some = |rng: &mut SimRng, count: usize| {
+        let mut names = candidates.to_vec();
+        rng.shuffle(&mut names);
         names.truncate(count);
-        names.sort_by_key(|name| among.iter().position(|other| other == name));
+        names.sort_by_key(|name| candidates.iter().position(|other| other == name));
         names
     };
     match nodes {
         Nodes::Named(names) => names.clone(),
-        Nodes::All => among.to_vec(),
-        Nodes::AllBut(but) => among.iter().filter(|name| !but.contains(name)).cloned().collect(),
-        Nodes::Random(count) => some(chance, *count as usize),
+        Nodes::All => candidates.to_vec(),
+        Nodes::AllBut(excluded) => candidates.iter().filter(|name| !excluded.contains(name)).cloned().collect(),
+        Nodes::Random(count) => some(rng, *count as usize),
         Nodes::Minority => {
-            let most = (among.len().max(1) - 1) / 2;
-            let count = if most == 0 { 0 } else { chance.between(1, most as u64) };
-            some(chance, usize::try_from(count).unwrap_or(0))
+            let most = (candidates.len().max(1) - 1) / 2;
+            let count = if most == 0 { 0 } else { rng.between(1, most as u64) };
+            some(rng, usize::try_from(count).unwrap_or(0))
         }
         // Refused by every backend without one, before anything is drawn.
-        Nodes::Leader => some(chance, 1),
+        Nodes::Leader => some(rng, 1),
     }
 }
 

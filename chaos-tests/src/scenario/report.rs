@@ -6,7 +6,7 @@ use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
 
 use super::format::Backend;
-use crate::scenario::verdict::{INVARIANTS, Outcome, Standing, Verdict, Violation};
+use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict, Violation};
 
 mod html;
 
@@ -15,7 +15,7 @@ pub use self::html::{html, junit};
 const BOLD: Style = Style::new().bold();
 const GOOD: Style = AnsiColor::Green.on_default();
 const BAD: Style = AnsiColor::Red.on_default().bold();
-const ODD: Style = AnsiColor::Yellow.on_default();
+const WARNING: Style = AnsiColor::Yellow.on_default();
 const FAINT: Style = Style::new().dimmed();
 
 /// Columns of a report.
@@ -30,7 +30,7 @@ const EVIDENCE_LINES_MAX: usize = 16;
 pub fn style(verdict: Verdict) -> Style {
     match verdict {
         Verdict::Pass => GOOD,
-        Verdict::Void => ODD,
+        Verdict::Void => WARNING,
         Verdict::Safety | Verdict::Liveness => BAD,
     }
 }
@@ -42,7 +42,7 @@ pub fn headline(verdict: Verdict) -> &'static str {
         Verdict::Pass => "PASS",
         Verdict::Safety => "FAIL (safety)",
         Verdict::Liveness => "FAIL (liveness)",
-        Verdict::Void => "VOID (the faults did not bite)",
+        Verdict::Void => "VOID (the faults did not take effect)",
     }
 }
 
@@ -55,11 +55,11 @@ pub fn brief(outcome: &Outcome) -> String {
         headline(outcome.verdict),
         outcome.scenario,
         outcome.seed,
-        pace(outcome)
+        duration_summary(outcome)
     )
 }
 
-fn pace(outcome: &Outcome) -> String {
+fn duration_summary(outcome: &Outcome) -> String {
     match outcome.backend {
         Backend::Sim => format!("{:.0} s simulated in {:.2} s", outcome.simulated_s, outcome.wall_s),
         _ => format!("{:.0} s on real processes", outcome.wall_s),
@@ -68,7 +68,7 @@ fn pace(outcome: &Outcome) -> String {
 
 /// A run for people. `wordy` adds what happened.
 #[must_use]
-pub fn text(outcome: &Outcome, wordy: bool) -> String {
+pub fn text(outcome: &Outcome, verbose: bool) -> String {
     let mut out = String::new();
     let color = style(outcome.verdict);
     let _ = writeln!(
@@ -81,25 +81,25 @@ pub fn text(outcome: &Outcome, wordy: bool) -> String {
     let _ = writeln!(
         out,
         "{FAINT}{}; history {}{FAINT:#}",
-        pace(outcome),
+        duration_summary(outcome),
         &outcome.history_hash.get(..16).unwrap_or(&outcome.history_hash)
     );
-    if wordy {
+    if verbose {
         for line in &outcome.timeline {
-            let _ = writeln!(out, "  {}", cut_off(line, WIDTH - 2));
+            let _ = writeln!(out, "  {}", truncate(line, WIDTH - 2));
         }
     }
     out.push('\n');
     for invariant in INVARIANTS {
-        let standing = outcome.standing(invariant);
-        let color = match standing {
-            Standing::Pass => GOOD,
-            Standing::Fail => BAD,
-            Standing::NotTested => FAINT,
+        let status = outcome.status(invariant);
+        let color = match status {
+            InvariantStatus::Pass => GOOD,
+            InvariantStatus::Fail => BAD,
+            InvariantStatus::NotTested => FAINT,
         };
-        let _ = writeln!(out, "  {:<4} {color}{:<10}{color:#} {}", invariant.id, standing.word(), invariant.promise);
-        if let Some(why) = outcome.untested.get(invariant.id).filter(|_| standing == Standing::NotTested) {
-            let _ = writeln!(out, "       {FAINT}{}{FAINT:#}", cut_off(why, WIDTH - 7));
+        let _ = writeln!(out, "  {:<4} {color}{:<10}{color:#} {}", invariant.id, status.as_str(), invariant.statement);
+        if let Some(reason) = outcome.untested.get(invariant.id).filter(|_| status == InvariantStatus::NotTested) {
+            let _ = writeln!(out, "       {FAINT}{}{FAINT:#}", truncate(reason, WIDTH - 7));
         }
         write_evidence(&mut out, outcome, invariant.id);
     }
@@ -116,17 +116,17 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
     let of = |violation: &&Violation| violation.invariant == id;
     // The shortest say most.
     let mut found: Vec<&Violation> = outcome.violations.iter().filter(of).collect();
-    found.sort_by_key(|violation| (violation.what.lines().count(), violation.at_ms));
+    found.sort_by_key(|violation| (violation.message.lines().count(), violation.at_ms));
     for violation in found.iter().take(EVIDENCE_MAX) {
         let at = violation.at_ms as f64 / 1_000.0;
-        let mut lines = violation.what.lines();
-        let first = named(lines.next().unwrap_or_default(), &outcome.nodes);
+        let mut lines = violation.message.lines();
+        let first = with_node_names(lines.next().unwrap_or_default(), &outcome.nodes);
         // Whole, for it names what to ask `why` for.
-        for line in wrapped_words(&format!("at {at:.3} s: {first}"), WIDTH - 7) {
+        for line in wrap_words(&format!("at {at:.3} s: {first}"), WIDTH - 7) {
             let _ = writeln!(out, "       {line}");
         }
         for line in lines.take(EVIDENCE_LINES_MAX) {
-            let _ = writeln!(out, "       {}", cut_off(&named(line, &outcome.nodes), WIDTH - 7));
+            let _ = writeln!(out, "       {}", truncate(&with_node_names(line, &outcome.nodes), WIDTH - 7));
         }
     }
     if found.len() > EVIDENCE_MAX {
@@ -135,58 +135,63 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
 }
 
 fn write_figures(out: &mut String, outcome: &Outcome) {
-    for bite in &outcome.bites {
-        let (color, word) = if bite.holds { (GOOD, "bit") } else { (ODD, "did not bite") };
-        let _ = writeln!(out, "  {color}{word:<12}{color:#} {} {}, wanted {}", bite.counter, bite.was, bite.wanted);
+    for effect in &outcome.effects {
+        let (color, label) = if effect.holds { (GOOD, "effective") } else { (WARNING, "no effect") };
+        let _ = writeln!(
+            out,
+            "  {color}{label:<12}{color:#} {} {}, expected {}",
+            effect.counter, effect.was, effect.wanted
+        );
     }
-    let took = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| format!("{:.2} s", ms as f64 / 1_000.0));
-    for (index, line) in wrapped_words(&whereabouts(outcome), WIDTH - 15).into_iter().enumerate() {
+    let format_ms = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| format!("{:.2} s", ms as f64 / 1_000.0));
+    for (index, line) in wrap_words(&node_roles(outcome), WIDTH - 15).into_iter().enumerate() {
         let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "healed" } else { "" });
     }
     let _ = writeln!(
         out,
-        "  agreed       the core after {}, everybody after {}",
-        took(outcome.core_agreed_ms),
-        took(outcome.all_agreed_ms)
+        "  converged    core after {}, all nodes after {}",
+        format_ms(outcome.core_converged_ms),
+        format_ms(outcome.all_converged_ms)
     );
-    for (name, times) in outcome.timings.named() {
-        let Some([half, most, all]) = times.map(|times| times.map(|time| time.seconds() * 1e3)) else { continue };
-        let _ = writeln!(
-            out,
-            "  {:<12} within {half:.0} ms (p50), {most:.0} ms (p99), {all:.0} ms (all)",
-            name.replace('_', " ")
-        );
+    for (name, times) in outcome.timings.summary() {
+        let Some([p50, p99, max]) = times.map(|times| times.map(|time| time.seconds() * 1e3)) else { continue };
+        let _ = writeln!(out, "  {:<12} p50 {p50:.0} ms, p99 {p99:.0} ms, max {max:.0} ms", name.replace('_', " "));
     }
     if outcome.backend == Backend::Sim {
-        let _ = writeln!(out, "  copies       {:.3} for each delivery", outcome.copies_per_delivery);
+        let _ = writeln!(out, "  copies       {:.3} per delivery", outcome.copies_per_delivery);
     }
     if let Some(traffic) = &outcome.traffic {
         let idle = traffic.idle_metered_bits;
         let idle = idle.map_or_else(String::new, |bits| format!("; {bits:.0} bit/s on the busiest idle metered link"));
         let (copies, bytes) = (traffic.spread.copies, traffic.spread.bytes);
-        let _ = writeln!(out, "  healthy      {copies:.3} copies, {bytes:.2} bytes for each byte delivered{idle}");
+        let _ = writeln!(
+            out,
+            "  healthy      {copies:.3} copies per delivery, {bytes:.2} bytes sent per byte delivered{idle}"
+        );
     }
     let counted: Vec<String> = outcome.counters.iter().map(|(name, count)| format!("{name} {count}")).collect();
-    for (index, line) in wrapped(&counted, WIDTH - 15).into_iter().enumerate() {
-        let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "counted" } else { "" });
+    for (index, line) in wrap_list(&counted, WIDTH - 15).into_iter().enumerate() {
+        let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "counters" } else { "" });
     }
-    for (index, line) in outcome.not_shown.iter().flat_map(|what| wrapped_words(what, WIDTH - 15)).enumerate() {
-        let _ = writeln!(out, "  {FAINT}{:<12} {line}{FAINT:#}", if index == 0 { "not shown" } else { "" });
+    for (index, line) in
+        outcome.limitations.iter().flat_map(|limitation| wrap_words(limitation, WIDTH - 15)).enumerate()
+    {
+        let _ = writeln!(out, "  {FAINT}{:<12} {line}{FAINT:#}", if index == 0 { "not covered" } else { "" });
     }
 }
 
 /// Where everybody was while the core had to agree.
-fn whereabouts(outcome: &Outcome) -> String {
-    let list = |names: &[String]| if names.is_empty() { "nobody".to_owned() } else { names.join(", ") };
+fn node_roles(outcome: &Outcome) -> String {
+    let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let mut text = format!("{}; kept broken: {}", list(&outcome.core), list(&outcome.kept_broken));
-    for (why, names) in &outcome.outside {
-        let _ = write!(text, "; {why}: {}", list(names));
+    for (role, names) in &outcome.outside {
+        let _ = write!(text, "; {role}: {}", list(names));
     }
     text
 }
 
 /// A text in lines that are not too long; all but the first are moved in.
-fn wrapped_words(text: &str, width: usize) -> Vec<String> {
+fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
         match lines.last_mut() {
@@ -202,7 +207,7 @@ fn wrapped_words(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Items in lines that are not too long.
-fn wrapped(items: &[String], width: usize) -> Vec<String> {
+fn wrap_list(items: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for item in items {
         match lines.last_mut() {
@@ -218,26 +223,26 @@ fn wrapped(items: &[String], width: usize) -> Vec<String> {
 
 /// "node 3" with the name that the scenario gave it.
 #[must_use]
-pub fn named(text: &str, nodes: &[String]) -> String {
+pub fn with_node_names(text: &str, nodes: &[String]) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("node ") {
         let (before, from) = rest.split_at(at + "node ".len());
         out.push_str(before);
         let digits = from.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, behind) = from.split_at(digits);
+        let (number, tail) = from.split_at(digits);
         out.push_str(number);
         if let Some(name) = number.parse::<usize>().ok().and_then(|index| nodes.get(index)) {
             let _ = write!(out, " ({name})");
         }
-        rest = behind;
+        rest = tail;
     }
     out.push_str(rest);
     out
 }
 
 /// A line that fits.
-fn cut_off(line: &str, width: usize) -> String {
+fn truncate(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();
     }
@@ -248,10 +253,10 @@ fn cut_off(line: &str, width: usize) -> String {
 
 /// The line for machines that `seeds --json` prints of each seed.
 #[must_use]
-pub fn line(outcome: &Outcome) -> Value {
+pub fn json_summary(outcome: &Outcome) -> Value {
     json!({
         "seed": outcome.seed,
-        "verdict": outcome.verdict.word(),
+        "verdict": outcome.verdict.as_str(),
         "history_hash": outcome.history_hash,
         "simulated_s": outcome.simulated_s,
         "wall_s": outcome.wall_s,
@@ -262,12 +267,12 @@ pub fn line(outcome: &Outcome) -> Value {
 
 /// The whole report for machines. `scenario` is the text that replays it.
 #[must_use]
-pub fn whole(outcome: &Outcome, scenario: &str) -> Value {
-    let standings: serde_json::Map<String, Value> = INVARIANTS
+pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
+    let statuses: serde_json::Map<String, Value> = INVARIANTS
         .iter()
-        .map(|invariant| (invariant.id.to_owned(), outcome.standing(invariant).word().into()))
+        .map(|invariant| (invariant.id.to_owned(), outcome.status(invariant).as_str().into()))
         .collect();
-    let [writes, deliveries, healed] = outcome.timings.named().map(|(_, times)| {
+    let [writes, deliveries, healed] = outcome.timings.summary().map(|(_, times)| {
         let [p50, p99, max] = times?.map(|time| time.seconds() * 1e3);
         Some(json!({ "p50": p50, "p99": p99, "max": max }))
     });
@@ -277,30 +282,30 @@ pub fn whole(outcome: &Outcome, scenario: &str) -> Value {
         "scenario": outcome.scenario,
         "file": outcome.file,
         "seed": outcome.seed,
-        "verdict": outcome.verdict.word(),
+        "verdict": outcome.verdict.as_str(),
         "exit_code": outcome.verdict.exit_code(),
         "history_hash": outcome.history_hash,
         "simulated_s": outcome.simulated_s,
         "wall_s": outcome.wall_s,
         "violations": outcome.violations,
-        "invariants": standings,
-        "must_bite": outcome.bites,
+        "invariants": statuses,
+        "must_bite": outcome.effects,
         "counters": outcome.counters,
         "nodes": outcome.nodes,
         "core": outcome.core,
         "kept_broken": outcome.kept_broken,
         "outside": outcome.outside,
-        "core_agreed_ms": outcome.core_agreed_ms,
-        "all_agreed_ms": outcome.all_agreed_ms,
+        "core_agreed_ms": outcome.core_converged_ms,
+        "all_agreed_ms": outcome.all_converged_ms,
         "copies_per_delivery": outcome.copies_per_delivery,
         "traffic": outcome.traffic,
         "untested": outcome.untested,
         "answer_ms": writes,
         "propagation_ms": deliveries,
         "own_heal_ms": healed,
-        "steps": outcome.timings.bands,
+        "steps": outcome.timings.steps,
         "timeline": outcome.timeline,
-        "not_shown": outcome.not_shown,
+        "not_shown": outcome.limitations,
         "reproduce": outcome.reproduce,
         "scenario_toml": scenario,
     })
@@ -311,19 +316,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_their_names() {
+    fn node_indices_are_annotated_with_names() {
         let nodes = vec!["ee".to_owned(), "lv".to_owned()];
         assert_eq!(
-            named("node 1 lost what node 0 has, node 7 not", &nodes),
+            with_node_names("node 1 lost what node 0 has, node 7 not", &nodes),
             "node 1 (lv) lost what node 0 (ee) has, node 7 not"
         );
-        assert_eq!(named("no such thing", &nodes), "no such thing");
+        assert_eq!(with_node_names("no such thing", &nodes), "no such thing");
     }
 
     #[test]
-    fn lines_fit() {
-        assert_eq!(cut_off("abcdef", 4), "abc…");
-        assert_eq!(wrapped(&["aa".to_owned(), "bb".to_owned(), "cc".to_owned()], 6), ["aa, bb", "cc"]);
-        assert_eq!(wrapped_words("aa bb cc dd", 6), ["aa bb", "  cc", "  dd"]);
+    fn truncation_and_wrapping_respect_width() {
+        assert_eq!(truncate("abcdef", 4), "abc…");
+        assert_eq!(wrap_list(&["aa".to_owned(), "bb".to_owned(), "cc".to_owned()], 6), ["aa, bb", "cc"]);
+        assert_eq!(wrap_words("aa bb cc dd", 6), ["aa bb", "  cc", "  dd"]);
     }
 }

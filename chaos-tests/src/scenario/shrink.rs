@@ -16,7 +16,7 @@ use crate::scenario::verdict::{Outcome, Verdict};
 #[derive(Debug, thiserror::Error)]
 pub enum ShrinkError {
     /// There is no failure.
-    #[error("the run does not fail, so that there is nothing to make smaller")]
+    #[error("the run does not fail, so there is nothing to minimise")]
     Passes,
     /// The harness panicked.
     #[error(transparent)]
@@ -24,15 +24,15 @@ pub enum ShrinkError {
 }
 
 /// What shrinking comes to.
-pub struct Smallest {
+pub struct Minimised {
     /// The scenario: nothing in it is left to chance but the world itself.
     pub scenario: Scenario,
     /// How it fails.
     pub outcome: Outcome,
     /// Runs that were tried.
-    pub tried: u64,
+    pub runs: u64,
     /// Time ran out before everything was tried.
-    pub is_cut_short: bool,
+    pub timed_out: bool,
 }
 
 struct Search<'f> {
@@ -40,9 +40,9 @@ struct Search<'f> {
     best: Scenario,
     outcome: Outcome,
     invariants: Vec<String>,
-    until: Instant,
-    tried: u64,
-    tell: &'f mut dyn FnMut(&Scenario, u64),
+    deadline: Instant,
+    runs: u64,
+    on_progress: &'f mut dyn FnMut(&Scenario, u64),
 }
 
 /// Looks for the smallest scenario that breaks one of the same invariants. `tell` hears of each smaller one.
@@ -53,9 +53,9 @@ pub fn shrink(
     scenario: &Scenario,
     seed: u64,
     budget: Duration,
-    tell: &mut dyn FnMut(&Scenario, u64),
-) -> Result<Smallest, ShrinkError> {
-    let until = Instant::now() + budget;
+    on_progress: &mut dyn FnMut(&Scenario, u64),
+) -> Result<Minimised, ShrinkError> {
+    let deadline = Instant::now() + budget;
     let fixed = Plan::new(scenario, seed).fixed(scenario, seed);
     // What bites less is as good a failure.
     let fixed = Scenario { must_bite: Vec::new(), ..fixed };
@@ -70,10 +70,10 @@ pub fn shrink(
         return Err(ShrinkError::Passes);
     }
     let invariants = outcome.violations.iter().map(|violation| violation.invariant.clone()).collect();
-    let mut search = Search { seed, best, outcome, invariants, until, tried: 1, tell };
+    let mut search = Search { seed, best, outcome, invariants, deadline, runs: 1, on_progress };
     while search.round() {}
-    let is_cut_short = search.is_late();
-    Ok(Smallest { scenario: search.best, outcome: search.outcome, tried: search.tried, is_cut_short })
+    let timed_out = search.is_past_deadline();
+    Ok(Minimised { scenario: search.best, outcome: search.outcome, runs: search.runs, timed_out })
 }
 
 fn fails(outcome: &Outcome) -> bool {
@@ -81,20 +81,20 @@ fn fails(outcome: &Outcome) -> bool {
 }
 
 impl Search<'_> {
-    fn is_late(&self) -> bool {
-        Instant::now() >= self.until
+    fn is_past_deadline(&self) -> bool {
+        Instant::now() >= self.deadline
     }
 
     /// Tries a smaller scenario; keeps it if it fails for the same reason.
     fn attempt(&mut self, smaller: Scenario) -> bool {
-        if self.is_late() || smaller == self.best || smaller.must_make_sense().is_err() {
+        if self.is_past_deadline() || smaller == self.best || smaller.validate().is_err() {
             return false;
         }
-        self.tried += 1;
+        self.runs += 1;
         let Ok(outcome) = simulated::run(&smaller, self.seed) else { return false };
         let same = outcome.violations.iter().any(|violation| self.invariants.contains(&violation.invariant));
         if fails(&outcome) && same {
-            (self.tell)(&smaller, self.tried);
+            (self.on_progress)(&smaller, self.runs);
             self.best = smaller;
             self.outcome = outcome;
             return true;
@@ -111,13 +111,13 @@ impl Search<'_> {
         self.drop_steps();
         self.halve_times();
         self.simplify();
-        self.best != before && !self.is_late()
+        self.best != before && !self.is_past_deadline()
     }
 
     /// Drops half of the steps, then a quarter, and so on down to single ones.
     fn drop_steps(&mut self) {
         let mut size = self.best.steps.len().div_ceil(2);
-        while size > 0 && !self.is_late() {
+        while size > 0 && !self.is_past_deadline() {
             let mut at = 0;
             while at < self.best.steps.len() {
                 let mut steps = self.best.steps.clone();
@@ -156,7 +156,7 @@ impl Search<'_> {
     }
 
     fn drop_nodes(&mut self) {
-        let names: Vec<String> = self.best.everybody().map(str::to_owned).collect();
+        let names: Vec<String> = self.best.node_names().map(str::to_owned).collect();
         for name in names.iter().rev() {
             let smaller = without_node(&self.best, name);
             self.attempt(smaller);
@@ -181,26 +181,26 @@ impl Search<'_> {
     /// Makes mesh, lines and people plainer.
     fn simplify(&mut self) {
         let best = &self.best;
-        let mut plainer = Vec::new();
+        let mut candidates = Vec::new();
         let mut work = best.workload.clone();
         work.updates = Share(0);
         work.retracts = Share(0);
-        plainer.push(Scenario { workload: work.clone(), ..best.clone() });
+        candidates.push(Scenario { workload: work.clone(), ..best.clone() });
         work.alerts = Pace { count: (best.workload.alerts.count / 2).max(1), ..best.workload.alerts };
-        plainer.push(Scenario { workload: work, ..best.clone() });
-        plainer.push(Scenario { links: Vec::new(), ..best.clone() });
-        plainer.push(Scenario { core: Core { keep_broken: Some(Nodes::Named(Vec::new())) }, ..best.clone() });
+        candidates.push(Scenario { workload: work, ..best.clone() });
+        candidates.push(Scenario { links: Vec::new(), ..best.clone() });
+        candidates.push(Scenario { core: Core { keep_broken: Some(Nodes::Named(Vec::new())) }, ..best.clone() });
         if best.mesh.topology != Topology::Full || best.mesh.links.is_some() {
-            let mut whole = best.clone();
-            (whole.mesh.topology, whole.mesh.links) = (Topology::Full, None);
-            plainer.push(whole);
+            let mut full_mesh = best.clone();
+            (full_mesh.mesh.topology, full_mesh.mesh.links) = (Topology::Full, None);
+            candidates.push(full_mesh);
         }
         for index in 0..best.links.len() {
             let mut links = best.links.clone();
             links.remove(index);
-            plainer.push(Scenario { links, ..best.clone() });
+            candidates.push(Scenario { links, ..best.clone() });
         }
-        for candidate in plainer {
+        for candidate in candidates {
             // Each is made from the scenario before the first of them was taken: the next round combines them.
             if self.attempt(candidate) {
                 break;
@@ -215,8 +215,8 @@ fn half(span: Span) -> Option<Span> {
 }
 
 fn halve_for(step: &Step) -> Option<Step> {
-    let lasts = half(step.lasts?.high)?;
-    Some(Step { lasts: Some(Between::just(lasts)), ..step.clone() })
+    let duration = half(step.duration?.high)?;
+    Some(Step { duration: Some(Between::just(duration)), ..step.clone() })
 }
 
 fn halve_restart(step: &Step) -> Option<Step> {
@@ -269,8 +269,8 @@ fn step_without(step: &Step, name: &str) -> Option<Step> {
         }
         other => Some(other.clone()),
     };
-    for open in smaller.action.open() {
-        match open {
+    for argument in smaller.action.open() {
+        match argument {
             Open::Nodes(nodes) => *nodes = without(nodes)?,
             Open::Groups(groups) => {
                 groups.0 = groups.0.iter().filter_map(without).collect();

@@ -18,33 +18,34 @@ use std::time::Instant;
 
 use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::plan::Plan;
-use crate::scenario::simulated::phases::Agreed;
+use crate::scenario::simulated::phases::Convergence;
 use crate::scenario::timings::Timings;
-use crate::scenario::verdict::{Bite, Outcome, Verdict, Violation};
+use crate::scenario::verdict::{EffectCheck, Outcome, Verdict, Violation};
 use crate::sim::checks;
-use crate::sim::event_log::Kept;
+use crate::sim::event_log::EventLog;
 
 pub use counters::{COUNTERS, NODE_COUNTERS};
-pub use simulation::Stage;
+pub use simulation::Simulation;
 pub use steady_state::Traffic;
 pub(crate) use support::counters as check_counters;
-pub use support::{PROCESSES, REFUSED, check};
+pub use support::{PROCESS_BACKENDS, UNSUPPORTED, check};
 
 /// What no run in the simulator shows.
-const NOT_SHOWN: [&str; 5] = [
-    "real disks, file systems and engines: a simulated disk keeps whole batches, and finds a torn one when it starts",
-    "real QUIC, TLS and kernels: lines are modelled, with their delays, losses and queues",
-    "threads, memory, open files and time on a processor: the core runs alone and takes no time",
-    "heartbeats and keep-alives of connections: idle lines carry what the core says, no more",
-    "the HTTP interface, streams, webhooks and everything else outside of the core",
+const LIMITATIONS: [&str; 5] = [
+    "real disks, file systems and storage engines: a simulated disk stores whole batches and detects a torn \
+         batch at startup",
+    "real QUIC, TLS and kernels: the network is a model of delay, loss and queueing",
+    "threads, memory, open files and CPU time: the core runs in isolation and takes no simulated time",
+    "connection heartbeats and keep-alives: idle links carry only the core's messages",
+    "the HTTP API, streams, webhooks and all other code outside the core",
 ];
 
 /// A run that the harness itself did not survive.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the harness panicked at {place}: {message}")]
+#[error("the harness panicked at {location}: {message}")]
 pub struct HarnessPanic {
     /// File and line.
-    pub place: String,
+    pub location: String,
     /// What it said.
     pub message: String,
 }
@@ -55,8 +56,8 @@ pub struct HarnessPanic {
 /// The harness itself panicked; a panic of the core is a violation.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, HarnessPanic> {
     let plan = Plan::new(scenario, seed);
-    let mut stage = Stage::new(scenario, plan.clone(), seed);
-    play(&mut stage, &plan)
+    let mut simulation = Simulation::new(scenario, plan.clone(), seed);
+    execute(&mut simulation, &plan)
 }
 
 /// Runs a scenario and keeps everything that happened, as lines for `diff`.
@@ -64,83 +65,92 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, HarnessPanic> {
 /// # Errors
 /// As [`run`].
 pub fn run_with_history(scenario: &Scenario, seed: u64) -> Result<(Outcome, String), HarnessPanic> {
-    let (stage, outcome) = run_kept(scenario, seed)?;
-    Ok((outcome, stage.world.kept().map(Kept::lines).unwrap_or_default()))
+    let (simulation, outcome) = run_recorded(scenario, seed)?;
+    Ok((outcome, simulation.world.event_log().map(EventLog::lines).unwrap_or_default()))
 }
 
 /// Runs a scenario and keeps everything that happened.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_kept(scenario: &Scenario, seed: u64) -> Result<(Stage, Outcome), HarnessPanic> {
+pub fn run_recorded(scenario: &Scenario, seed: u64) -> Result<(Simulation, Outcome), HarnessPanic> {
     let plan = Plan::new(scenario, seed);
-    let mut stage = Stage::new(scenario, plan.clone(), seed);
-    stage.world.keep_history();
-    let outcome = play(&mut stage, &plan)?;
-    Ok((stage, outcome))
+    let mut simulation = Simulation::new(scenario, plan.clone(), seed);
+    simulation.world.enable_event_log();
+    let outcome = execute(&mut simulation, &plan)?;
+    Ok((simulation, outcome))
 }
 
-fn play(stage: &mut Stage, plan: &Plan) -> Result<Outcome, HarnessPanic> {
+fn execute(simulation: &mut Simulation, plan: &Plan) -> Result<Outcome, HarnessPanic> {
     let began = Instant::now();
-    let played = crate::scenario::panics::watch(|| catch_unwind(AssertUnwindSafe(|| stage.play(plan))));
-    let agreed = match played {
-        Ok(agreed) => agreed,
-        Err(panic) if panic.is_of_the_core() => {
-            let what = format!("a panic at {}: {}", panic.place, panic.message);
-            stage.violations.push(Violation::new("O4", stage.world.now_ms(), what));
-            Agreed::default()
+    let result = crate::scenario::panics::capture(|| catch_unwind(AssertUnwindSafe(|| simulation.run_phases(plan))));
+    let convergence = match result {
+        Ok(convergence) => convergence,
+        Err(panic) if panic.is_in_core() => {
+            let message = format!("panic at {}: {}", panic.location, panic.message);
+            simulation.violations.push(Violation::new("O4", simulation.world.now_ms(), message));
+            Convergence::default()
         }
-        Err(panic) => return Err(HarnessPanic { place: panic.place, message: panic.message }),
+        Err(panic) => return Err(HarnessPanic { location: panic.location, message: panic.message }),
     };
-    Ok(outcome(stage, &agreed, began.elapsed().as_secs_f64()))
+    Ok(outcome(simulation, &convergence, began.elapsed().as_secs_f64()))
 }
 
-fn outcome(stage: &Stage, agreed: &Agreed, wall_s: f64) -> Outcome {
-    let scenario = &stage.scenario;
-    let mut violations: Vec<Violation> = stage.world.violations.iter().map(|text| of_world(text, stage)).collect();
-    violations.extend(stage.violations.iter().cloned());
+fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> Outcome {
+    let scenario = &simulation.scenario;
+    let mut violations: Vec<Violation> =
+        simulation.world.violations.iter().map(|text| parse_violation(text, simulation)).collect();
+    violations.extend(simulation.violations.iter().cloned());
     // A run that ends before its faults do has no better count than that of its end.
-    let was = |name: &str| stage.bitten.get(name).copied().unwrap_or_else(|| counters::value(stage, name));
-    let bites = scenario.must_bite.iter().map(|(name, wanted)| Bite::new(name, wanted, was(name))).collect();
-    let counted = COUNTERS.iter().map(|counter| (counter.name.to_owned(), (counter.of)(stage)));
-    let deliveries =
-        stage.world.delays.samples.iter().filter(|sample| sample.at_us <= scenario.duration.0).copied().collect();
+    let actual =
+        |name: &str| simulation.step_counters.get(name).copied().unwrap_or_else(|| counters::value(simulation, name));
+    let effects =
+        scenario.must_bite.iter().map(|(name, expected)| EffectCheck::new(name, expected, actual(name))).collect();
+    let counted = COUNTERS.iter().map(|counter| (counter.name.to_owned(), (counter.read)(simulation)));
+    let deliveries = simulation
+        .world
+        .latencies
+        .samples
+        .iter()
+        .filter(|sample| sample.at_us <= scenario.duration.0)
+        .copied()
+        .collect();
     Outcome {
         scenario: scenario.name.clone(),
         file: None,
-        seed: stage.world.setup.seed,
+        seed: simulation.world.setup.seed,
         backend: Backend::Sim,
         verdict: Verdict::Pass,
-        not_shown: NOT_SHOWN.map(str::to_owned).into(),
-        history_hash: stage.world.history_hash(),
-        simulated_s: stage.world.now_ms() as f64 / 1_000.0,
+        limitations: LIMITATIONS.map(str::to_owned).into(),
+        history_hash: simulation.world.history_hash(),
+        simulated_s: simulation.world.now_ms() as f64 / 1_000.0,
         wall_s,
         violations,
-        bites,
+        effects,
         counters: counted.filter(|(_, value)| *value > 0).collect(),
-        nodes: stage.names.clone(),
-        core: agreed.core.clone(),
-        kept_broken: agreed.broken.clone(),
-        outside: agreed.outside.clone(),
-        core_agreed_ms: agreed.core_took.map(|took| took.ms()),
-        all_agreed_ms: agreed.all_took.map(|took| took.ms()),
-        traffic: agreed.traffic.and_then(Result::ok),
-        untested: untested::untested(stage, agreed),
-        copies_per_delivery: stage.world.tally.copies_per_delivery(),
-        timings: Timings { bands: stage.bands.clone(), writes: stage.work.answered.clone(), deliveries },
-        timeline: stage.timeline.clone(),
+        nodes: simulation.names.clone(),
+        core: convergence.core.clone(),
+        kept_broken: convergence.broken.clone(),
+        outside: convergence.outside.clone(),
+        core_converged_ms: convergence.core_time.map(|took| took.ms()),
+        all_converged_ms: convergence.all_time.map(|took| took.ms()),
+        traffic: convergence.traffic.and_then(Result::ok),
+        untested: untested::untested(simulation, convergence),
+        copies_per_delivery: simulation.world.tally.copies_per_delivery(),
+        timings: Timings { steps: simulation.bands.clone(), writes: simulation.work.latencies.clone(), deliveries },
+        timeline: simulation.timeline.clone(),
         reproduce: String::new(),
     }
-    .judged(scenario)
+    .evaluate(scenario)
 }
 
 /// A line of the world's own: `<ms> ms: <what> (<invariant>)`.
-fn of_world(text: &str, stage: &Stage) -> Violation {
-    let (at_ms, what) = match text.split_once(" ms: ") {
+fn parse_violation(text: &str, simulation: &Simulation) -> Violation {
+    let (at_ms, message) = match text.split_once(" ms: ") {
         Some((at, rest)) if at.bytes().all(|byte| byte.is_ascii_digit()) => (at.parse().unwrap_or(0), rest),
-        _ => (stage.world.now_ms(), text),
+        _ => (simulation.world.now_ms(), text),
     };
-    let known = checks::code_of(what);
+    let invariant = checks::code_of(message);
     // What is told or written too early breaks the promise that comes before all acknowledgements.
-    Violation::new(known.unwrap_or("S1"), at_ms, what)
+    Violation::new(invariant.unwrap_or("S1"), at_ms, message)
 }

@@ -1,16 +1,16 @@
 //! Faults by chance: what `[swarm]` draws from, and whole scenarios made from nothing but a seed.
 
 use crate::scenario::format::line::{LineChange, Profile};
-use crate::scenario::format::mesh::{Mesh, SizeLaw, Topology, Workload};
+use crate::scenario::format::mesh::{Mesh, SizeDistribution, Topology, Workload};
 use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::text::Count;
 use crate::scenario::format::verbs::{Action, DiskFault, Rows, Unsynced};
 use crate::scenario::format::{Backend, Core, Expect, SCHEMA, Scenario, Swarm, SwarmKind};
-use crate::scenario::plan::{draw, share_of};
+use crate::scenario::plan::{sample_span, share_of};
 use crate::sim::hostile::Act;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
@@ -46,40 +46,40 @@ fn spans(low: u64, high: u64) -> Between<Span> {
 
 /// The steps that a swarm comes to.
 #[must_use]
-pub fn steps(swarm: &Swarm, scenario: &Scenario, chance: &mut Chance) -> Vec<Step> {
+pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
     let quiet = share_of(scenario.duration, swarm.quiet);
     let end = Span(scenario.duration.0.saturating_sub(quiet.0));
     let mut steps = Vec::new();
-    let mut at = draw(chance, swarm.period);
+    let mut at = sample_span(rng, swarm.period);
     let kinds: Vec<SwarmKind> = swarm.kinds.iter().copied().filter(|kind| *kind != SwarmKind::Revoke).collect();
     while at < end {
-        if let Some(kind) = chance.pick(&kinds).copied() {
-            steps.extend(fault(kind, at, scenario, chance));
+        if let Some(kind) = rng.pick(&kinds).copied() {
+            steps.extend(fault(kind, at, scenario, rng));
         }
-        at = Span(at.0 + draw(chance, swarm.period).0);
+        at = Span(at.0 + sample_span(rng, swarm.period).0);
     }
     if swarm.kinds.contains(&SwarmKind::Revoke) {
-        let at = Span(chance.between(scenario.duration.0 / 5, scenario.duration.0 * 4 / 5));
-        steps.extend(fault(SwarmKind::Revoke, at, scenario, chance));
+        let at = Span(rng.between(scenario.duration.0 / 5, scenario.duration.0 * 4 / 5));
+        steps.extend(fault(SwarmKind::Revoke, at, scenario, rng));
     }
     steps
 }
 
-fn step(at: Span, lasts: Option<Between<Span>>, action: Action) -> Step {
-    Step { when: When::At(Between::just(at)), lasts, action }
+fn step(at: Span, duration: Option<Between<Span>>, action: Action) -> Step {
+    Step { when: When::At(Between::just(at)), duration, action }
 }
 
 /// One fault of a kind; some need more than one step.
-fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, chance: &mut Chance) -> Vec<Step> {
+fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
     let node = Nodes::Random(1);
     let restart_after = Some(spans(100 * MS, 8 * SECOND));
-    let a_while = Some(spans(200 * MS, 10 * SECOND));
+    let typical_duration = Some(spans(200 * MS, 10 * SECOND));
     let later = |ms: u64| Span(at.0 + ms * MS);
-    let (lasts, action) = match kind {
-        SwarmKind::Partition => (a_while, shape_of_a_cut(chance)),
+    let (duration, action) = match kind {
+        SwarmKind::Partition => (typical_duration, random_partition(rng)),
         SwarmKind::OneWay => {
             let verbs = [Action::Deaf { node: node.clone() }, Action::Mute { node }];
-            (a_while, chance.pick(&verbs).unwrap_or(&verbs[0]).clone())
+            (typical_duration, rng.pick(&verbs).unwrap_or(&verbs[0]).clone())
         }
         SwarmKind::Flap => {
             let flap = Action::Flap { link: Links::Random, period: spans(100 * MS, SECOND) };
@@ -87,42 +87,42 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, chance: &mut Chance) ->
         }
         SwarmKind::Swizzle => (Some(spans(2 * SECOND, 8 * SECOND)), Action::Swizzle { node: Some(Nodes::Minority) }),
         SwarmKind::Lines => {
-            let line = chance.pick(&Profile::ALL).map(|profile| profile.line()).unwrap_or_default();
-            (a_while, Action::Set { link: Links::Random, line })
+            let line = rng.pick(&Profile::ALL).map(|profile| profile.line()).unwrap_or_default();
+            (typical_duration, Action::Set { link: Links::Random, line })
         }
         SwarmKind::Kill => (None, Action::Kill { node, restart_after }),
         SwarmKind::Pause => (Some(spans(100 * MS, 6 * SECOND)), Action::Pause { node }),
         SwarmKind::Power => {
-            let node = if chance.permille(150) { Nodes::All } else { node };
+            let node = if rng.permille(150) { Nodes::All } else { node };
             // Drawn apart, so that everything else that a seed draws stays as it is.
-            let tears = Chance::new(scenario.seed, &format!("torn at {at}")).permille(TORN_PERMILLE);
+            let tears = SimRng::new(scenario.seed, &format!("torn at {at}")).permille(TORN_PERMILLE);
             (None, Action::PowerLoss { keep: tears.then_some(Unsynced::Torn), node, restart_after })
         }
         SwarmKind::Clock => {
-            let wrong = [60 * 1_000, 3_600 * 1_000, 400 * 86_400 * 1_000].map(|ms: i64| ms * 1_000);
-            let size = *chance.pick(&wrong).unwrap_or(&0);
-            let jump = Some(Offset(if chance.permille(500) { size } else { -size }));
-            (a_while, Action::Clock { drift: None, jump, node, offset: None })
+            let skews = [60 * 1_000, 3_600 * 1_000, 400 * 86_400 * 1_000].map(|ms: i64| ms * 1_000);
+            let size = *rng.pick(&skews).unwrap_or(&0);
+            let jump = Some(Offset(if rng.permille(500) { size } else { -size }));
+            (typical_duration, Action::Clock { drift: None, jump, node, offset: None })
         }
         SwarmKind::Disk => {
-            let (fault, delay, share) = match chance.below(3) {
+            let (fault, delay, share) = match rng.below(3) {
                 0 => (DiskFault::Full, None, None),
                 1 => (DiskFault::Eio, None, Some(Share(200_000))),
                 _ => (DiskFault::Slow, Some(spans(20 * MS, 2 * SECOND)), None),
             };
-            (a_while, Action::Disk { delay, fault, node, share })
+            (typical_duration, Action::Disk { delay, fault, node, share })
         }
-        SwarmKind::Rollback => return rollback(at, later(1_000 + chance.below(9_000)), scenario, chance),
+        SwarmKind::Rollback => return rollback(at, later(1_000 + rng.below(9_000)), scenario, rng),
         SwarmKind::Wipe => (None, Action::WipeDisk { node, restart_after }),
-        SwarmKind::Byz => (a_while, Action::Byz { act: *chance.pick(&Act::ALL).unwrap_or(&Act::ALL[0]), node }),
+        SwarmKind::Byz => (typical_duration, Action::Byz { act: *rng.pick(&Act::ALL).unwrap_or(&Act::ALL[0]), node }),
         SwarmKind::Rot => {
-            let count = Some(Count(chance.between(1, 30)));
-            let is_index = Chance::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
+            let count = Some(Count(rng.between(1, 30)));
+            let is_index = SimRng::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
             (None, Action::Bitflip { count, node, rows: is_index.then_some(Rows::Index) })
         }
         // Once in a run: a federation loses no more members than it must.
         SwarmKind::Revoke => {
-            let hostile = chance.pick(&scenario.mesh.byzantine).cloned().filter(|_| chance.permille(700));
+            let hostile = rng.pick(&scenario.mesh.byzantine).cloned().filter(|_| rng.permille(700));
             (None, Action::Revoke { key: hostile.map_or(node, |name| Nodes::one(&name)) })
         }
         SwarmKind::Bundle => {
@@ -130,11 +130,11 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, chance: &mut Chance) ->
             return vec![step(at, None, Action::Bundle { name: None, node }), step(later(500), None, import)];
         }
     };
-    vec![step(at, lasts, action)]
+    vec![step(at, duration, action)]
 }
 
-fn shape_of_a_cut(chance: &mut Chance) -> Action {
-    match chance.below(8) {
+fn random_partition(rng: &mut SimRng) -> Action {
+    match rng.below(8) {
         0 => Action::Isolate { node: Nodes::Random(1) },
         1 => Action::Ring { node: None },
         2 => Action::Line { node: None },
@@ -146,9 +146,9 @@ fn shape_of_a_cut(chance: &mut Chance) -> Action {
 }
 
 /// A store is copied, and the copy comes back later on the same node.
-fn rollback(at: Span, back: Span, scenario: &Scenario, chance: &mut Chance) -> Vec<Step> {
-    let names: Vec<&str> = scenario.everybody().collect();
-    let Some(node) = chance.pick(&names).map(|name| Nodes::one(name)) else { return Vec::new() };
+fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let names: Vec<&str> = scenario.node_names().collect();
+    let Some(node) = rng.pick(&names).map(|name| Nodes::one(name)) else { return Vec::new() };
     if back >= scenario.duration {
         return Vec::new();
     }
@@ -163,15 +163,15 @@ fn rollback(at: Span, back: Span, scenario: &Scenario, chance: &mut Chance) -> V
 /// out at random, since the absence of one often lets another bite.
 #[must_use]
 pub fn scenario(seed: u64) -> Scenario {
-    let mut chance = Chance::new(seed, "scenario");
-    let count = if chance.permille(100) { chance.between(8, 13) } else { chance.between(2, 6) };
+    let mut rng = SimRng::new(seed, "scenario");
+    let count = if rng.permille(100) { rng.between(8, 13) } else { rng.between(2, 6) };
     let nodes: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
     let topologies = [Topology::Full, Topology::Full, Topology::Ring, Topology::Line, Topology::Star];
-    let topology = chance.pick(&topologies).copied().unwrap_or_default();
-    let usual: Vec<SwarmKind> = KINDS.into_iter().filter(|kind| *kind != SwarmKind::Revoke).collect();
-    let mut kinds: Vec<SwarmKind> = usual.iter().copied().filter(|_| chance.permille(500)).collect();
+    let topology = rng.pick(&topologies).copied().unwrap_or_default();
+    let regular_kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|kind| *kind != SwarmKind::Revoke).collect();
+    let mut kinds: Vec<SwarmKind> = regular_kinds.iter().copied().filter(|_| rng.permille(500)).collect();
     if kinds.is_empty() {
-        kinds.extend(chance.pick(&usual));
+        kinds.extend(rng.pick(&regular_kinds));
     }
     // A hostile member that all others are linked through can keep anything from them.
     let hostile = kinds.contains(&SwarmKind::Byz) && count >= 4 && topology == Topology::Full;
@@ -181,21 +181,21 @@ pub fn scenario(seed: u64) -> Scenario {
     if kinds.is_empty() {
         kinds.push(SwarmKind::Partition);
     }
-    let period = chance.between(500, 4_000) * MS;
-    let duration = Span(chance.between(15, 40) * SECOND);
+    let period = rng.between(500, 4_000) * MS;
+    let duration = Span(rng.between(15, 40) * SECOND);
     let paces = [2, 5, 10];
-    let alerts = Pace { count: chance.pick(&paces).copied().unwrap_or(5), per_us: SECOND };
+    let alerts = Pace { count: rng.pick(&paces).copied().unwrap_or(5), per_us: SECOND };
     // Who loses its key must not be the only one that links others.
     let revokes = topology == Topology::Full && count >= 3;
-    let mut drawn = Scenario {
+    let mut generated = Scenario {
         schema: SCHEMA,
         name: format!("seed-{seed}"),
-        why: "drawn from the seed alone".to_owned(),
+        why: "generated from the seed".to_owned(),
         seed,
         backends: vec![Backend::Sim, Backend::Netns],
         duration,
         settle: Span(60 * SECOND),
-        links: lines(&mut chance, &nodes),
+        links: rules(&mut rng, &nodes),
         mesh: Mesh {
             byzantine: if hostile { nodes.iter().take(1 + nodes.len() / 4).cloned().collect() } else { Vec::new() },
             nodes,
@@ -206,35 +206,31 @@ pub fn scenario(seed: u64) -> Scenario {
         },
         workload: Workload {
             alerts,
-            updates: Share(chance.below(40) * 10_000),
-            retracts: Share(chance.below(10) * 10_000),
-            size: SizeLaw::Zipf(Between { low: Bytes(0), high: Bytes(2_000) }),
+            updates: Share(rng.below(40) * 10_000),
+            retracts: Share(rng.below(10) * 10_000),
+            size: SizeDistribution::Zipf(Between { low: Bytes(0), high: Bytes(2_000) }),
             sealed: Share(if seed % 4 == 3 { 200_000 } else { 0 }),
             ..Workload::default()
         },
         steps: Vec::new(),
-        swarm: Some(Swarm {
-            kinds,
-            period: spans(period / 2, period * 3 / 2),
-            quiet: Share(chance.below(4) * 100_000),
-        }),
+        swarm: Some(Swarm { kinds, period: spans(period / 2, period * 3 / 2), quiet: Share(rng.below(4) * 100_000) }),
         core: Core::default(),
         expect: Expect::default(),
         must_bite: Vec::new(),
     };
-    if let Some(swarm) = drawn.swarm.as_mut().filter(|_| revokes && chance.permille(300)) {
+    if let Some(swarm) = generated.swarm.as_mut().filter(|_| revokes && rng.permille(300)) {
         swarm.kinds.push(SwarmKind::Revoke);
     }
-    drawn
+    generated
 }
 
-fn lines(chance: &mut Chance, nodes: &[String]) -> Vec<(Links, LineChange)> {
-    let usual = [Profile::Local, Profile::Near, Profile::Near, Profile::Far, Profile::Rough];
-    let mut lines = vec![(Links::All, chance.pick(&usual).unwrap_or(&Profile::Near).line())];
-    if chance.permille(250) {
-        let thin = *chance.pick(&[Profile::Satellite, Profile::Narrow]).unwrap_or(&Profile::Satellite);
-        let end = chance.pick(nodes).cloned();
-        lines.push((Links::Matching { from: end, to: None, both: true }, thin.line()));
+fn rules(rng: &mut SimRng, nodes: &[String]) -> Vec<(Links, LineChange)> {
+    let profiles = [Profile::Local, Profile::Near, Profile::Near, Profile::Far, Profile::Rough];
+    let mut lines = vec![(Links::All, rng.pick(&profiles).unwrap_or(&Profile::Near).line())];
+    if rng.permille(250) {
+        let slow_profile = *rng.pick(&[Profile::Satellite, Profile::Narrow]).unwrap_or(&Profile::Satellite);
+        let end = rng.pick(nodes).cloned();
+        lines.push((Links::Matching { from: end, to: None, both: true }, slow_profile.line()));
     }
     lines
 }

@@ -12,14 +12,14 @@ pub struct Sample {
     /// Microseconds since the run began.
     pub at_us: u64,
     /// Microseconds that it took.
-    pub took_us: u64,
+    pub latency_us: u64,
 }
 
 /// A step on the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Band {
+pub struct StepInterval {
     /// Its verb and arguments.
-    pub what: String,
+    pub description: String,
     /// When it began.
     pub from_ms: u64,
     /// When it ended; `None` if it lasts until a heal.
@@ -28,15 +28,17 @@ pub struct Band {
     pub heals: bool,
 }
 
-impl Band {
+impl StepInterval {
     /// That of a step that begins now.
     #[must_use]
-    pub fn of(step: &Occurrence, now_ms: u64) -> Band {
-        let lasts = step.lasts.or(step.action.restart_after()).map(Span::ms);
-        let heals = lasts.is_some()
+    pub fn of(step: &Occurrence, now_ms: u64) -> StepInterval {
+        let duration_ms = step.duration.or(step.action.restart_after()).map(Span::ms);
+        let heals = duration_ms.is_some()
             || matches!(step.action, Action::Heal { .. } | Action::Start { .. } | Action::PowerOn { .. });
-        let to_ms = lasts.or((step.action.row().lasting == Lasting::No).then_some(0)).map(|lasts| now_ms + lasts);
-        Band { what: step.brief(), from_ms: now_ms, to_ms, heals }
+        let to_ms = duration_ms
+            .or((step.action.row().lasting == Lasting::No).then_some(0))
+            .map(|duration_ms| now_ms + duration_ms);
+        StepInterval { description: step.brief(), from_ms: now_ms, to_ms, heals }
     }
 }
 
@@ -44,7 +46,7 @@ impl Band {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timings {
     /// Its steps.
-    pub bands: Vec<Band>,
+    pub steps: Vec<StepInterval>,
     /// From writes to their answers.
     pub writes: Vec<Sample>,
     /// From the writes of the run's `duration` until each other node first had them.
@@ -55,18 +57,20 @@ impl Timings {
     /// What was missing when a step last healed something, from then until it came; `None` if no step did.
     #[must_use]
     pub fn after_own_heal(&self) -> Option<Vec<Sample>> {
-        let at_us = self.bands.iter().filter(|band| band.heals).filter_map(|band| band.to_ms).max()? * 1_000;
+        let at_us = self.steps.iter().filter(|band| band.heals).filter_map(|band| band.to_ms).max()? * 1_000;
         let before = self.deliveries.iter().filter(|delivery| delivery.at_us < at_us);
         Some(
             before
-                .filter_map(|late| Some(Sample { at_us, took_us: (late.at_us + late.took_us).checked_sub(at_us)? }))
+                .filter_map(|late| {
+                    Some(Sample { at_us, latency_us: (late.at_us + late.latency_us).checked_sub(at_us)? })
+                })
                 .collect(),
         )
     }
 
     /// Each kind of time with its name in reports.
     #[must_use]
-    pub fn named(&self) -> [(&'static str, Option<[Span; 3]>); 3] {
+    pub fn summary(&self) -> [(&'static str, Option<[Span; 3]>); 3] {
         let healed = self.after_own_heal().map(|late| percentiles(&late).unwrap_or_default());
         [("writes", percentiles(&self.writes)), ("propagation", percentiles(&self.deliveries)), ("own_heal", healed)]
     }
@@ -74,7 +78,7 @@ impl Timings {
 
 /// The times within which half, 99 of 100, and all were done.
 fn percentiles(samples: &[Sample]) -> Option<[Span; 3]> {
-    let mut times = Vec::from_iter(samples.iter().map(|sample| sample.took_us));
+    let mut times = Vec::from_iter(samples.iter().map(|sample| sample.latency_us));
     times.sort_unstable();
     let last = times.len().checked_sub(1)?;
     Some([50, 99, 100].map(|percent| Span(times[(times.len() * percent / 100).min(last)])))

@@ -18,14 +18,14 @@ pub struct Violation {
     /// When, in milliseconds since the start.
     pub at_ms: u64,
     /// How it shows.
-    pub what: String,
+    pub message: String,
 }
 
 impl Violation {
     /// A broken promise.
     #[must_use]
-    pub fn new(invariant: &str, at_ms: u64, what: impl Into<String>) -> Violation {
-        Violation { invariant: invariant.to_owned(), at_ms, what: what.into() }
+    pub fn new(invariant: &str, at_ms: u64, message: impl Into<String>) -> Violation {
+        Violation { invariant: invariant.to_owned(), at_ms, message: message.into() }
     }
 
     /// Whether it is one of progress and not of safety.
@@ -64,7 +64,7 @@ impl Verdict {
 
     /// The word of the report for machines.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Verdict::Pass => "pass",
             Verdict::Safety | Verdict::Liveness => "fail",
@@ -78,7 +78,7 @@ pub const HARNESS_EXIT_CODE: u8 = 4;
 
 /// One counter that had to reach something.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bite {
+pub struct EffectCheck {
     /// The counter.
     pub counter: String,
     /// What it had to be.
@@ -89,11 +89,16 @@ pub struct Bite {
     pub holds: bool,
 }
 
-impl Bite {
+impl EffectCheck {
     /// What a counter was, against what it had to be.
     #[must_use]
-    pub fn new(counter: &str, wanted: &Comparison<u64>, was: u64) -> Bite {
-        Bite { counter: counter.to_owned(), wanted: wanted.to_string(), was, holds: wanted.holds(&was) }
+    pub fn new(counter: &str, expected: &Comparison<u64>, actual: u64) -> EffectCheck {
+        EffectCheck {
+            counter: counter.to_owned(),
+            wanted: expected.to_string(),
+            was: actual,
+            holds: expected.holds(&actual),
+        }
     }
 }
 
@@ -103,7 +108,7 @@ pub struct Outcome {
     /// What ran it.
     pub backend: Backend,
     /// What it says nothing of.
-    pub not_shown: Vec<String>,
+    pub limitations: Vec<String>,
     /// The scenario's name.
     pub scenario: String,
     /// The file, if it came from one.
@@ -121,7 +126,7 @@ pub struct Outcome {
     /// Broken promises.
     pub violations: Vec<Violation>,
     /// What had to bite.
-    pub bites: Vec<Bite>,
+    pub effects: Vec<EffectCheck>,
     /// What was counted, without what is zero.
     pub counters: BTreeMap<String, u64>,
     /// Nodes, by the index that violations name them by.
@@ -133,9 +138,9 @@ pub struct Outcome {
     /// All others, by what they were: "hostile", "unlinked" with the core, or "no members" any more or yet.
     pub outside: BTreeMap<String, Vec<String>>,
     /// Milliseconds from the heal until the core agreed.
-    pub core_agreed_ms: Option<u64>,
+    pub core_converged_ms: Option<u64>,
     /// Milliseconds from the last heal until everybody agreed.
-    pub all_agreed_ms: Option<u64>,
+    pub all_converged_ms: Option<u64>,
     /// What the mesh sent when it was healthy again, if that could be judged.
     pub traffic: Option<Traffic>,
     /// Invariants that this run could not try, and why.
@@ -152,7 +157,7 @@ pub struct Outcome {
 
 /// What is said of an invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum InvariantStatus {
     /// It held.
     Pass,
     /// It was broken.
@@ -161,14 +166,14 @@ pub enum Standing {
     NotTested,
 }
 
-impl Standing {
+impl InvariantStatus {
     /// Its word.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Standing::Pass => "pass",
-            Standing::Fail => "FAIL",
-            Standing::NotTested => "not tested",
+            InvariantStatus::Pass => "pass",
+            InvariantStatus::Fail => "FAIL",
+            InvariantStatus::NotTested => "not tested",
         }
     }
 }
@@ -176,55 +181,55 @@ impl Standing {
 impl Outcome {
     /// What is said of an invariant.
     #[must_use]
-    pub fn standing(&self, invariant: &Invariant) -> Standing {
+    pub fn status(&self, invariant: &Invariant) -> InvariantStatus {
         if self.violations.iter().any(|violation| violation.invariant == invariant.id) {
-            return Standing::Fail;
+            return InvariantStatus::Fail;
         }
-        if invariant.shown_by.is_empty() || self.untested.contains_key(invariant.id) {
-            return Standing::NotTested;
+        if invariant.checked_by.is_empty() || self.untested.contains_key(invariant.id) {
+            return InvariantStatus::NotTested;
         }
-        Standing::Pass
+        InvariantStatus::Pass
     }
 
     /// With the expectations of the file that were not met, and the verdict.
     #[must_use]
-    pub fn judged(mut self, scenario: &Scenario) -> Outcome {
+    pub fn evaluate(mut self, scenario: &Scenario) -> Outcome {
         let (expect, now) = (&scenario.expect, (self.simulated_s * 1_000.0).round() as u64);
-        if let (Some(wanted), Some(took)) =
-            (&expect.converge_after_heal, self.core_agreed_ms.map(|ms| Span(ms * 1_000)))
-            && !wanted.holds(&took)
+        if let (Some(expected), Some(elapsed)) =
+            (&expect.converge_after_heal, self.core_converged_ms.map(|ms| Span(ms * 1_000)))
+            && !expected.holds(&elapsed)
         {
             self.violations.push(Violation::new(
                 "L2",
                 now,
-                format!("the core agreed {took} after the heal; expected {wanted}"),
+                format!("the core converged {elapsed} after the heal; expected {expected}"),
             ));
         }
-        let [writes, deliveries, healed] = self.timings.named().map(|(_, times)| times);
+        let [writes, deliveries, healed] = self.timings.summary().map(|(_, times)| times);
         let times = [
-            ("L1", expect.local_write_p99, writes.map(|[_, p99, _]| p99), "99 of 100 writes were answered"),
-            ("L2", expect.propagation_p50, deliveries.map(|[p50, ..]| p50), "half of all deliveries came"),
-            ("L2", expect.propagation_p99, deliveries.map(|[_, p99, _]| p99), "99 of 100 deliveries came"),
+            ("L1", expect.local_write_p99, writes.map(|[_, p99, _]| p99), "p99 write latency"),
+            ("L2", expect.propagation_p50, deliveries.map(|[p50, ..]| p50), "median propagation latency"),
+            ("L2", expect.propagation_p99, deliveries.map(|[_, p99, _]| p99), "p99 propagation latency"),
             (
                 "L2",
                 expect.converge_after_own_heal,
                 healed.map(|[.., all]| all),
-                "after the last heal by a step all came",
+                "convergence time after the last heal by a step",
             ),
         ];
-        for (invariant, wanted, was, what) in times {
-            match (wanted, was) {
-                (Some(wanted), Some(was)) if !wanted.holds(&was) => {
+        for (invariant, expected, actual, metric) in times {
+            match (expected, actual) {
+                (Some(expected), Some(actual)) if !expected.holds(&actual) => {
                     self.violations.push(Violation::new(
                         invariant,
                         now,
-                        format!("{what} within {was}; expected {wanted}"),
+                        format!("{metric} was {actual}; expected {expected}"),
                     ));
                 }
                 // What was not measured has not been met.
                 (Some(_), None) => {
-                    self.bites.push(Bite {
-                        counter: format!("times for \"{what}\""),
+                    self.effects.push(EffectCheck {
+                        counter: format!("samples of \"{metric}\""),
                         wanted: ">= 1".to_owned(),
                         was: 0,
                         holds: false,
@@ -233,16 +238,18 @@ impl Outcome {
                 _ => {}
             }
         }
-        for (name, wanted) in &expect.metrics {
-            let was = self.counters.get(name).copied().unwrap_or(0);
-            if !wanted.holds(&(was as f64)) {
-                self.violations.push(Violation::new("expect", now, format!("{name} is {was}; expected {wanted}")));
+        for (name, expected) in &expect.metrics {
+            let actual = self.counters.get(name).copied().unwrap_or(0);
+            if !expected.holds(&(actual as f64)) {
+                self.violations.push(Violation::new("expect", now, format!("{name} is {actual}; expected {expected}")));
             }
         }
-        let broken =
+        let verdicts =
             self.violations.iter().map(|found| if found.is_liveness() { Verdict::Liveness } else { Verdict::Safety });
-        self.verdict =
-            broken.chain(self.bites.iter().filter(|bite| !bite.holds).map(|_| Verdict::Void)).min().unwrap_or_default();
+        self.verdict = verdicts
+            .chain(self.effects.iter().filter(|effect| !effect.holds).map(|_| Verdict::Void))
+            .min()
+            .unwrap_or_default();
         self
     }
 }
@@ -253,51 +260,111 @@ pub struct Invariant {
     /// Its id.
     pub id: &'static str,
     /// What it promises, in words.
-    pub promise: &'static str,
+    pub statement: &'static str,
     /// What would show it broken; empty if nothing would.
-    pub shown_by: &'static str,
+    pub checked_by: &'static str,
 }
 
-const fn invariant(id: &'static str, promise: &'static str, shown_by: &'static str) -> Invariant {
-    Invariant { id, promise, shown_by }
+const fn invariant(id: &'static str, statement: &'static str, checked_by: &'static str) -> Invariant {
+    Invariant { id, statement, checked_by }
 }
 
 /// All of them.
 pub const INVARIANTS: &[Invariant] = &[
-    invariant("S1", "what was acknowledged is never lost", "disks and restored frontiers at each start and at the end"),
-    invariant("S2", "equal entries make equal views", "digests of all views of nodes that hold the same"),
-    invariant("S3", "nothing is shown that nobody signed", "the ledger of what cores signed, and signatures on disks"),
-    invariant("S4", "only its owner changes an alert", "origins of all logs on disks"),
-    invariant("S5", "a fork gets the same verdict everywhere", "entries in the same place on different nodes"),
-    invariant("S6", "reads at one node never go back", "views of a node before and after each restart"),
-    invariant("S7", "no effect comes before its cause", "effective edits and what they rest on"),
-    invariant("S8", "streams have no holes", "one subscriber at each node, who reads on after each restart"),
+    invariant(
+        "S1",
+        "durability: an acknowledged write is never lost",
+        "disks and restored frontiers, at every start and at the end of the run",
+    ),
+    invariant(
+        "S2",
+        "determinism: nodes with the same entries have identical views",
+        "the view digests of nodes that store the same entries",
+    ),
+    invariant(
+        "S3",
+        "authenticity: all visible data was signed by its author",
+        "stored entries against a ledger of all signed entries, and their signatures",
+    ),
+    invariant("S4", "authorisation: only the owner of an alert can change it", "the origins of all stored logs"),
+    invariant(
+        "S5",
+        "fork agreement: all nodes reach the same verdict on a fork",
+        "entries with the same log and sequence number on different nodes",
+    ),
+    invariant(
+        "S6",
+        "monotonic reads: a node never serves an older state than before",
+        "the views of a node before and after each restart",
+    ),
+    invariant(
+        "S7",
+        "causal consistency: a change takes effect only after its dependencies",
+        "effective edits and their dependencies",
+    ),
+    invariant(
+        "S8",
+        "stream completeness: a subscriber never misses an event",
+        "one subscriber per node, which resumes after each restart",
+    ),
     invariant(
         "S9",
-        "sealed content stays sealed",
-        "what each node shows of sealed records, and its disk without the key",
+        "confidentiality: only its audience can read sealed content",
+        "each node's views of sealed records, and its disk contents without the key",
     ),
-    invariant("S10", "one holder of a claim at a time", ""),
-    invariant("S11", "what a revoked key wrote later is invisible", "effective changes and the ends of their logs"),
-    invariant("S12", "clocks change nothing that nodes agree on", "stamps along each log"),
-    invariant("L1", "a node with a working disk answers writes", "every write of the run, within 1 s"),
-    invariant("L2", "a linked core comes to hold the same", "the healed core, then everybody, every 20 ms"),
+    invariant("S10", "mutual exclusion: a claim has at most one holder at a time", ""),
+    invariant(
+        "S11",
+        "revocation: entries that a key wrote after its revocation are not visible",
+        "effective changes against the last valid entry of their logs",
+    ),
+    invariant(
+        "S12",
+        "clock independence: clock errors never affect the converged state",
+        "the HLC timestamps along each log",
+    ),
+    invariant(
+        "L1",
+        "availability: a node with a working disk responds to writes",
+        "that every write completes within 1 s",
+    ),
+    invariant(
+        "L2",
+        "convergence: connected healthy nodes eventually store the same entries",
+        "the healed core, then all nodes, every 20 ms",
+    ),
     invariant(
         "L3",
-        "no storm during and after a fault",
-        "dials, frames, bytes and requests for nothing of each node, every second",
+        "stability: no retry or traffic storm occurs during or after a fault",
+        "each node's connection attempts, frames, bytes and empty responses, every second",
     ),
-    invariant("L4", "a node recovers by itself", "the first write at each node after each of its starts, within 5 s"),
-    invariant("O1", "damage is found before it is used", "rows that cannot be read, at each start and answer"),
-    invariant("R1", "memory is bounded", "bytes that a core holds, as far as it tells"),
-    invariant("R2", "one origin takes no more of a disk than it may", "bytes of each origin, where a bound is set"),
-    invariant("R3", "queues are bounded", "frames that wait in each line, every second"),
+    invariant(
+        "L4",
+        "recovery: a restarted node recovers without operator action",
+        "that the first write after each start of a node completes within 5 s",
+    ),
+    invariant(
+        "O1",
+        "integrity: corrupt data is detected before it is used",
+        "unreadable rows, at every start and in every response",
+    ),
+    invariant("R1", "bounded memory: the memory usage of a node is limited", "the memory usage that the core reports"),
+    invariant(
+        "R2",
+        "bounded storage: no origin exceeds its disk quota",
+        "the stored bytes of each origin, if a quota is set",
+    ),
+    invariant("R3", "bounded queues: no queue grows without limit", "the frames queued on each link, every second"),
     invariant(
         "R4",
-        "a healthy mesh sends each alert about once",
-        "copies and bytes for each delivery (at most 1.5), and bits on idle metered links (at most 1,000 a second, both \
-         ways), after everybody was healed; not where a member was hostile",
+        "efficiency: a healthy mesh sends each alert to each node about once",
+        "copies and bytes per delivery (at most 1.5), and traffic on idle metered links (at most 1,000 bit/s, \
+             both directions together), after all nodes are healed; skipped if a member was Byzantine",
     ),
-    invariant("P2", "nothing is told before it is durable", "every message, against the disk of its sender"),
-    invariant("O4", "the core never panics", "the run itself"),
+    invariant(
+        "P2",
+        "durable before visible: no entry is sent or reported before it is durable",
+        "every message against the disk of its sender",
+    ),
+    invariant("O4", "no panics: the node core never panics", "the whole run, for panics"),
 ];

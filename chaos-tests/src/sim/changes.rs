@@ -9,7 +9,7 @@ use vatra_record::{AuthoredChange, view_of_create};
 
 /// A change of a record that this version can read.
 #[derive(PartialEq)]
-pub(crate) struct Reading {
+pub(crate) struct DecodedChange {
     pub(crate) id: ChangeId,
     pub(crate) record: RecordId,
     pub(crate) author: MemberCode,
@@ -20,15 +20,15 @@ pub(crate) struct Reading {
     pub(crate) unedited: Option<(View, [u8; 32])>,
 }
 
-impl Reading {
+impl DecodedChange {
     pub(crate) fn authored<'c>(&self, change: &'c Change) -> AuthoredChange<'c> {
-        let Reading { id, author, origin, hlc, .. } = *self;
+        let DecodedChange { id, author, origin, hlc, .. } = *self;
         AuthoredChange { id, author, origin, hlc, change }
     }
 }
 
 /// The changes of an entry whose log is this origin's, as far as they can be read.
-pub(crate) fn read(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) -> Vec<Arc<Reading>> {
+pub(crate) fn decode(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) -> Vec<Arc<DecodedChange>> {
     let hlc = entry.header().hlc;
     let read = |(id, _, bytes): (ChangeId, u16, Option<&[u8]>)| {
         let change = Change::decode(bytes?).ok()?;
@@ -44,7 +44,7 @@ pub(crate) fn read(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) ->
             let item = Digest::item(view.id(), &view.canonical_bytes());
             (view, item)
         });
-        Some(Arc::new(Reading { id, record, author, origin, hlc, change, unedited }))
+        Some(Arc::new(DecodedChange { id, record, author, origin, hlc, change, unedited }))
     };
     entry.changes().filter_map(read).collect()
 }

@@ -47,16 +47,16 @@ pub fn code_of(violation: &str) -> Option<&'static str> {
 /// Everything that must hold at any time.
 #[must_use]
 pub fn all(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
-    found.extend(s1_acknowledged::check(world));
-    found.extend(s2_views::check(world));
-    found.extend(s3_no_forgery::check(world));
-    found.extend(s4_authority::check(world));
-    found.extend(s5_forks::check(world));
-    found.extend(s7_causality::check(world));
-    found.extend(s8_stream::check(world));
-    found.extend(s9_sealed::check(world));
-    found.extend(s11_revocation::check(world));
-    found.extend(s12_clocks::check(world));
-    found
+    let mut violations = Vec::new();
+    violations.extend(s1_acknowledged::check(world));
+    violations.extend(s2_views::check(world));
+    violations.extend(s3_no_forgery::check(world));
+    violations.extend(s4_authority::check(world));
+    violations.extend(s5_forks::check(world));
+    violations.extend(s7_causality::check(world));
+    violations.extend(s8_stream::check(world));
+    violations.extend(s9_sealed::check(world));
+    violations.extend(s11_revocation::check(world));
+    violations.extend(s12_clocks::check(world));
+    violations
 }

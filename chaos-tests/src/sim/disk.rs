@@ -7,7 +7,7 @@
 pub(crate) mod corruption;
 mod crash;
 
-pub use crash::{Keep, Lost};
+pub use crash::{CrashLoss, Keep};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct Image {
     /// The highest stamp.
     pub hlc: Hlc,
     /// The charter that its node goes by, if it revokes any key. Not of the disk: a start sets it anew.
-    heeded: Option<Arc<Charter>>,
+    revoking_charter: Option<Arc<Charter>>,
 }
 
 /// Which incarnation of a store this is.
@@ -60,9 +60,9 @@ pub struct Backup {
     /// What it holds, as the checks read it.
     pub image: Image,
     rows: Option<DiskImage>,
-    damaged: BTreeSet<(LogId, u64)>,
+    corrupt: BTreeSet<(LogId, u64)>,
     unreadable: BTreeSet<(LogId, u64)>,
-    has_wrong_rows: bool,
+    has_corrupt_index: bool,
     fence: MemoryFence,
 }
 
@@ -76,11 +76,11 @@ pub struct Disk {
     /// The batch of a round that is not synced yet.
     unsynced: Option<Arc<Batch>>,
     /// Entries whose rows can no longer be read.
-    pub damaged: BTreeSet<(LogId, u64)>,
+    pub corrupt: BTreeSet<(LogId, u64)>,
     /// Those of which the store has a row that it cannot read, whether its node holds them to be damaged or to be missing.
     pub unreadable: BTreeSet<(LogId, u64)>,
     /// Rows that follow from entries may be damaged.
-    pub has_wrong_rows: bool,
+    pub has_corrupt_index: bool,
     /// Writes fail.
     pub is_full: bool,
     /// What is durable in truth, while the disk lies about it.
@@ -90,7 +90,7 @@ pub struct Disk {
     /// A batch of which only a part is on the disk: the engine finds that out when it is opened.
     torn: Option<Arc<Batch>>,
     /// The engine believes a batch of which only a part is there: a planted mistake.
-    pub(crate) believes_parts: bool,
+    pub(crate) accepts_torn_batches: bool,
 }
 
 impl Disk {
@@ -108,18 +108,18 @@ impl Disk {
     #[must_use]
     pub fn open_store(&self) -> (Store, Fence) {
         self.rows.hold_sync(true);
-        (Store::open_memory(&self.rows).expect("a disk in memory"), Fence::load_memory(&self.fence))
+        (Store::open_memory(&self.rows).expect("an in-memory disk can be opened"), Fence::load_memory(&self.fence))
     }
 
     /// Whether a write that its node begins now fails.
     pub fn fail_writes(&self, reason: Option<ReadOnlyReason>) {
-        self.rows.set_trouble(reason);
+        self.rows.set_fault(reason);
     }
 
     /// Writes that failed so far.
     #[must_use]
-    pub fn refused_count(&self) -> u64 {
-        self.rows.refused_count()
+    pub fn failed_write_count(&self) -> u64 {
+        self.rows.rejected_count()
     }
 
     /// A round has written a batch.
@@ -127,7 +127,7 @@ impl Disk {
     /// # Panics
     /// If another one is still being written: a core writes one in each round.
     pub fn write(&mut self, batch: Arc<Batch>) {
-        assert!(self.unsynced.is_none(), "one batch is written at a time");
+        assert!(self.unsynced.is_none(), "the previous batch is still unsynced");
         self.unsynced = Some(batch);
     }
 
@@ -135,7 +135,7 @@ impl Disk {
     pub fn sync(&mut self) -> Option<Arc<Batch>> {
         let batch = self.unsynced.take();
         if let Some(batch) = &batch {
-            self.hold(batch);
+            self.make_durable(batch);
         }
         match &self.platter {
             None => self.rows.sync(),
@@ -145,12 +145,12 @@ impl Disk {
     }
 
     /// A batch is durable: its entries can be read, whatever stood in their places.
-    fn hold(&mut self, batch: &Batch) {
+    fn make_durable(&mut self, batch: &Batch) {
         self.durable.apply(batch);
         for entry in batch.entries.iter().filter(|entry| !batch.strays.contains(&entry.hash())) {
-            let place = (entry.header().log, entry.header().seq.0);
-            self.unreadable.remove(&place);
-            self.damaged.remove(&place);
+            let slot = (entry.header().log, entry.header().seq.0);
+            self.unreadable.remove(&slot);
+            self.corrupt.remove(&slot);
         }
     }
 
@@ -162,38 +162,38 @@ impl Disk {
         Backup {
             image,
             rows: Some(self.rows.image()),
-            damaged: self.damaged.clone(),
+            corrupt: self.corrupt.clone(),
             unreadable: self.unreadable.clone(),
-            has_wrong_rows: self.has_wrong_rows,
+            has_corrupt_index: self.has_corrupt_index,
             fence: self.fence.copy(),
         }
     }
 
     /// Puts a backup in the place of the store; the fence stays.
-    pub fn put_back(&mut self, backup: Backup) {
+    pub fn restore(&mut self, backup: Backup) {
         match &backup.rows {
             Some(rows) => self.rows.restore(rows),
             None => self.rows.wipe(),
         }
-        self.believe(backup.image);
-        self.has_wrong_rows = backup.has_wrong_rows;
-        (self.damaged, self.unreadable, self.torn) = (backup.damaged, backup.unreadable, None);
+        self.set_durable(backup.image);
+        self.has_corrupt_index = backup.has_corrupt_index;
+        (self.corrupt, self.unreadable, self.torn) = (backup.corrupt, backup.unreadable, None);
     }
 
     /// Puts a backup in the place of the store and of the fence: nothing shows that they are old.
     pub fn roll_back(&mut self, backup: Backup) {
         self.fence = backup.fence.copy();
-        self.put_back(backup);
+        self.restore(backup);
     }
 
     /// From now on this is what is durable.
-    fn believe(&mut self, image: Image) {
+    fn set_durable(&mut self, image: Image) {
         self.unsynced = None;
         self.durable = image;
     }
 
     /// The incarnation in which its node runs, as it has noted it.
-    pub fn note_incarnation(&mut self, incarnation: IncarnationRow) {
+    pub fn set_incarnation(&mut self, incarnation: IncarnationRow) {
         self.durable.incarnation = Some(incarnation);
     }
 
@@ -201,19 +201,22 @@ impl Disk {
     pub(crate) fn ignore_fence(&mut self) {
         if let Some(incarnation) = self.durable.incarnation {
             let mut fence = Fence::load_memory(&self.fence);
-            fence.begin(incarnation.number, incarnation.boot).expect("a fence in memory");
+            fence.record_start(incarnation.number, incarnation.boot).expect("an in-memory fence is writable");
         }
     }
 
     /// Whether its node goes by what this charter revokes.
     #[must_use]
-    pub fn heeds(&self, charter: &Charter) -> bool {
-        self.durable.heeded.as_ref().map_or(!charter.revokes(), |heeded| heeded.state_hash() == charter.state_hash())
+    pub fn has_applied(&self, charter: &Charter) -> bool {
+        self.durable
+            .revoking_charter
+            .as_ref()
+            .map_or(!charter.has_revocations(), |applied| applied.state_hash() == charter.state_hash())
     }
 
     /// Its node goes by this charter from now on.
     pub fn apply_charter(&mut self, charter: &Charter) {
-        self.durable.heeded = charter.revokes().then(|| Arc::new(charter.clone()));
+        self.durable.revoking_charter = charter.has_revocations().then(|| Arc::new(charter.clone()));
     }
 }
 
@@ -255,11 +258,11 @@ impl Image {
     /// What a node that holds this tells others of it.
     #[must_use]
     pub fn frontier(&self) -> Frontier {
-        let told = |log: &LogId| {
+        let advertised = |log: &LogId| {
             let trunk = self.trunk(log);
             self.forked_head(log, trunk).unwrap_or(trunk)
         };
-        let heads = self.logs.keys().map(|log| (*log, told(log)));
+        let heads = self.logs.keys().map(|log| (*log, advertised(log)));
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
     }
 
@@ -267,40 +270,40 @@ impl Image {
     #[must_use]
     pub fn forked_head(&self, log: &LogId, trunk: Head) -> Option<Head> {
         let fork = self.fork_below_end(log)?;
-        let strays = self.stray_places(log, fork.place);
+        let strays = self.stray_keys(log, fork.seq);
         let strays: BTreeSet<_> = strays.filter(|(seq, hash)| self.covers(log, *seq, *hash)).collect();
-        Some(Head { height: trunk.height, head: fork_head(*log, fork.place, trunk.head, &strays) })
+        Some(Head { height: trunk.height, head: fork_head(*log, fork.seq, trunk.head, &strays) })
     }
 
     /// Where a revocation ends a log, if its key is revoked.
     fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         let (member, origin) = self.origins.get(log)?;
-        self.heeded.as_ref()?.end_of(*member, origin, log)
+        self.revoking_charter.as_ref()?.log_end(*member, origin, log)
     }
 
     /// Whether an entry may be of its log as far as revocations tell.
     #[must_use]
     pub fn covers(&self, log: &LogId, seq: u64, hash: EntryHash) -> bool {
-        self.heeded.is_none() || self.end_of(log).is_none_or(|end| end.covers(Seq(seq), hash))
+        self.revoking_charter.is_none() || self.end_of(log).is_none_or(|end| end.covers(Seq(seq), hash))
     }
 
     /// The fork of a log, unless a revocation ends it before that.
     fn fork_below_end(&self, log: &LogId) -> Option<&CheckedFork> {
-        let end = self.end_of(log).map_or(u64::MAX, |end| end.place());
-        self.forks.get(log).filter(|fork| fork.place < end)
+        let end = self.end_of(log).map_or(u64::MAX, |end| end.height());
+        self.forks.get(log).filter(|fork| fork.seq < end)
     }
 
     /// Forks of logs and their places, but those past the end of a log.
     pub fn forked(&self) -> impl Iterator<Item = (LogId, u64)> {
-        self.forks.keys().filter_map(|log| Some((*log, self.fork_below_end(log)?.place)))
+        self.forks.keys().filter_map(|log| Some((*log, self.fork_below_end(log)?.seq)))
     }
 
     /// Contiguous entries of a log, up to its fork or end.
     #[must_use]
     pub fn trunk(&self, log: &LogId) -> Head {
         let revoked = self.end_of(log);
-        let end = self.fork_below_end(log).map_or(u64::MAX, |fork| fork.place);
-        let end = end.min(revoked.map_or(u64::MAX, |end| end.place()));
+        let end = self.fork_below_end(log).map_or(u64::MAX, |fork| fork.seq);
+        let end = end.min(revoked.map_or(u64::MAX, |end| end.height()));
         let mut head = self.logs.get(log).map_or(Head::EMPTY, |row| row.head);
         if head.height > end {
             let last = end.checked_sub(1).and_then(|seq| self.hash(*log, seq));
@@ -328,8 +331,8 @@ impl Image {
     }
 
     /// Entries at and past a fork, wherever they are kept.
-    fn stray_places(&self, log: &LogId, place: u64) -> impl Iterator<Item = (u64, EntryHash)> {
-        let main = self.entries.range((*log, place)..=(*log, u64::MAX)).map(|(_, entry)| entry);
+    fn stray_keys(&self, log: &LogId, fork_seq: u64) -> impl Iterator<Item = (u64, EntryHash)> {
+        let main = self.entries.range((*log, fork_seq)..=(*log, u64::MAX)).map(|(_, entry)| entry);
         main.chain(self.strays_of(log)).map(|entry| (entry.header().seq.0, entry.hash()))
     }
 
@@ -361,9 +364,9 @@ impl Image {
 
     /// Whether any entry of a place is held, on whatever branch.
     #[must_use]
-    pub fn has_place(&self, log: &LogId, seq: u64) -> bool {
-        let beside = (*log, seq, EntryHash::ZERO)..=(*log, seq, EntryHash([0xff; 32]));
-        self.hash(*log, seq).is_some() || self.strays.range(beside).next().is_some()
+    pub fn has_seq(&self, log: &LogId, seq: u64) -> bool {
+        let stray_range = (*log, seq, EntryHash::ZERO)..=(*log, seq, EntryHash([0xff; 32]));
+        self.hash(*log, seq).is_some() || self.strays.range(stray_range).next().is_some()
     }
 
     /// The hash of the entry at a place, if it is held.
@@ -374,7 +377,7 @@ impl Image {
 
     /// Places and hashes of everything held, in order, but what lies past the end of a log.
     #[must_use]
-    pub fn held(&self) -> BTreeSet<(LogId, u64, EntryHash)> {
+    pub fn entry_keys(&self) -> BTreeSet<(LogId, u64, EntryHash)> {
         let main = self.entries.iter().map(|((log, seq), entry)| (*log, *seq, entry.hash()));
         let all = main.chain(self.strays.keys().copied());
         all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash)).collect()
@@ -388,7 +391,7 @@ impl Image {
 
     /// What lies past the end of a log.
     pub fn past_end(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
-        let all = self.entries.values().chain(self.strays.values()).filter(|_| self.heeded.is_some());
+        let all = self.entries.values().chain(self.strays.values()).filter(|_| self.revoking_charter.is_some());
         all.filter(|entry| !self.covers(&entry.header().log, entry.header().seq.0, entry.hash()))
     }
 
@@ -401,6 +404,6 @@ impl Image {
     /// Whether an entry is at or past the fork place of its log.
     #[must_use]
     pub fn is_stray(&self, log: &LogId, seq: u64) -> bool {
-        self.forks.get(log).is_some_and(|fork| seq >= fork.place)
+        self.forks.get(log).is_some_and(|fork| seq >= fork.seq)
     }
 }

@@ -13,7 +13,7 @@ use vatra_model::pack::Packer;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{EntriesFrame, Message};
 use vatra_model::{Entry, LogId, MonoMs, NodeKey, RecordId, Seq, WallMs};
-use vatra_node::core::local::{LocalOp, LocalResult, Terms};
+use vatra_node::core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_node::core::{CoreInput, NodeCore, Output, Request};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_replica::{Cost, Input, Now, ReceivedDescriptors, SentDescriptors};
@@ -22,10 +22,10 @@ use vatra_store::{Fence, MemoryDisk, MemoryFence, PageLimits, Space, Store};
 
 use super::federation::Federation;
 use super::node::{WALL_START_MS, core_config};
-use super::rng::{self, Chance};
+use super::rng::{self, SimRng};
 
 /// A machine; several may have the same member's key.
-pub struct Machine {
+pub struct Host {
     /// Its place among the federation's sites.
     pub site: usize,
     /// Its store.
@@ -47,14 +47,14 @@ pub struct Mesh {
     /// Who they are.
     pub federation: Federation,
     /// At first one for each member, all linked.
-    pub machines: Vec<Machine>,
+    pub hosts: Vec<Host>,
     /// Decides delays, and whatever a test draws.
-    pub chance: Chance,
+    pub rng: SimRng,
     /// Frames under way in each direction, with their time of arrival.
     links: BTreeMap<(usize, usize), VecDeque<(u64, Frame)>>,
-    ms: u64,
+    now_ms: u64,
     packer: Packer,
-    answer: Option<Vec<LocalResult>>,
+    response: Option<Vec<LocalResult>>,
 }
 
 impl Mesh {
@@ -64,12 +64,12 @@ impl Mesh {
         federation.next_epoch(|epoch| epoch.retention = retention);
         let mut mesh = Mesh {
             federation,
-            machines: Vec::new(),
-            chance: Chance::new(seed, "mesh"),
+            hosts: Vec::new(),
+            rng: SimRng::new(seed, "mesh"),
             links: BTreeMap::new(),
-            ms: 0,
+            now_ms: 0,
             packer: Packer::new(),
-            answer: None,
+            response: None,
         };
         (0..members).try_for_each(|site| mesh.start(site, site, MemoryDisk::new(), MemoryFence::default()))?;
         mesh.heal();
@@ -80,7 +80,7 @@ impl Mesh {
     /// What all clocks show.
     #[must_use]
     pub fn now(&self) -> Now {
-        Now { mono: MonoMs(self.ms), wall: WallMs(WALL_START_MS + self.ms) }
+        Now { mono: MonoMs(self.now_ms), wall: WallMs(WALL_START_MS + self.now_ms) }
     }
 
     /// Starts a machine without links, in the place of one or after the last.
@@ -90,25 +90,23 @@ impl Mesh {
         let mut config = core_config(
             &sites[site],
             sites.iter().map(|site| site.certificate.clone()).collect(),
-            rng::bytes(self.chance.next_u64(), "core"),
+            rng::derive_bytes(self.rng.next_u64(), "core"),
         );
         config.charter = self.federation.charter().clone();
         let (core, _) = NodeCore::start(Store::open_memory(&disk)?, Fence::load_memory(&fence), config, self.now())?;
-        self.machines.splice(
-            index..self.machines.len().min(index + 1),
-            [Machine { site, disk, fence, core, inputs: Vec::new() }],
-        );
+        self.hosts
+            .splice(index..self.hosts.len().min(index + 1), [Host { site, disk, fence, core, inputs: Vec::new() }]);
         Ok(())
     }
 
     /// Kills a machine's node and starts it from what its disk has now.
     pub fn restart(&mut self, index: usize) -> Result<()> {
-        let Machine { site, disk, fence, .. } = &self.machines[index];
+        let Host { site, disk, fence, .. } = &self.hosts[index];
         self.start(index, *site, disk.clone(), fence.clone())
     }
 
     fn key(&self, index: usize) -> NodeKey {
-        self.federation.sites()[self.machines[index].site].key
+        self.federation.sites()[self.hosts[index].site].key
     }
 
     fn linked(&self, from: usize, peer: NodeKey) -> Option<(usize, usize)> {
@@ -120,7 +118,7 @@ impl Mesh {
         for (from, to) in Vec::from_iter(self.links.keys().copied().filter(|link| link.0 == index || link.1 == index)) {
             self.links.remove(&(from, to));
             let peer = self.key(from);
-            self.machines[to].inputs.push(CoreInput::Replica(Input::LinkDown { peer }));
+            self.hosts[to].inputs.push(CoreInput::Replica(Input::LinkDown { peer }));
         }
     }
 
@@ -132,33 +130,33 @@ impl Mesh {
         for (from, to) in [(a, b), (b, a)] {
             self.links.insert((from, to), VecDeque::new());
             let peer = self.key(from);
-            self.machines[to].inputs.push(CoreInput::Replica(Input::LinkUp { peer, cost: Cost::Wan }));
+            self.hosts[to].inputs.push(CoreInput::Replica(Input::LinkUp { peer, cost: Cost::Wan }));
         }
     }
 
     /// Links all that can be.
     pub fn heal(&mut self) {
-        (0..self.machines.len()).for_each(|a| (0..a).for_each(|b| self.link(a, b)));
+        (0..self.hosts.len()).for_each(|a| (0..a).for_each(|b| self.link(a, b)));
     }
 
     /// Time passes in which no node does anything.
     pub fn skip(&mut self, ms: u64) {
-        self.ms += ms;
+        self.now_ms += ms;
     }
 
     /// Time passes.
     pub fn run(&mut self, ms: u64) -> Result<()> {
-        let end = self.ms + ms;
-        while self.ms < end {
-            (0..self.machines.len()).try_for_each(|index| self.turn(index))?;
-            let rounds = self.machines.iter().map(|machine| machine.core.deadline(self.now()).0);
-            self.ms = self
+        let end = self.now_ms + ms;
+        while self.now_ms < end {
+            (0..self.hosts.len()).try_for_each(|index| self.step_host(index))?;
+            let rounds = self.hosts.iter().map(|machine| machine.core.deadline(self.now()).0);
+            self.now_ms = self
                 .links
                 .values()
                 .filter_map(|frames| Some(frames.front()?.0))
                 .chain(rounds)
                 .fold(end, u64::min)
-                .max(self.ms + 1);
+                .max(self.now_ms + 1);
         }
         Ok(())
     }
@@ -168,55 +166,59 @@ impl Mesh {
         let draft = AlertDraft::from_json(draft.to_string().as_bytes())?;
         let class = draft.class();
         let AlertCreates { alert, parts } =
-            draft.into_creates(self.federation.sites()[self.machines[index].site].member, self.chance.nonce())?;
+            draft.into_creates(self.federation.sites()[self.hosts[index].site].member, self.rng.nonce())?;
         Ok(LocalOp::Create { create: Box::new(alert), parts, class })
     }
 
     /// Has a node do operations; gives the records of those that it has acknowledged.
     pub fn call(&mut self, index: usize, ops: Vec<LocalOp>) -> Result<Vec<RecordId>> {
-        self.machines[index].inputs.push(CoreInput::Call { call: self.ms, ops, terms: Terms::cleared_for(Tlp::Red) });
+        self.hosts[index].inputs.push(CoreInput::Call {
+            call: self.now_ms,
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+        });
         for _ in 0..1_000 {
             self.run(1)?;
-            if let Some(results) = self.answer.take() {
+            if let Some(results) = self.response.take() {
                 return Ok(results.into_iter().flatten().map(|receipt| receipt.record).collect());
             }
         }
-        bail!("machine {index} does not answer")
+        bail!("host {index} did not respond within one virtual second")
     }
 
-    fn turn(&mut self, index: usize) -> Result<()> {
-        for from in 0..self.machines.len() {
+    fn step_host(&mut self, index: usize) -> Result<()> {
+        for from in 0..self.hosts.len() {
             while let Some((_, frame)) = self
                 .links
                 .get_mut(&(from, index))
-                .filter(|frames| frames.front().is_some_and(|(due, _)| *due <= self.ms))
+                .filter(|frames| frames.front().is_some_and(|(due, _)| *due <= self.now_ms))
                 .and_then(VecDeque::pop_front)
             {
-                let (peer, machine) = (self.key(from), &mut self.machines[index]);
-                machine.inputs.push(CoreInput::Replica(match frame {
+                let (peer, host) = (self.key(from), &mut self.hosts[index]);
+                host.inputs.push(CoreInput::Replica(match frame {
                     Frame::Control(message) => match *message {
                         Message::Beacon(signed) => Input::Beacon {
                             peer,
                             beacon: Box::new(
-                                machine.core.replica().trust().check_beacon(signed)?.context("all nodes are known")?,
+                                host.core.replica().trust().check_beacon(signed)?.context("all nodes are known")?,
                             ),
                         },
                         _ => Input::Message { peer, message },
                     },
                     Frame::Entries(frame) => {
-                        let mut heard = ReceivedDescriptors::default();
-                        let got = heard.open(machine.core.replica().trust(), frame)?;
+                        let mut descriptors = ReceivedDescriptors::default();
+                        let received = descriptors.verify(host.core.replica().trust(), frame)?;
                         Input::Entries {
                             peer: Some(peer),
-                            request: got.request,
-                            logs: heard.logs_of(&got.entries),
-                            entries: got.entries,
+                            request: received.request,
+                            logs: descriptors.logs_of(&received.entries),
+                            entries: received.entries,
                         }
                     }
                 }));
             }
         }
-        let (now, Machine { core, inputs, .. }) = (self.now(), &mut self.machines[index]);
+        let (now, Host { core, inputs, .. }) = (self.now(), &mut self.hosts[index]);
         if inputs.is_empty() && core.deadline(now) > now.mono {
             return Ok(());
         }
@@ -228,8 +230,8 @@ impl Mesh {
                     peers.into_iter().for_each(|peer| self.send_entries(index, peer, None, &entries));
                 }
                 Output::Serve { peer, request } => self.serve(index, peer, request)?,
-                Output::Answered { results, .. } => self.answer = Some(results),
-                Output::Close { reason, .. } => bail!("machine {index} refuses an honest peer: {reason}"),
+                Output::CallCompleted { results, .. } => self.response = Some(results),
+                Output::Close { reason, .. } => bail!("host {index} rejected an honest peer: {reason}"),
                 _ => {}
             }
         }
@@ -267,29 +269,27 @@ impl Mesh {
     }
 
     fn entries(&mut self, index: usize, log: LogId, from: u64, to: u64) -> Result<Vec<Entry>> {
-        let rows = self.machines[index]
-            .core
-            .views()
-            .reader
-            .entries(log, Seq(from), Seq(to), PageLimits::rows(usize::MAX))?
-            .rows;
-        rows.iter().map(|row| unpack_entry(&mut self.packer, &row.bytes).context("a stored entry")).collect()
+        let rows =
+            self.hosts[index].core.views().reader.entries(log, Seq(from), Seq(to), PageLimits::rows(usize::MAX))?.rows;
+        rows.iter()
+            .map(|row| unpack_entry(&mut self.packer, &row.bytes).context("failed to unpack a stored entry"))
+            .collect()
     }
 
     fn send_entries(&mut self, index: usize, peer: NodeKey, request: Option<u32>, entries: &[Entry]) {
         let frame = SentDescriptors::default()
-            .frame(request, entries, |log| self.machines[index].core.views().origins.descriptor(log));
+            .frame(request, entries, |log| self.hosts[index].core.views().origins.descriptor(log));
         self.send(index, peer, Frame::Entries(frame));
     }
 
     fn send(&mut self, index: usize, peer: NodeKey, frame: Frame) {
         if let Some(frames) = self.linked(index, peer).and_then(|link| self.links.get_mut(&link)) {
-            frames.push_back((self.ms + self.chance.between(1, 40), frame));
+            frames.push_back((self.now_ms + self.rng.between(1, 40), frame));
         }
     }
 }
 
-impl Machine {
+impl Host {
     /// Shows key and value of every row of its store.
     pub fn rows(&self, mut each: impl FnMut(Space, &[u8], &[u8])) -> Result<()> {
         let copy = MemoryDisk::new();

@@ -10,9 +10,9 @@ const EVENTS_MAX: usize = 5_000_000;
 
 /// What happened.
 #[derive(Clone, Debug, Default)]
-pub struct Kept {
+pub struct EventLog {
     /// In order.
-    pub events: Vec<Happened>,
+    pub events: Vec<LoggedEvent>,
     /// The first coming of each entry to each node.
     pub arrivals: BTreeMap<(usize, EntryHash), Arrival>,
     /// When each entry became durable at each node.
@@ -21,13 +21,13 @@ pub struct Kept {
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Happened {
+pub struct LoggedEvent {
     /// Microseconds since the start.
     pub at: u64,
     /// The node.
     pub node: usize,
     /// What, in words.
-    pub what: String,
+    pub description: String,
 }
 
 /// How an entry came.
@@ -38,38 +38,38 @@ pub struct Arrival {
     /// The node that sent it.
     pub from: usize,
     /// It was asked for.
-    pub is_answer: bool,
+    pub is_response: bool,
 }
 
-impl Kept {
+impl EventLog {
     /// Adds what happened: a word, the hash of an entry that became durable, or nothing but the size of a frame.
-    pub fn note(&mut self, at: u64, node: usize, what: &[u8]) {
-        if what.is_empty() {
+    pub fn record(&mut self, at: u64, node: usize, payload: &[u8]) {
+        if payload.is_empty() {
             // The size of the frame that was noted just before, and its lane.
             if let Some(event) = self.events.last_mut() {
-                let _ = write!(event.what, " of {at} bytes in lane {node}");
+                let _ = write!(event.description, " of {at} bytes in lane {node}");
             }
             return;
         }
-        if let Ok(hash) = <[u8; 32]>::try_from(what) {
+        if let Ok(hash) = <[u8; 32]>::try_from(payload) {
             self.durable.entry((node, EntryHash(hash))).or_insert(at);
         }
         if self.events.len() < EVENTS_MAX {
-            self.events.push(Happened { at, node, what: words(what) });
+            self.events.push(LoggedEvent { at, node, description: describe(payload) });
         }
     }
 
     /// Entries came to a node.
-    pub fn arrived(
+    pub fn record_arrivals(
         &mut self,
         at: u64,
         to: usize,
         from: usize,
-        is_answer: bool,
+        is_response: bool,
         hashes: impl Iterator<Item = EntryHash>,
     ) {
         for hash in hashes {
-            self.arrivals.entry((to, hash)).or_insert(Arrival { at, from, is_answer });
+            self.arrivals.entry((to, hash)).or_insert(Arrival { at, from, is_response });
         }
     }
 
@@ -78,15 +78,15 @@ impl Kept {
     pub fn lines(&self) -> String {
         let mut text = String::new();
         for event in &self.events {
-            let _ = writeln!(text, "{} {} {}", event.at, event.node, event.what);
+            let _ = writeln!(text, "{} {} {}", event.at, event.node, event.description);
         }
         text
     }
 }
 
-fn words(what: &[u8]) -> String {
-    match what {
+fn describe(payload: &[u8]) -> String {
+    match payload {
         hash if hash.len() == 32 => format!("durable {}", hex::encode(&hash[..8])),
-        word => String::from_utf8_lossy(word).into_owned(),
+        label => String::from_utf8_lossy(label).into_owned(),
     }
 }

@@ -37,23 +37,24 @@ impl Federation {
     /// A federation of so many members.
     #[must_use]
     pub fn new(name: &str, seed: u64, members: usize) -> Federation {
-        Federation::founded(name, seed, members, members)
+        Federation::with_founders(name, seed, members, members)
     }
 
     /// A federation whose first charter names only the first `founders` of its members.
     #[must_use]
-    pub fn founded(name: &str, seed: u64, members: usize, founders: usize) -> Federation {
-        let listed = (0..founders).map(|index| listed(name, seed, index)).collect();
+    pub fn with_founders(name: &str, seed: u64, members: usize, founders: usize) -> Federation {
+        let founding_members = (0..founders).map(|index| charter_member(name, seed, index)).collect();
         let epoch = CharterEpoch {
             epoch: 1,
             previous: [0; 32],
             federation: name.to_owned(),
-            members: listed,
+            members: founding_members,
             revocations: Vec::new(),
             groups: Default::default(),
             retention: None,
         };
-        let charter = Charter::found(signed(name, seed, members, epoch)).expect("all members have signed");
+        let charter =
+            Charter::from_first_epoch(sign_epoch(name, seed, members, epoch)).expect("all members have signed");
         let sites = (0..members).map(|index| site(name, seed, index, &charter)).collect();
         Federation { name: name.to_owned(), seed, charter, sites }
     }
@@ -75,42 +76,45 @@ impl Federation {
         let mut epoch = self.charter.current().clone();
         epoch.epoch += 1;
         epoch.previous = self.charter.hash();
-        epoch.revocations = self.charter.own_for_epoch();
+        epoch.revocations = self.charter.own_revocations_for_epoch();
         change(&mut epoch);
-        let signed = signed(&self.name, self.seed, self.sites.len(), epoch);
-        self.charter.extend(signed).expect("all members have signed what follows the last epoch");
+        let signed = sign_epoch(&self.name, self.seed, self.sites.len(), epoch);
+        self.charter.extend(signed).expect("all members have signed the successor of the last epoch");
         &self.charter
     }
 }
 
 impl Federation {
     /// A member revokes the key of its own node, which needs nobody else's signature.
-    pub fn revoke_alone(&mut self, site: usize, last_valid: Vec<(LogId, Seq, EntryHash)>) {
+    pub fn revoke_own_key(&mut self, site: usize, last_valid: Vec<(LogId, Seq, EntryHash)>) {
         let Site { member, key, .. } = self.sites[site];
         let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
         let root = root(&self.name, self.seed, site);
-        let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, &root).expect("few logs");
-        self.charter.revoke(own).expect("the member's root has signed");
+        let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, &root)
+            .expect("the revocation is within the log limit");
+        self.charter.revoke(own).expect("the member's root key has signed");
     }
 
     /// A member replaces its sealing key; gives the new secret.
     pub fn rekey(&mut self, site: usize) -> [u8; 32] {
-        let secret = rng::bytes(self.seed, &hex::encode(self.charter.state_hash()));
+        let secret = rng::derive_bytes(self.seed, &hex::encode(self.charter.state_hash()));
         let root = root(&self.name, self.seed, site);
-        self.charter.rekey(code(site), public_key(&secret), &root, WallMs(0)).expect("the member's root signs");
+        self.charter
+            .rekey(code(site), public_key(&secret), &root, WallMs(0))
+            .expect("the member's root key has signed");
         secret
     }
 
     /// A member certifies a node of another one as its own, which it needs nobody's consent for.
     pub(crate) fn claim(&self, member: MemberCode, node: &NodeCertificate) -> SignedCertificate {
-        let index = self.sites.iter().position(|site| site.member == member).expect("it has a site");
+        let index = self.sites.iter().position(|site| site.member == member).expect("the member has a site");
         let claimed = NodeCertificate { member, serial: u64::MAX, ..node.clone() };
-        claimed.sign(&root(&self.name, self.seed, index)).expect("the names are good")
+        claimed.sign(&root(&self.name, self.seed, index)).expect("the site and node names are valid")
     }
 }
 
 fn root(name: &str, seed: u64, index: usize) -> Secret {
-    Secret::from_seed(&rng::bytes(seed, &format!("{name} root {index}")))
+    Secret::from_seed(&rng::derive_bytes(seed, &format!("{name} root {index}")))
 }
 
 impl Site {
@@ -122,14 +126,14 @@ impl Site {
 }
 
 fn sealing_secret(name: &str, seed: u64, index: usize) -> [u8; 32] {
-    rng::bytes(seed, &format!("{name} sealing {index}"))
+    rng::derive_bytes(seed, &format!("{name} sealing {index}"))
 }
 
 fn code(index: usize) -> MemberCode {
-    format!("M{index:02}").parse().expect("a letter and two digits are a code")
+    format!("M{index:02}").parse().expect("a letter and two digits form a valid member code")
 }
 
-fn listed(name: &str, seed: u64, index: usize) -> CharterMember {
+fn charter_member(name: &str, seed: u64, index: usize) -> CharterMember {
     CharterMember {
         code: code(index),
         name: format!("Centre {index}"),
@@ -140,8 +144,8 @@ fn listed(name: &str, seed: u64, index: usize) -> CharterMember {
     }
 }
 
-fn signed(name: &str, seed: u64, members: usize, epoch: CharterEpoch) -> SignedEpoch {
-    let mut signed = SignedEpoch::draft(epoch).expect("the epoch keeps the rules");
+fn sign_epoch(name: &str, seed: u64, members: usize, epoch: CharterEpoch) -> SignedEpoch {
+    let mut signed = SignedEpoch::draft(epoch).expect("the epoch is valid");
     for index in 0..members {
         signed.sign(&root(name, seed, index));
     }
@@ -149,7 +153,7 @@ fn signed(name: &str, seed: u64, members: usize, epoch: CharterEpoch) -> SignedE
 }
 
 fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
-    let secret = rng::bytes(seed, &format!("{name} node {index}"));
+    let secret = rng::derive_bytes(seed, &format!("{name} node {index}"));
     let key = Secret::from_seed(&secret).node_key();
     let certificate = NodeCertificate {
         member: code(index),
@@ -159,7 +163,7 @@ fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
         not_before: WallMs(0),
         serial: 1,
     };
-    let certificate = certificate.sign(&root(name, seed, index)).expect("the names are good");
+    let certificate = certificate.sign(&root(name, seed, index)).expect("the site and node names are valid");
     Site {
         secret,
         key,

@@ -14,7 +14,7 @@ use vatra_model::wire::{EntriesFrame, Message, SignedBeacon, WireSlot};
 use vatra_model::{CheckedEntry, LogId, Secret};
 
 use crate::sim::checks::l2_convergence;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 use crate::sim::world::{Event, World};
 
 /// Time between two acts, from and to, in microseconds.
@@ -50,28 +50,28 @@ macro_rules! acts {
 }
 
 acts! {
-    Equivocate "equivocate" "Two entries for one place of its log, each to other peers"
-    ForkChain "fork_chain" "A chain that leaves its log at an old place"
-    Malformed "malformed" "Frames that are no messages, and messages with impossible parts"
-    Oversized "oversized" "Entries and changes past every limit"
-    SeqJump "seq_jump" "An entry at place 2^63"
-    NeverFilledGap "never_filled_gap" "Entries beyond a gap that is never filled"
-    MissingDeps "missing_deps" "Edits that rest on changes that do not exist"
-    ClockLies "clock_lies" "Stamps of the far future and of the far past"
-    Replay "replay" "Old entries of everybody, again"
-    ClaimNothing "claim_nothing" "It says that it holds nothing"
-    ClaimEverything "claim_everything" "It says that it holds everything, and logs that do not exist"
-    HugeRanges "huge_ranges" "It asks for all of every log, again and again"
-    InventHeads "invent_heads" "Heads of others' logs that nobody signed"
-    NeverAnswer "never_answer" "It answers no request"
-    Flood "flood" "As many valid entries as it can make"
-    WriteOthers "write_others" "Entries in others' logs, and edits of others' alerts"
-    Withhold "withhold" "It passes nothing of others on"
-    HollowOut "hollow_out" "It passes others' entries on without their changes, as if these had been erased"
-    StaleBeacons "stale_beacons" "Beacons from long ago"
-    WrongCertificates "wrong_certificates" "Certificates that nobody entitled signed"
-    ClaimNodes "claim_nodes" "It certifies others' nodes as its member's, passes their logs on as its own and their beacons not at all"
-    WriteOn "write_on" "It signs on, whether it may or not"
+    Equivocate "equivocate" "Equivocates: signs two entries with the same sequence number and sends them to different peers"
+    ForkChain "fork_chain" "Sends a chain of entries that forks its log at an old sequence number"
+    Malformed "malformed" "Sends undecodable frames and messages with invalid fields"
+    Oversized "oversized" "Sends entries and changes that exceed the size limits"
+    SeqJump "seq_jump" "Sends an entry that skips 2^63 sequence numbers"
+    NeverFilledGap "never_filled_gap" "Sends entries beyond a gap that it never fills"
+    MissingDeps "missing_deps" "Sends edits that depend on nonexistent changes"
+    ClockLies "clock_lies" "Sends timestamps from the far future and the far past"
+    Replay "replay" "Replays old entries of all origins"
+    ClaimNothing "claim_nothing" "Claims to have no entries"
+    ClaimEverything "claim_everything" "Claims impossible heights for all logs, including nonexistent ones"
+    HugeRanges "huge_ranges" "Repeatedly requests the full range of every log"
+    InventHeads "invent_heads" "Advertises log heads that no origin signed"
+    NeverAnswer "never_answer" "Never responds to requests"
+    Flood "flood" "Floods its peers with valid entries"
+    WriteOthers "write_others" "Writes entries in the logs of other nodes and edits the alerts of other members"
+    Withhold "withhold" "Does not relay the entries of other nodes"
+    HollowOut "hollow_out" "Relays the entries of other nodes without their changes, as if they had been erased"
+    StaleBeacons "stale_beacons" "Resends an old beacon instead of current ones"
+    WrongCertificates "wrong_certificates" "Sends certificates with an unauthorised signature"
+    ClaimNodes "claim_nodes" "Certifies other nodes as its own member's, relays their logs under those certificates and drops their beacons"
+    WriteOn "write_on" "Keeps signing entries, whether or not it is authorised"
 }
 
 impl Act {
@@ -100,9 +100,9 @@ impl Act {
 }
 
 /// One hostile node.
-pub struct Hostile {
+pub struct HostileNode {
     acts: Vec<Act>,
-    chance: Chance,
+    rng: SimRng,
     secret: Secret,
     /// The first beacon that it sent.
     old_beacon: Option<SignedBeacon>,
@@ -112,7 +112,7 @@ pub struct Hostile {
     last: Option<Arc<CheckedEntry>>,
 }
 
-fn is_of_another(beacon: &SignedBeacon, secret: &Secret) -> bool {
+fn is_foreign(beacon: &SignedBeacon, secret: &Secret) -> bool {
     beacon.beacon().is_ok_and(|beacon| beacon.node != secret.node_key())
 }
 
@@ -120,8 +120,8 @@ impl World {
     /// A node turns hostile and acts from now on.
     pub fn make_hostile(&mut self, node: usize, acts: &[Act]) {
         let secret = Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
-        let chance = Chance::new(self.setup.seed, &format!("hostile {node}"));
-        let hostile = Hostile { acts: acts.to_vec(), chance, secret, old_beacon: None, count: 0, last: None };
+        let rng = SimRng::new(self.setup.seed, &format!("hostile {node}"));
+        let hostile = HostileNode { acts: acts.to_vec(), rng, secret, old_beacon: None, count: 0, last: None };
         let is_new = self.hostile.insert(node, hostile).is_none();
         if is_new {
             self.schedule(self.now_us + ACT_US.0, Event::Act { node });
@@ -153,7 +153,7 @@ impl World {
                 self.perform_act(node, &mut hostile, act);
             }
         }
-        let wait = hostile.chance.between(ACT_US.0, ACT_US.1);
+        let wait = hostile.rng.between(ACT_US.0, ACT_US.1);
         self.hostile.insert(node, hostile);
         self.schedule(self.now_us + wait, Event::Act { node });
     }
@@ -164,17 +164,21 @@ impl World {
         let has = |act| hostile.acts.contains(&act);
         let rewritten = match message {
             Message::Beacon(signed) if has(Act::StaleBeacons) => {
-                self.tally.bite(Act::StaleBeacons.name());
+                self.tally.count_fault(Act::StaleBeacons.name());
                 Message::Beacon(hostile.old_beacon.get_or_insert(signed).clone())
             }
-            Message::Beacon(signed) if has(Act::ClaimNodes) && is_of_another(&signed, &hostile.secret) => return None,
+            Message::Beacon(signed) if has(Act::ClaimNodes) && is_foreign(&signed, &hostile.secret) => return None,
             Message::Frontier(mut digest) if has(Act::ClaimNothing) => {
-                self.tally.bite(Act::ClaimNothing.name());
+                self.tally.count_fault(Act::ClaimNothing.name());
                 digest.heads.clear();
                 Message::Frontier(digest)
             }
             Message::Have { .. } | Message::Pulses { .. } if has(Act::ClaimNothing) || has(Act::Withhold) => {
-                self.tally.bite(if has(Act::Withhold) { Act::Withhold.name() } else { Act::ClaimNothing.name() });
+                self.tally.count_fault(if has(Act::Withhold) {
+                    Act::Withhold.name()
+                } else {
+                    Act::ClaimNothing.name()
+                });
                 return None;
             }
             Message::Done { .. } if has(Act::NeverAnswer) => return None,
@@ -184,14 +188,14 @@ impl World {
     }
 
     /// Whether a hostile node leaves a request without an answer.
-    pub(crate) fn withholds_answer(&mut self, node: usize) -> bool {
+    pub(crate) fn withholds_response(&mut self, node: usize) -> bool {
         let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::NeverAnswer));
-        self.tally.bite_times(Act::NeverAnswer.name(), u64::from(withholds));
+        self.tally.count_faults(Act::NeverAnswer.name(), u64::from(withholds));
         withholds
     }
 
     /// What of a push a hostile node passes on.
-    pub(crate) fn pushed_by(&mut self, node: usize, entries: Vec<Arc<CheckedEntry>>) -> Vec<Arc<CheckedEntry>> {
+    pub(crate) fn filter_push(&mut self, node: usize, entries: Vec<Arc<CheckedEntry>>) -> Vec<Arc<CheckedEntry>> {
         let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::Withhold));
         if !withholds {
             return entries;
@@ -199,12 +203,12 @@ impl World {
         let own = self.nodes[node].replica().map(vatra_replica::Replica::own_log);
         let count = entries.len();
         let kept: Vec<_> = entries.into_iter().filter(|entry| Some(entry.header().log) == own).collect();
-        self.tally.bite_times(Act::Withhold.name(), (count - kept.len()) as u64);
+        self.tally.count_faults(Act::Withhold.name(), (count - kept.len()) as u64);
         kept
     }
 
     /// Takes the changes out of others' entries that a hostile node passes on.
-    pub(crate) fn hollow_out(&mut self, node: usize, frame: &mut EntriesFrame) {
+    pub(crate) fn strip_changes(&mut self, node: usize, frame: &mut EntriesFrame) {
         if !self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::HollowOut)) {
             return;
         }
@@ -218,12 +222,12 @@ impl World {
                         *slot = WireSlot::Erased(Sha256::digest(&*bytes).into());
                     }
                 }
-                self.tally.bite(Act::HollowOut.name());
+                self.tally.count_fault(Act::HollowOut.name());
             }
         }
     }
 
-    fn perform_act(&mut self, node: usize, hostile: &mut Hostile, act: Act) {
+    fn perform_act(&mut self, node: usize, hostile: &mut HostileNode, act: Act) {
         match act {
             Act::Equivocate => self.equivocate(node, hostile),
             Act::ForkChain => self.fork_chain(node, hostile),
@@ -235,21 +239,21 @@ impl World {
             Act::ClockLies => self.lie_about_time(node, hostile),
             Act::Replay => self.replay(node, hostile),
             Act::ClaimEverything => self.claim_everything(node, hostile),
-            Act::HugeRanges => self.ask_for_all(node, hostile),
+            Act::HugeRanges => self.request_everything(node, hostile),
             Act::InventHeads => self.invent_heads(node, hostile),
             Act::Flood => self.flood(node, hostile),
             Act::WriteOthers => self.write_others(node, hostile),
             Act::WrongCertificates => self.send_wrong_certificates(node, hostile),
             Act::ClaimNodes => return self.claim_nodes(node),
-            Act::WriteOn => self.write_on(node, hostile),
+            Act::WriteOn => self.keep_writing(node, hostile),
             // These only rewrite or swallow what the replica says.
             Act::ClaimNothing | Act::NeverAnswer | Act::Withhold | Act::HollowOut | Act::StaleBeacons => return,
         }
-        self.tally.bite_times(act.name(), u64::from(self.is_heard(node)));
+        self.tally.count_faults(act.name(), u64::from(self.has_connected_peer(node)));
     }
 
     /// Whether anybody gets what a node sends.
-    fn is_heard(&self, node: usize) -> bool {
+    fn has_connected_peer(&self, node: usize) -> bool {
         self.peers_of(node).into_iter().any(|peer| self.is_up(node, peer))
     }
 }
@@ -257,14 +261,14 @@ impl World {
 impl World {
     /// Runs until all running honest nodes hold the same of every honest log, whatever of the hostile ones.
     pub fn settle_honest_logs(&mut self, ms_max: u64) -> Option<u64> {
-        let took = self.run_until(ms_max, |world| {
+        let elapsed_ms = self.run_until(ms_max, |world| {
             l2_convergence::honest_logs_agree(world) && world.nodes.iter().all(|node| node.pending.is_empty())
         });
-        if took.is_none() {
+        if elapsed_ms.is_none() {
             let state = l2_convergence::describe(self);
             self.violation(format!("honest logs have not converged after {ms_max} ms (L2)\n{state}"));
         }
-        took
+        elapsed_ms
     }
 
     /// Checks every invariant, but for what a fork of a hostile log makes differ until both branches are kept
@@ -272,11 +276,11 @@ impl World {
     ///
     /// # Panics
     /// If anything else was violated: prints the seed.
-    pub fn expect_honest(&mut self, story: &str) {
+    pub fn assert_honest_invariants(&mut self, context: &str) {
         self.check_all();
         let hostile: Vec<String> = self.hostile_logs().iter().map(ToString::to_string).collect();
         let of_hostile_log = |line: &&String| line.contains("(S5)") && hostile.iter().any(|log| line.contains(log));
-        let left: Vec<&String> = self.violations.iter().filter(|line| !of_hostile_log(line)).take(12).collect();
-        assert!(left.is_empty(), "seed {}, {story}: {left:#?}", self.setup.seed);
+        let remaining: Vec<&String> = self.violations.iter().filter(|line| !of_hostile_log(line)).take(12).collect();
+        assert!(remaining.is_empty(), "seed {}, {context}: {remaining:#?}", self.setup.seed);
     }
 }

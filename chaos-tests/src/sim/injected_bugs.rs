@@ -11,9 +11,9 @@ use crate::sim::world::{Setup, World};
 
 /// Believes every signature.
 #[derive(Debug)]
-struct Credulous;
+struct AcceptAll;
 
-impl Scheme for Credulous {
+impl Scheme for AcceptAll {
     fn sign(&self, key: &NodeKey, label: &str, bytes: &[u8]) -> SignatureBytes {
         KeyedHash.sign(key, label, bytes)
     }
@@ -31,19 +31,19 @@ pub enum Bug {
     /// New entries are pushed when they are handed to the disk.
     PushedBeforeDurable,
     /// A batch that could not be written is taken for written.
-    FailedWriteTakenForWritten,
+    WriteErrorIgnored,
     /// Signatures are not checked.
     AnySignature,
     /// The fence is not looked at when a store was put back.
     FenceIgnored,
     /// Stamps start anew after a restart.
-    StampsGoBack,
+    HlcResetOnRestart,
     /// Whatever was asked for is answered twice.
-    AnsweredTwice,
+    DuplicateResponses,
     /// A cancelled alert is active again after a restart.
-    CancelForgotten,
+    CancelLostOnRestart,
     /// Of edits, the one that came last is shown.
-    ArrivalOrderShown,
+    LastArrivalWins,
     /// Edits are shown without what they rest on.
     DepsIgnored,
     /// All classes share the lane of bulk.
@@ -53,17 +53,17 @@ pub enum Bug {
     /// Queues take whatever comes.
     UnboundedQueue,
     /// Rows are served without a look at their checksums.
-    DamagedRowServed,
+    CorruptRowServed,
     /// A batch of which only a part was written is believed when its store is opened.
-    TornBatchBelieved,
+    TornBatchAccepted,
     /// A subscriber that comes back misses what was stored meanwhile.
     CursorSkips,
     /// A damaged frame makes the decoder panic.
     DecoderPanics,
     /// Nobody is told that a batch became durable.
-    DurableNeverTold,
+    SyncOutputsDropped,
     /// What was shown before a revocation took it back stays shown.
-    RevokedStaysShown,
+    RevokedStaysVisible,
 }
 
 impl Setup {
@@ -71,42 +71,42 @@ impl Setup {
     #[cfg(feature = "planted")]
     #[must_use]
     pub fn with_bug(self, bug: Bug) -> Setup {
-        Setup { planted: Some(bug), ..self }
+        Setup { bug: Some(bug), ..self }
     }
 
     /// Whether a mistake was planted; never, without the feature.
     #[must_use]
-    pub fn is_planted(&self, bug: Bug) -> bool {
-        cfg!(feature = "planted") && self.planted == Some(bug)
+    pub fn has_bug(&self, bug: Bug) -> bool {
+        cfg!(feature = "planted") && self.bug == Some(bug)
     }
 
     /// What nodes sign with.
     #[must_use]
-    pub fn scheme(&self) -> vatra_model::Injected {
-        if self.is_planted(Bug::AnySignature) { Some(Arc::new(Credulous)) } else { self.fidelity.scheme() }
+    pub fn scheme(&self) -> vatra_model::InjectedScheme {
+        if self.has_bug(Bug::AnySignature) { Some(Arc::new(AcceptAll)) } else { self.fidelity.scheme() }
     }
 
-    pub(crate) fn planted_in_views(&self) -> Option<Bug> {
-        let of_views = [Bug::CancelForgotten, Bug::ArrivalOrderShown, Bug::DepsIgnored];
-        of_views.into_iter().find(|bug| self.is_planted(*bug))
+    pub(crate) fn oracle_bug(&self) -> Option<Bug> {
+        let oracle_bugs = [Bug::CancelLostOnRestart, Bug::LastArrivalWins, Bug::DepsIgnored];
+        oracle_bugs.into_iter().find(|bug| self.has_bug(*bug))
     }
 }
 
 impl World {
     /// Does what a round came to before its batch is durable, as far as a mistake is planted; gives the rest.
-    pub(crate) fn carry_out_early(&mut self, index: usize, outputs: Vec<Output>) -> Vec<Output> {
+    pub(crate) fn execute_early_outputs(&mut self, index: usize, outputs: Vec<Output>) -> Vec<Output> {
         let is_early = |output: &Output| match output {
-            Output::Push { .. } => self.is_planted(Bug::PushedBeforeDurable),
-            _ => self.is_planted(Bug::AcknowledgedBeforeDurable),
+            Output::Push { .. } => self.has_bug(Bug::PushedBeforeDurable),
+            _ => self.has_bug(Bug::AcknowledgedBeforeDurable),
         };
         let (early, rest) = outputs.into_iter().partition(is_early);
-        self.carry_out(index, early);
+        self.execute_outputs(index, early);
         rest
     }
 
     /// Whether a mistake was planted; never, without the feature.
     #[must_use]
-    pub fn is_planted(&self, bug: Bug) -> bool {
-        self.setup.is_planted(bug)
+    pub fn has_bug(&self, bug: Bug) -> bool {
+        self.setup.has_bug(bug)
     }
 }

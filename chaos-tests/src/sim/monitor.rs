@@ -9,17 +9,17 @@ use crate::sim::checks::{
 use crate::sim::world::World;
 
 /// Time between two looks at everything cheap, in microseconds.
-const LOOK_US: u64 = 1_000_000;
+const CHECK_INTERVAL_US: u64 = 1_000_000;
 
 /// Everything that is remembered.
 #[derive(Default)]
-pub struct Watch {
+pub struct Monitor {
     /// L1.
     pub writes: Vec<l1_local_writes::Writes>,
     /// L3.
-    pub storm: Vec<l3_no_storm::Load>,
+    pub loads: Vec<l3_no_storm::Load>,
     /// L3: what nodes ask others for, by both.
-    pub asking: BTreeMap<(usize, usize), l3_no_storm::Asking>,
+    pub requests: BTreeMap<(usize, usize), l3_no_storm::RequestTracker>,
     /// L4.
     pub recoveries: Vec<l4_recovery::Recovery>,
     /// S6.
@@ -32,98 +32,98 @@ pub struct Watch {
     pub core_bytes_max: usize,
     /// R3: the most frames that waited in one direction of a link.
     pub queued_max: usize,
-    next_look_us: u64,
+    next_check_us: u64,
 }
 
-impl Watch {
+impl Monitor {
     /// Room for one node more.
     pub fn grow(&mut self, node: usize) {
         let count = node + 1;
         self.writes.resize_with(count.max(self.writes.len()), Default::default);
-        self.storm.resize_with(count.max(self.storm.len()), Default::default);
+        self.loads.resize_with(count.max(self.loads.len()), Default::default);
         self.recoveries.resize_with(count.max(self.recoveries.len()), Default::default);
         self.evidence.resize_with(count.max(self.evidence.len()), Default::default);
         self.sessions.resize_with(count.max(self.sessions.len()), Default::default);
         self.subscribers.resize_with(count.max(self.subscribers.len()), Default::default);
     }
 
-    pub(crate) fn began(&mut self, node: usize, token: u64, at: u64) {
+    pub(crate) fn on_write_started(&mut self, node: usize, token: u64, at: u64) {
         self.writes[node].begin(token, at);
-        self.recoveries[node].ask(at);
+        self.recoveries[node].on_write(at);
     }
 
-    pub(crate) fn answered(&mut self, node: usize, token: u64, at: u64) {
-        self.writes[node].answer(token, at);
+    pub(crate) fn on_write_completed(&mut self, node: usize, token: u64, at: u64) {
+        self.writes[node].complete(token, at);
     }
 
     /// Nobody blames a node for writes that were under way until now.
-    pub(crate) fn excuse(&mut self, node: usize, at: u64) {
-        self.writes[node].excuse(at);
+    pub(crate) fn restart_write_timers(&mut self, node: usize, at: u64) {
+        self.writes[node].restart_timers(at);
     }
 
-    pub(crate) fn dialled(&mut self, a: usize, _b: usize) {
-        self.storm[a].dials += 1;
+    pub(crate) fn on_dial(&mut self, a: usize, _b: usize) {
+        self.loads[a].dials += 1;
     }
 
-    pub(crate) fn sent(&mut self, from: usize, bytes: usize) {
-        self.storm[from].bytes += bytes as u64;
-        self.storm[from].frames += 1;
+    pub(crate) fn on_frame_sent(&mut self, from: usize, bytes: usize) {
+        self.loads[from].bytes += bytes as u64;
+        self.loads[from].frames += 1;
     }
 }
 
 impl World {
     /// Every second of the world: what is cheap to check is checked.
-    pub(crate) fn look_in_time(&mut self) {
-        if self.now_us < self.watch.next_look_us {
+    pub(crate) fn run_periodic_checks(&mut self) {
+        if self.now_us < self.monitor.next_check_us {
             return;
         }
-        self.watch.next_look_us = self.now_us + LOOK_US;
-        let mut found = l1_local_writes::check(self);
-        found.extend(l3_no_storm::check(self));
-        found.extend(l4_recovery::check(self));
-        found.extend(r1_memory::check(self));
-        found.extend(r2_disk::check(self));
-        found.extend(r3_queues::check(self));
-        for what in found {
-            self.violation(what);
+        self.monitor.next_check_us = self.now_us + CHECK_INTERVAL_US;
+        let mut violations = l1_local_writes::check(self);
+        violations.extend(l3_no_storm::check(self));
+        violations.extend(l4_recovery::check(self));
+        violations.extend(r1_memory::check(self));
+        violations.extend(r2_disk::check(self));
+        violations.extend(r3_queues::check(self));
+        for message in violations {
+            self.violation(message);
         }
     }
 
     /// A node is about to stop: what it showed is remembered.
-    pub(crate) fn remember_shown(&mut self, node: usize) {
+    pub(crate) fn snapshot_session(&mut self, node: usize) {
         if self.setup.views && self.nodes[node].core.is_some() {
-            let (session, stopped) = (&mut self.watch.sessions[node], &self.nodes[node]);
-            session.remember(&stopped.views, stopped.disk.durable().past_end().count());
+            let (session, stopped) = (&mut self.monitor.sessions[node], &self.nodes[node]);
+            session.remember(&stopped.oracle, stopped.disk.durable().past_end().count());
         }
     }
 
     /// A node goes by a newer charter: what that leaves past the ends of logs stays on its disk.
     pub(crate) fn remember_evidence(&mut self, node: usize) {
         let past_end = self.nodes[node].disk.durable().past_end();
-        let places = past_end.map(|entry| (entry.header().log, entry.header().seq.0, entry.hash()));
-        self.watch.evidence[node].extend(places);
+        let keys = past_end.map(|entry| (entry.header().log, entry.header().seq.0, entry.hash()));
+        self.monitor.evidence[node].extend(keys);
     }
 
     /// A node has started from its disk.
     pub(crate) fn check_start(&mut self, node: usize) {
-        let mut found = Vec::new();
+        let mut violations = Vec::new();
         if self.setup.views {
-            let (session, started) = (&mut self.watch.sessions[node], &self.nodes[node]);
-            found.extend(session.compare(node, &started.views, started.disk.durable().past_end().count()));
+            let (session, started) = (&mut self.monitor.sessions[node], &self.nodes[node]);
+            violations.extend(session.compare(node, &started.oracle, started.disk.durable().past_end().count()));
         }
-        found.into_iter().for_each(|what| self.violation(what));
+        violations.into_iter().for_each(|message| self.violation(message));
     }
 
     /// A node has looked through its store after a start.
-    pub(crate) fn check_damage(&mut self, node: usize) {
-        for what in o1_corruption::at_start(self, node) {
-            self.violation(what);
+    pub(crate) fn check_startup_scrub(&mut self, node: usize) {
+        for message in o1_corruption::at_start(self, node) {
+            self.violation(message);
         }
     }
 
     /// A node's store was replaced: what it showed before need not come back by itself.
-    pub(crate) fn forget_shown(&mut self, node: usize) {
-        self.watch.sessions[node] = Default::default();
-        self.watch.evidence[node].clear();
+    pub(crate) fn reset_session(&mut self, node: usize) {
+        self.monitor.sessions[node] = Default::default();
+        self.monitor.evidence[node].clear();
     }
 }

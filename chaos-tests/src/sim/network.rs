@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vatra_model::wire::Message;
 
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 /// Lanes of a connection: control and one for each class.
 pub const LANES: usize = 5;
@@ -19,7 +19,7 @@ pub const LANE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of the largest packet that every path carries (RFC 9000, section 14).
 pub const MTU_MIN: usize = 1_200;
 /// Bytes of the largest packet that a connection finds out to get through.
-const MTU_FOUND_MAX: usize = 1_452;
+const MTU_DISCOVERED_MAX: usize = 1_452;
 /// Bytes that each packet costs beside them.
 const PACKET_OVERHEAD_BYTES: u64 = 60;
 /// Round trips until packets that vanish for their size are sent smaller.
@@ -49,7 +49,7 @@ pub struct Shape {
     /// Bytes of the largest packet that gets through, not below [`MTU_MIN`]; larger ones vanish without a word.
     pub mtu: usize,
     /// Frames in a thousand that are delivered twice.
-    pub twice_permille: u32,
+    pub duplicate_permille: u32,
 }
 
 /// Loss by a line that is good or bad for a while (Gilbert and Elliott).
@@ -75,8 +75,8 @@ impl Shape {
         corrupt_deep_permille: 0,
         rate: None,
         queue_bytes: LANE_BYTES_MAX,
-        mtu: MTU_FOUND_MAX,
-        twice_permille: 0,
+        mtu: MTU_DISCOVERED_MAX,
+        duplicate_permille: 0,
     };
     /// Inside one machine room.
     pub const LOCAL: Shape = Shape { delay_us: 200, jitter_us: 50, ..Shape::NEAR };
@@ -86,7 +86,7 @@ impl Shape {
         jitter_us: 40_000,
         loss_permille: 50,
         rate: Some(2_000_000),
-        twice_permille: 50,
+        duplicate_permille: 50,
         ..Shape::NEAR
     };
     /// 256 kbit/s and 600 ms there and back.
@@ -99,7 +99,7 @@ impl Shape {
         corrupt_permille: 50,
         corrupt_deep_permille: 10,
         mtu: MTU_MIN,
-        twice_permille: 50,
+        duplicate_permille: 50,
         ..Shape::ROUGH
     };
 }
@@ -126,18 +126,18 @@ impl Frame {
 
 /// A frame on its way.
 #[derive(Clone, Debug)]
-pub struct Flying {
+pub struct InFlight {
     /// Its lane.
     pub lane: usize,
     /// What it is.
     pub frame: Frame,
     /// Something damaged it, and the decoder must find out.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
 }
 
 /// What a line did to what it carried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LineCounts {
+pub struct PipeCounts {
     /// Bytes that were put on the line.
     pub bytes: u64,
     /// Frames that were put on the line.
@@ -160,8 +160,8 @@ pub struct LineCounts {
     pub killed: u64,
 }
 
-impl std::ops::AddAssign for LineCounts {
-    fn add_assign(&mut self, other: LineCounts) {
+impl std::ops::AddAssign for PipeCounts {
+    fn add_assign(&mut self, other: PipeCounts) {
         self.bytes += other.bytes;
         self.frames += other.frames;
         self.lost += other.lost;
@@ -187,13 +187,13 @@ pub struct Pipe {
     next_lane: usize,
     is_sending: bool,
     /// Arrived while the line was cut: retransmitted when it heals in time.
-    stalled: Vec<Flying>,
+    stalled: Vec<InFlight>,
     /// The line is bad at present.
     is_bad: bool,
     /// Bytes of the packets that the connection believes to get through.
     packet_bytes: usize,
     /// What happened on it.
-    pub counts: LineCounts,
+    pub counts: PipeCounts,
 }
 
 #[derive(Debug, Default)]
@@ -201,17 +201,17 @@ struct Lane {
     frames: VecDeque<Frame>,
     bytes: usize,
     /// Bytes of the first frame that are on the line already.
-    begun: usize,
+    sent_bytes: usize,
     last_arrival: u64,
 }
 
 /// What the line does next.
 #[derive(Debug)]
-pub struct Step {
+pub struct Transmission {
     /// When the line is free again; `None` when it has no rate.
     pub free_at: Option<u64>,
     /// A frame that is complete, and when it arrives.
-    pub leaves: Option<(Flying, u64)>,
+    pub completed: Option<(InFlight, u64)>,
 }
 
 impl Pipe {
@@ -227,8 +227,8 @@ impl Pipe {
             is_sending: false,
             stalled: Vec::new(),
             is_bad: false,
-            packet_bytes: MTU_FOUND_MAX,
-            counts: LineCounts::default(),
+            packet_bytes: MTU_DISCOVERED_MAX,
+            counts: PipeCounts::default(),
         }
     }
 
@@ -245,15 +245,15 @@ impl Pipe {
     }
 
     /// The line works again; gives what is retransmitted at once.
-    pub fn heal(&mut self) -> Vec<Flying> {
+    pub fn heal(&mut self) -> Vec<InFlight> {
         self.is_cut = false;
         std::mem::take(&mut self.stalled)
     }
 
     /// A frame reached the other end of a cut line.
-    pub fn stall(&mut self, flying: Flying) {
+    pub fn stall(&mut self, in_flight: InFlight) {
         self.counts.cut += 1;
-        self.stalled.push(flying);
+        self.stalled.push(in_flight);
     }
 
     /// Forgets everything queued and under way: the connection ended.
@@ -261,12 +261,12 @@ impl Pipe {
         self.lanes = Default::default();
         self.stalled.clear();
         self.is_sending = false;
-        self.packet_bytes = MTU_FOUND_MAX;
+        self.packet_bytes = MTU_DISCOVERED_MAX;
     }
 
     /// Whether a lane takes another frame of this size.
     #[must_use]
-    pub fn has_room(&self, lane: usize, bytes: usize) -> bool {
+    pub fn has_capacity(&self, lane: usize, bytes: usize) -> bool {
         let lane = &self.lanes[lane];
         lane.frames.is_empty()
             || (lane.frames.len() < LANE_FRAMES_MAX && lane.bytes + bytes <= self.shape.queue_bytes.min(LANE_BYTES_MAX))
@@ -286,87 +286,87 @@ impl Pipe {
 
     /// Frames and bytes that wait in all lanes.
     #[must_use]
-    pub fn waiting(&self) -> (usize, usize) {
+    pub fn backlog(&self) -> (usize, usize) {
         self.lanes.iter().fold((0, 0), |(frames, bytes), lane| (frames + lane.frames.len(), bytes + lane.bytes))
     }
 
     /// The line is free: puts the next piece on it, lane by lane in turn.
-    pub fn send(&mut self, now: u64, is_free: bool, chance: &mut Chance) -> Option<Step> {
+    pub fn send(&mut self, now: u64, is_free: bool, rng: &mut SimRng) -> Option<Transmission> {
         self.is_sending &= !is_free;
         if self.is_sending {
             return None;
         }
-        let turn = (0..LANES).map(|step| (self.next_lane + step) % LANES);
-        let lane_index = turn.into_iter().find(|lane| !self.lanes[*lane].frames.is_empty())?;
+        let rotation = (0..LANES).map(|step| (self.next_lane + step) % LANES);
+        let lane_index = rotation.into_iter().find(|lane| !self.lanes[*lane].frames.is_empty())?;
         self.next_lane = (lane_index + 1) % LANES;
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, Frame::bytes);
         // About 5 ms of the line, so that lanes share it as QUIC's streams do.
         let piece_max = self.shape.rate.map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
-        let piece = (len - lane.begun).min(piece_max);
-        lane.begun += piece;
+        let piece = (len - lane.sent_bytes).min(piece_max);
+        lane.sent_bytes += piece;
         let packets = piece.div_ceil(self.packet_bytes).max(1) as u64;
-        let on_line = piece as u64 + packets * PACKET_OVERHEAD_BYTES;
-        self.counts.bytes += on_line;
-        let free_at = self.shape.rate.map(|rate| now + (on_line * 1_000_000).div_ceil(rate));
+        let wire_bytes = piece as u64 + packets * PACKET_OVERHEAD_BYTES;
+        self.counts.bytes += wire_bytes;
+        let free_at = self.shape.rate.map(|rate| now + (wire_bytes * 1_000_000).div_ceil(rate));
         self.is_sending = free_at.is_some();
-        let mut leaves = None;
-        if lane.begun >= len
+        let mut completed = None;
+        if lane.sent_bytes >= len
             && let Some(frame) = lane.frames.pop_front()
         {
             lane.bytes -= len;
-            lane.begun = 0;
-            let arrival = free_at.unwrap_or(now) + self.delay(len, chance);
+            lane.sent_bytes = 0;
+            let arrival = free_at.unwrap_or(now) + self.delay(len, rng);
             let lane = &mut self.lanes[lane_index];
             lane.last_arrival = arrival.max(lane.last_arrival + 1);
-            let is_damaged = chance.permille(self.shape.corrupt_deep_permille);
+            let is_corrupt = rng.permille(self.shape.corrupt_deep_permille);
             self.counts.frames += 1;
-            self.counts.corrupt_deep += u64::from(is_damaged);
-            leaves = Some((Flying { lane: lane_index, frame, is_damaged }, lane.last_arrival));
+            self.counts.corrupt_deep += u64::from(is_corrupt);
+            completed = Some((InFlight { lane: lane_index, frame, is_corrupt }, lane.last_arrival));
         }
-        Some(Step { free_at, leaves })
+        Some(Transmission { free_at, completed })
     }
 
     /// How long a frame is under way, retransmissions included.
-    fn delay(&mut self, bytes: usize, chance: &mut Chance) -> u64 {
+    fn delay(&mut self, bytes: usize, rng: &mut SimRng) -> u64 {
         let shape = self.shape;
         let retry = 3 * shape.delay_us;
-        let mut delay = shape.delay_us + chance.below(shape.jitter_us + 1);
+        let mut delay = shape.delay_us + rng.below(shape.jitter_us + 1);
         if self.packet_bytes > shape.mtu && bytes > shape.mtu {
             // Nobody says that these packets are too large: they are missed, and smaller ones are tried.
             self.counts.black_holes += 1;
             self.packet_bytes = MTU_MIN;
             delay += BLACK_HOLE_ROUND_TRIPS * 2 * shape.delay_us;
         }
-        if chance.permille(shape.reorder_permille) {
+        if rng.permille(shape.reorder_permille) {
             self.counts.reordered += 1;
-            delay += chance.below(4 * shape.delay_us + 1);
+            delay += rng.below(4 * shape.delay_us + 1);
         }
         if shape.loss_permille == 0 && shape.corrupt_permille == 0 && shape.burst.is_none() {
             return delay;
         }
         for _ in 0..bytes.div_ceil(self.packet_bytes).max(1) {
-            while delay < 20 * shape.delay_us && self.loses_packet(chance) {
+            while delay < 20 * shape.delay_us && self.loses_packet(rng) {
                 delay += retry;
             }
         }
         delay
     }
 
-    fn loses_packet(&mut self, chance: &mut Chance) -> bool {
+    fn loses_packet(&mut self, rng: &mut SimRng) -> bool {
         let shape = self.shape;
-        if chance.permille(shape.loss_permille) {
+        if rng.permille(shape.loss_permille) {
             self.counts.lost += 1;
             return true;
         }
-        if chance.permille(shape.corrupt_permille) {
+        if rng.permille(shape.corrupt_permille) {
             self.counts.corrupt += 1;
             return true;
         }
         let Some(burst) = shape.burst else { return false };
-        let turns = if self.is_bad { burst.leave_permille } else { burst.enter_permille };
-        self.is_bad ^= chance.permille(turns);
-        let is_lost = self.is_bad && chance.permille(burst.loss_permille);
+        let transition_permille = if self.is_bad { burst.leave_permille } else { burst.enter_permille };
+        self.is_bad ^= rng.permille(transition_permille);
+        let is_lost = self.is_bad && rng.permille(burst.loss_permille);
         self.counts.burst += u64::from(is_lost);
         is_lost
     }

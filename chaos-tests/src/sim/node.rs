@@ -8,7 +8,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse, Want};
 use vatra_model::{CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec};
 use vatra_node::core::boot::CoreConfig;
-use vatra_node::core::{CoreInput, NodeCore, Output, Sealing};
+use vatra_node::core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_node::health::metrics::Metrics;
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
@@ -22,8 +22,8 @@ use crate::sim::disk::{Disk, IncarnationRow};
 use crate::sim::federation::Site;
 use crate::sim::injected_bugs::Bug;
 use crate::sim::network::LANES;
-use crate::sim::oracle::Views;
-use crate::sim::rng::{self, Chance};
+use crate::sim::oracle::ViewOracle;
+use crate::sim::rng::{self, SimRng};
 use crate::sim::world::{Event, Setup};
 
 /// What the simulated wall clocks show at the start of a run.
@@ -46,7 +46,7 @@ pub struct Node {
     /// What its store is called.
     pub store: Option<StoreId>,
     /// What it must show.
-    pub views: Views,
+    pub oracle: ViewOracle,
     /// Runs since the start of the world.
     pub run: u64,
     /// Its wall clock minus the world's, in milliseconds.
@@ -62,15 +62,15 @@ pub struct Node {
     /// Writes in a thousand that fail.
     pub write_errors_permille: u32,
     /// Rows are served without a look at their checksums: a planted mistake.
-    pub(crate) trusts_rows: bool,
+    pub(crate) skips_checksums: bool,
     last_beacon: Option<SignatureBytes>,
     last_pulse: Option<SignatureBytes>,
     /// Its store was replaced in a way that nothing on its machine shows: it may fork its own log.
     pub may_fork: bool,
     /// After an error its disk takes no writes until then, in microseconds.
-    pub(crate) refuses_until_us: u64,
+    pub(crate) rejects_writes_until_us: u64,
     /// Its disk was or is in trouble until then, in microseconds: nobody promises a quick write.
-    pub trouble_until_us: u64,
+    pub degraded_until_us: u64,
     /// Places that were acknowledged here and must stay.
     pub acknowledged: BTreeSet<(LogId, u64, EntryHash)>,
     /// Publications that wait for their answer.
@@ -80,19 +80,19 @@ pub struct Node {
     /// When its next tick is due.
     pub tick_at: Option<u64>,
     /// What its lanes were told, by peer and lane.
-    pub told: BTreeMap<(usize, usize), SentDescriptors>,
+    pub sent_descriptors: BTreeMap<(usize, usize), SentDescriptors>,
     /// What its peers' lanes told, by peer and lane.
-    pub heard: BTreeMap<(usize, usize), ReceivedDescriptors>,
+    pub received_descriptors: BTreeMap<(usize, usize), ReceivedDescriptors>,
     /// Answers under way, by peer and lane.
-    pub serving: BTreeMap<(usize, usize), VecDeque<Portion>>,
+    pub serving: BTreeMap<(usize, usize), VecDeque<ResponseChunk>>,
     /// Pushes of the last connection to each peer, to be repeated after a reconnection.
     pub pushed: BTreeMap<usize, VecDeque<Arc<CheckedEntry>>>,
 }
 
 /// A frame's worth of an answer.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
-pub enum Portion {
+#[expect(missing_docs, reason = "the variant fields are self-explanatory")]
+pub enum ResponseChunk {
     /// Entries of the answer to a request.
     Entries(u32, Vec<Arc<CheckedEntry>>),
     /// The end of the answer.
@@ -111,7 +111,7 @@ impl Node {
             outputs: None,
             before_hello: BeforeHello::default(),
             store: None,
-            views: Views::default(),
+            oracle: ViewOracle::default(),
             run: 0,
             skew_ms,
             drift_ppm: 0,
@@ -119,18 +119,18 @@ impl Node {
             deferred: Vec::new(),
             slow_sync_us: None,
             write_errors_permille: 0,
-            trusts_rows: false,
+            skips_checksums: false,
             last_beacon: None,
             last_pulse: None,
             may_fork: false,
-            refuses_until_us: 0,
-            trouble_until_us: 0,
+            rejects_writes_until_us: 0,
+            degraded_until_us: 0,
             acknowledged: BTreeSet::new(),
             pending: BTreeSet::new(),
             next_token: 1,
             tick_at: None,
-            told: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            sent_descriptors: BTreeMap::new(),
+            received_descriptors: BTreeMap::new(),
             serving: BTreeMap::new(),
             pushed: BTreeMap::new(),
         }
@@ -155,39 +155,39 @@ impl Node {
         self.run += 1;
         let name = format!("{} run {}", self.site.key, self.run);
         let now = self.now(world_us);
-        self.trusts_rows = setup.is_planted(Bug::DamagedRowServed);
-        if setup.is_planted(Bug::FenceIgnored) {
+        self.skips_checksums = setup.has_bug(Bug::CorruptRowServed);
+        if setup.has_bug(Bug::FenceIgnored) {
             self.disk.ignore_fence();
         }
         let (mut store, fence) = self.disk.open_store();
-        if setup.is_planted(Bug::StampsGoBack) {
-            forget_stamps(&mut store);
+        if setup.has_bug(Bug::HlcResetOnRestart) {
+            reset_hlc(&mut store);
         }
-        let mut config = core_config(&self.site, certificates, rng::bytes(seed, &format!("{name} core")));
+        let mut config = core_config(&self.site, certificates, rng::derive_bytes(seed, &format!("{name} core")));
         config.secret = config.secret.with_scheme(setup.scheme());
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
         let incarnation = core.incarnation();
         let (number, opened, boot) = (incarnation.number, incarnation.opened, incarnation.boot);
-        self.disk.note_incarnation(IncarnationRow { number, opened, boot });
+        self.disk.set_incarnation(IncarnationRow { number, opened, boot });
         self.disk.apply_charter(core.replica().trust().charter());
         (self.core, self.store) = (Some(core), Some(store));
         Ok(())
     }
 
     /// What it must show after a start, worked out from its disk.
-    pub(crate) fn show_stored(&mut self, setup: &Setup) {
-        self.views = Views::default();
-        self.views.planted = setup.planted_in_views();
-        self.views.is_rebuilding = true;
+    pub(crate) fn rebuild_oracle(&mut self, setup: &Setup) {
+        self.oracle = ViewOracle::default();
+        self.oracle.bug = setup.oracle_bug();
+        self.oracle.is_rebuilding = true;
         if setup.views {
             // In any order: views must not depend on it.
             let mut entries = self.disk.durable().all();
-            let mut chance = Chance::new(setup.seed, &format!("{} run {}", self.site.key, self.run));
-            chance.shuffle(&mut entries);
-            self.show_all(&entries);
+            let mut rng = SimRng::new(setup.seed, &format!("{} run {}", self.site.key, self.run));
+            rng.shuffle(&mut entries);
+            self.apply_all_to_oracle(&entries);
         }
-        self.views.is_rebuilding = false;
+        self.oracle.is_rebuilding = false;
     }
 
     /// What its core accepts, owes and asks for, while it runs.
@@ -201,20 +201,20 @@ impl Node {
     pub(crate) fn apply_charter(&mut self, setup: &Setup) -> usize {
         let Some(charter) = self.replica().map(|replica| replica.trust().charter().clone()) else { return 0 };
         let before = self.disk.durable().past_end().count();
-        if !self.disk.heeds(&charter) {
+        if !self.disk.has_applied(&charter) {
             self.disk.apply_charter(&charter);
-            if setup.views && !setup.is_planted(Bug::RevokedStaysShown) {
-                self.views = Views::default();
-                self.views.planted = setup.planted_in_views();
-                self.show_all(&self.disk.durable().all());
+            if setup.views && !setup.has_bug(Bug::RevokedStaysVisible) {
+                self.oracle = ViewOracle::default();
+                self.oracle.bug = setup.oracle_bug();
+                self.apply_all_to_oracle(&self.disk.durable().all());
             }
         }
         self.disk.durable().past_end().count().saturating_sub(before)
     }
 
-    fn show_all(&mut self, entries: &[Arc<CheckedEntry>]) {
+    fn apply_all_to_oracle(&mut self, entries: &[Arc<CheckedEntry>]) {
         for entry in entries {
-            self.show(entry);
+            self.apply_to_oracle(entry);
         }
     }
 
@@ -225,8 +225,8 @@ impl Node {
         self.outputs = None;
         self.tick_at = None;
         self.pending.clear();
-        self.told.clear();
-        self.heard.clear();
+        self.sent_descriptors.clear();
+        self.received_descriptors.clear();
         self.serving.clear();
         self.pushed.clear();
         self.is_paused = false;
@@ -235,7 +235,7 @@ impl Node {
 
     /// Whether what the message tells of this node is the beacon or pulse that it sent last, which was looked at when
     /// it was first sent.
-    pub(crate) fn tells_again(&mut self, message: &Message) -> bool {
+    pub(crate) fn is_repeat(&mut self, message: &Message) -> bool {
         match message {
             Message::Beacon(signed) => self.last_beacon.replace(signed.signature) == Some(signed.signature),
             Message::Pulses { pulses } => {
@@ -254,34 +254,34 @@ impl Node {
     }
 
     /// Forgets what belonged to a connection.
-    pub fn forget_link(&mut self, peer: usize) {
+    pub fn reset_connection(&mut self, peer: usize) {
         for lane in 0..LANES {
-            self.told.remove(&(peer, lane));
-            self.heard.remove(&(peer, lane));
+            self.sent_descriptors.remove(&(peer, lane));
+            self.received_descriptors.remove(&(peer, lane));
             self.serving.remove(&(peer, lane));
         }
     }
 
     /// Shows a durable entry, unless a revocation ends its log before it.
-    pub(crate) fn show(&mut self, entry: &CheckedEntry) {
+    pub(crate) fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
         let (header, disk) = (entry.header(), self.disk.durable());
         if let Some((member, origin)) = disk.origin(&header.log)
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
-            changes::read(entry, member, origin).iter().for_each(|reading| self.views.apply(reading));
+            changes::decode(entry, member, origin).iter().for_each(|decoded| self.oracle.apply(decoded));
         }
     }
 
     /// Reads the answer to a request from the disk, within its budget, and puts it in line; gives the rows that it
     /// could not read, which are left out.
     pub fn serve(&mut self, peer: usize, lane: usize, want: Want) -> Vec<(LogId, u64)> {
-        let mut portions = Vec::new();
+        let mut chunks = Vec::new();
         let mut unreadable = Vec::new();
         let (mut gathered, mut gathered_bytes, mut budget, mut more) = (Vec::new(), 0, want.budget as usize, false);
         for (&(_, seq), entry) in
             self.disk.durable().entries.range((want.log, want.from)..(want.log, want.to.max(want.from)))
         {
-            if self.disk.damaged.contains(&(want.log, seq)) && !self.trusts_rows {
+            if self.disk.corrupt.contains(&(want.log, seq)) && !self.skips_checksums {
                 unreadable.push((want.log, seq));
                 continue;
             }
@@ -290,7 +290,7 @@ impl Node {
             }
             let bytes = entry_bytes(entry);
             if gathered_bytes + bytes > FRAME_ENTRIES_BYTES && !gathered.is_empty() {
-                portions.push(Portion::Entries(want.request, std::mem::take(&mut gathered)));
+                chunks.push(ResponseChunk::Entries(want.request, std::mem::take(&mut gathered)));
                 gathered_bytes = 0;
             }
             gathered_bytes += bytes;
@@ -302,10 +302,10 @@ impl Node {
             }
         }
         if !gathered.is_empty() {
-            portions.push(Portion::Entries(want.request, gathered));
+            chunks.push(ResponseChunk::Entries(want.request, gathered));
         }
-        portions.push(Portion::Done { request: want.request, more });
-        self.serving.entry((peer, lane)).or_default().extend(portions);
+        chunks.push(ResponseChunk::Done { request: want.request, more });
+        self.serving.entry((peer, lane)).or_default().extend(chunks);
         unreadable
     }
 
@@ -313,16 +313,16 @@ impl Node {
     pub fn serve_strays(&mut self, peer: usize, lane: usize, request: u32, log: LogId, items: &[(u64, EntryHash)]) {
         let image = self.disk.durable();
         // What is kept beside its log does not rot in this world.
-        let reads = |(seq, hash): &&(u64, EntryHash)| {
+        let is_readable = |(seq, hash): &&(u64, EntryHash)| {
             image.strays.contains_key(&(log, *seq, *hash))
-                || !self.disk.damaged.contains(&(log, *seq))
-                || self.trusts_rows
+                || !self.disk.corrupt.contains(&(log, *seq))
+                || self.skips_checksums
         };
-        let held = items.iter().filter(reads).filter_map(|(seq, hash)| image.entry(log, *seq, *hash).cloned());
-        let groups = frames_of(&held.collect::<Vec<_>>());
-        let portions = groups.into_iter().map(|group| Portion::Entries(request, group));
-        let done = Portion::Done { request, more: false };
-        self.serving.entry((peer, lane)).or_default().extend(portions.chain([done]));
+        let stored = items.iter().filter(is_readable).filter_map(|(seq, hash)| image.entry(log, *seq, *hash).cloned());
+        let groups = frames_of(&stored.collect::<Vec<_>>());
+        let chunks = groups.into_iter().map(|group| ResponseChunk::Entries(request, group));
+        let done = ResponseChunk::Done { request, more: false };
+        self.serving.entry((peer, lane)).or_default().extend(chunks.chain([done]));
     }
 
     /// The key of the node, for checks.
@@ -333,11 +333,11 @@ impl Node {
 }
 
 /// Has a store say that no stamp was given yet.
-fn forget_stamps(store: &mut Store) {
-    let state = stored_state(&store.reader()).expect("a store in memory");
+fn reset_hlc(store: &mut Store) {
+    let state = stored_state(&store.reader()).expect("an in-memory store is readable");
     let mut commit = Commit::default();
     commit.meta.push((STATE, codec::encode(&StateRow { hlc: Hlc::default(), ..state })));
-    store.commit(&commit).expect("room");
+    store.commit(&commit).expect("an in-memory store has free space");
 }
 
 /// Bytes that an entry counts for in a frame.
@@ -375,7 +375,7 @@ pub(super) fn core_config(site: &Site, certificates: Vec<SignedCertificate>, see
         charter: site.charter.clone(),
         certificates,
         software: "simulated".into(),
-        sealing: Sealing { keys: site.sealing_keys(), hold: Vec::new() },
+        sealing: SealingConfig { keys: site.sealing_keys(), hold: Vec::new() },
         seed,
         crash_marker: CrashMarker::default(),
         metrics: Arc::new(Metrics::register(&mut Registry::default())),

@@ -7,110 +7,110 @@ use std::sync::Arc;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{Digest, View};
 use vatra_model::{Change, ChangeId, Edit, MemberCode, RecordId, SectionId};
-use vatra_record::{Applied, Record};
+use vatra_record::{ApplyOutcome, Record};
 
-use crate::sim::changes::Reading;
+use crate::sim::changes::DecodedChange;
 use crate::sim::injected_bugs::Bug;
 
 /// Everything that a node shows.
 #[derive(Default)]
-pub struct Views {
-    records: BTreeMap<RecordId, Kept>,
+pub struct ViewOracle {
+    records: BTreeMap<RecordId, RecordState>,
     /// What each edit rests on, to check that nothing is shown before that.
     deps: BTreeMap<ChangeId, Vec<ChangeId>>,
     /// Who made each edit, and of which section.
     authors: BTreeMap<ChangeId, (MemberCode, SectionId)>,
     /// A mistake in here.
-    pub(crate) planted: Option<Bug>,
+    pub(crate) bug: Option<Bug>,
     /// The views are being made anew from the disk.
     pub(crate) is_rebuilding: bool,
     /// Changes that were neither applied nor kept waiting.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// A record as a node keeps it: most have a create and no edit, and need no document.
-enum Kept {
-    Unedited(Arc<Reading>),
+enum RecordState {
+    Unedited(Arc<DecodedChange>),
     Edited(Box<Record>),
 }
 
 /// The record that a create makes.
-fn made(create: &Reading) -> Record {
-    let mut made = Record::new(create.record);
-    made.apply(create.authored(&create.change));
-    made
+fn record_from_create(create: &DecodedChange) -> Record {
+    let mut record = Record::new(create.record);
+    record.apply(create.authored(&create.change));
+    record
 }
 
-impl Kept {
+impl RecordState {
     fn view(&self) -> Option<Cow<'_, View>> {
         match self {
-            Kept::Unedited(create) => create.unedited.as_ref().map(|(view, _)| Cow::Borrowed(view)),
-            Kept::Edited(edited) => edited.view().map(Cow::Owned),
+            RecordState::Unedited(create) => create.unedited.as_ref().map(|(view, _)| Cow::Borrowed(view)),
+            RecordState::Edited(edited) => edited.view().map(Cow::Owned),
         }
     }
 
     /// What it adds to the digest.
-    fn item(&self) -> Option<[u8; 32]> {
+    fn digest_item(&self) -> Option<[u8; 32]> {
         match self {
-            Kept::Unedited(create) => create.unedited.as_ref().map(|(_, item)| *item),
-            Kept::Edited(edited) => edited.view().map(|view| Digest::item(view.id(), &view.canonical_bytes())),
+            RecordState::Unedited(create) => create.unedited.as_ref().map(|(_, item)| *item),
+            RecordState::Edited(edited) => edited.view().map(|view| Digest::item(view.id(), &view.canonical_bytes())),
         }
     }
 
     fn record(&self) -> Cow<'_, Record> {
         match self {
-            Kept::Unedited(create) => Cow::Owned(made(create)),
-            Kept::Edited(edited) => Cow::Borrowed(edited),
+            RecordState::Unedited(create) => Cow::Owned(record_from_create(create)),
+            RecordState::Edited(edited) => Cow::Borrowed(edited),
         }
     }
 
     /// With a document, whatever it had.
     fn edited(&mut self) -> &mut Record {
-        if let Kept::Unedited(create) = self {
-            *self = Kept::Edited(Box::new(made(create)));
+        if let RecordState::Unedited(create) = self {
+            *self = RecordState::Edited(Box::new(record_from_create(create)));
         }
         match self {
-            Kept::Edited(edited) => edited,
-            Kept::Unedited(_) => unreachable!("replaced above"),
+            RecordState::Edited(edited) => edited,
+            RecordState::Unedited(_) => unreachable!("replaced above"),
         }
     }
 }
 
-impl Views {
+impl ViewOracle {
     /// Takes a change of an entry that is shown.
-    pub(crate) fn apply(&mut self, reading: &Arc<Reading>) {
-        let Reading { id, record, author, .. } = **reading;
-        if reading.unedited.is_some() && !self.records.contains_key(&record) {
-            self.records.insert(record, Kept::Unedited(reading.clone()));
+    pub(crate) fn apply(&mut self, decoded: &Arc<DecodedChange>) {
+        let DecodedChange { id, record, author, .. } = **decoded;
+        if decoded.unedited.is_some() && !self.records.contains_key(&record) {
+            self.records.insert(record, RecordState::Unedited(decoded.clone()));
             return;
         }
-        let mut change = Cow::Borrowed(&reading.change);
-        if let Change::Edit(edit) = &reading.change {
+        let mut change = Cow::Borrowed(&decoded.change);
+        if let Change::Edit(edit) = &decoded.change {
             self.deps.insert(id, edit.deps.clone());
             self.authors.insert(id, (author, edit.section));
-            if self.planted.is_some() {
+            if self.bug.is_some() {
                 let mut edit = edit.clone();
-                self.spoil(&mut edit);
+                self.inject_bug(&mut edit);
                 change = Cow::Owned(Change::Edit(edit));
             }
         }
-        let kept = self.records.entry(record).or_insert_with(|| Kept::Edited(Box::new(Record::new(record))));
-        let known = kept.edited();
-        let before = (self.planted == Some(Bug::CancelForgotten) && self.is_rebuilding).then(|| known.clone());
-        let verdict = known.apply(reading.authored(&change));
-        if !matches!(verdict, Applied::Applied | Applied::Waiting | Applied::Duplicate) {
-            self.refused += 1;
+        let state = self.records.entry(record).or_insert_with(|| RecordState::Edited(Box::new(Record::new(record))));
+        let target = state.edited();
+        let before = (self.bug == Some(Bug::CancelLostOnRestart) && self.is_rebuilding).then(|| target.clone());
+        let verdict = target.apply(decoded.authored(&change));
+        if !matches!(verdict, ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate) {
+            self.rejected += 1;
         }
-        if let Some(before) = before.filter(|_| is_cancelled(known)) {
-            *known = before;
+        if let Some(before) = before.filter(|_| is_cancelled(target)) {
+            *target = before;
         }
     }
 
     /// Mistakes of whoever applies edits, planted to be caught.
-    fn spoil(&self, edit: &mut Edit) {
-        match self.planted {
+    fn inject_bug(&self, edit: &mut Edit) {
+        match self.bug {
             Some(Bug::DepsIgnored) => edit.deps.clear(),
-            Some(Bug::ArrivalOrderShown) => {
+            Some(Bug::LastArrivalWins) => {
                 let known = self.record(&edit.record).map(|record| record.deps_for_edit(edit.section));
                 edit.deps = known.unwrap_or_default();
             }
@@ -126,33 +126,33 @@ impl Views {
 
     /// Edits that took effect though their author may not write that section.
     #[must_use]
-    pub fn trespasses(&self) -> Vec<(RecordId, MemberCode)> {
-        let mut found = Vec::new();
+    pub fn unauthorised_edits(&self) -> Vec<(RecordId, MemberCode)> {
+        let mut unauthorised = Vec::new();
         for (id, record) in self.edited() {
             let Some(View::Alert(alert)) = record.view() else { continue };
             for change in record.derived_hashes().keys() {
                 let Some((author, section)) = self.authors.get(change) else { continue };
-                let may = match section {
+                let is_authorised = match section {
                     SectionId::Core => alert.writers.contains(author),
                     SectionId::Response(member) => member == author,
                 };
-                if !may {
-                    found.push((*id, *author));
+                if !is_authorised {
+                    unauthorised.push((*id, *author));
                 }
             }
         }
-        found
+        unauthorised
     }
 
     /// Changes that take effect and have events of their own.
-    pub fn told(&self) -> impl Iterator<Item = ChangeId> {
-        let shown = self
+    pub fn changes_with_events(&self) -> impl Iterator<Item = ChangeId> {
+        let visible = self
             .records
             .values()
-            .filter(|kept| kept.view().is_some_and(|view| view.kind() != vatra_model::RecordKind::Part));
-        shown.flat_map(|kept| match kept {
-            Kept::Unedited(create) => vec![create.id],
-            Kept::Edited(edited) => edited.derived_hashes().into_keys().collect(),
+            .filter(|state| state.view().is_some_and(|view| view.kind() != vatra_model::RecordKind::Part));
+        visible.flat_map(|state| match state {
+            RecordState::Unedited(create) => vec![create.id],
+            RecordState::Edited(edited) => edited.derived_hashes().into_keys().collect(),
         })
     }
 
@@ -160,15 +160,15 @@ impl Views {
     #[must_use]
     pub fn digest(&self) -> Digest {
         let mut digest = Digest::ZERO;
-        for item in self.records.values().filter_map(Kept::item) {
+        for item in self.records.values().filter_map(RecordState::digest_item) {
             digest.add(&item);
         }
         digest
     }
 
     /// All views.
-    pub fn shown(&self) -> impl Iterator<Item = Cow<'_, View>> {
-        self.records.values().filter_map(Kept::view)
+    pub fn visible(&self) -> impl Iterator<Item = Cow<'_, View>> {
+        self.records.values().filter_map(RecordState::view)
     }
 
     /// The view of a record, if it is shown.
@@ -182,8 +182,8 @@ impl Views {
     pub fn change_count(&self, id: &RecordId) -> usize {
         match self.records.get(id) {
             None => 0,
-            Some(Kept::Unedited(_)) => 1,
-            Some(Kept::Edited(edited)) => edited.change_count(),
+            Some(RecordState::Unedited(_)) => 1,
+            Some(RecordState::Edited(edited)) => edited.change_count(),
         }
     }
 
@@ -192,15 +192,15 @@ impl Views {
     pub fn applies(&self, record: &RecordId, change: &ChangeId) -> bool {
         match self.records.get(record) {
             None => false,
-            Some(Kept::Unedited(create)) => create.id == *change,
-            Some(Kept::Edited(edited)) => edited.derived_hashes().contains_key(change),
+            Some(RecordState::Unedited(create)) => create.id == *change,
+            Some(RecordState::Edited(edited)) => edited.derived_hashes().contains_key(change),
         }
     }
 
     fn edited(&self) -> impl Iterator<Item = (&RecordId, &Record)> {
-        let edited = self.records.iter().filter_map(|(id, kept)| match kept {
-            Kept::Unedited(_) => None,
-            Kept::Edited(edited) => Some((id, &**edited)),
+        let edited = self.records.iter().filter_map(|(id, state)| match state {
+            RecordState::Unedited(_) => None,
+            RecordState::Edited(edited) => Some((id, &**edited)),
         });
         edited.filter(|(_, record)| record.change_count() > 1)
     }

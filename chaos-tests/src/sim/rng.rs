@@ -6,18 +6,18 @@ use crate::scenario::format::quantity::Share;
 
 /// One stream of numbers: xoshiro256** (Blackman and Vigna), seeded by SHA-256.
 #[derive(Clone, Debug)]
-pub struct Chance([u64; 4]);
+pub struct SimRng([u64; 4]);
 
-impl Chance {
+impl SimRng {
     /// The stream of a seed with this name; streams of other names do not depend on how much of it is used.
     #[must_use]
-    pub fn new(seed: u64, name: &str) -> Chance {
-        let bytes = bytes(seed, name);
+    pub fn new(seed: u64, name: &str) -> SimRng {
+        let bytes = derive_bytes(seed, name);
         let word = |index: usize| {
-            let part = bytes[8 * index..].first_chunk().expect("a hash has four words");
+            let part = bytes[8 * index..].first_chunk().expect("a SHA-256 hash has four 64-bit words");
             u64::from_le_bytes(*part)
         };
-        Chance([word(0), word(1), word(2), word(3)])
+        SimRng([word(0), word(1), word(2), word(3)])
     }
 
     /// The next number.
@@ -45,8 +45,8 @@ impl Chance {
     }
 
     /// Whether something happens that happens so often in a thousand times.
-    pub fn permille(&mut self, often: u32) -> bool {
-        often > 0 && self.below(1000) < u64::from(often)
+    pub fn permille(&mut self, probability: u32) -> bool {
+        probability > 0 && self.below(1000) < u64::from(probability)
     }
 
     /// Whether something happens that happens in this share of all cases.
@@ -55,7 +55,7 @@ impl Chance {
     }
 
     /// So many hexadecimal digits: a text that does not compress to nothing.
-    pub fn digits(&mut self, count: usize) -> String {
+    pub fn hex_digits(&mut self, count: usize) -> String {
         let mut text: String = (0..count.div_ceil(16)).map(|_| format!("{:016x}", self.next_u64())).collect();
         text.truncate(count);
         text
@@ -71,7 +71,7 @@ impl Chance {
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             let other = self.below(end as u64 + 1);
-            items.swap(end, usize::try_from(other).expect("below the length"));
+            items.swap(end, usize::try_from(other).expect("the index is below the slice length"));
         }
     }
 
@@ -86,7 +86,7 @@ impl Chance {
 
 /// Thirty-two bytes that belong to a seed and a name.
 #[must_use]
-pub fn bytes(seed: u64, name: &str) -> [u8; 32] {
+pub fn derive_bytes(seed: u64, name: &str) -> [u8; 32] {
     let mut hash = Sha256::new();
     hash.update(seed.to_le_bytes());
     hash.update(name);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use vatra_model::keys::SIGNATURE_LEN;
-use vatra_model::{Injected, NodeKey, Scheme, SignatureBytes};
+use vatra_model::{InjectedScheme, NodeKey, Scheme, SignatureBytes};
 use xxhash_rust::xxh3::Xxh3;
 
 /// How close a world is to real nodes where that costs time and decides nothing.
@@ -28,7 +28,7 @@ impl Fidelity {
 
     /// What the world's nodes sign with.
     #[must_use]
-    pub fn scheme(self) -> Injected {
+    pub fn scheme(self) -> InjectedScheme {
         match self {
             Fidelity::Real => None,
             Fidelity::Fast => Some(Arc::new(KeyedHash)),
@@ -66,15 +66,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_and_other_keys_do_not_verify() {
+    fn keyed_hash_rejects_corruption_and_wrong_key() {
         let key = NodeKey([3; 32]);
         let signature = KeyedHash.sign(&key, "label", b"bytes");
         assert!(KeyedHash.verifies(&key.0, "label", b"bytes", &signature));
         assert!(!KeyedHash.verifies(&key.0, "label", b"bytez", &signature));
         assert!(!KeyedHash.verifies(&key.0, "other", b"bytes", &signature));
         assert!(!KeyedHash.verifies(&[4; 32], "label", b"bytes", &signature));
-        let mut damaged = signature;
-        damaged[0] ^= 1;
-        assert!(!KeyedHash.verifies(&key.0, "label", b"bytes", &damaged));
+        let mut corrupt = signature;
+        corrupt[0] ^= 1;
+        assert!(!KeyedHash.verifies(&key.0, "label", b"bytes", &corrupt));
     }
 }

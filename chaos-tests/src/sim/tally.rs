@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::sim::event_log::Kept;
+use crate::sim::event_log::EventLog;
 
 /// What is counted.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub struct Tally {
     /// Of these, as answers to requests.
     pub fetched: u64,
     /// Of these copies, as answers that nobody asked for: what lies beyond a gap that nobody can fill.
-    pub unasked: u64,
+    pub unsolicited: u64,
     /// Entries that became durable at a node that did not write them.
     pub deliveries: u64,
     /// Bytes of these entries.
@@ -30,11 +30,11 @@ pub struct Tally {
     /// Publications that were acknowledged.
     pub acknowledged: u64,
     /// Publications that were refused.
-    pub refused: u64,
+    pub rejection: u64,
     /// Frames that did not open, by reason.
-    pub rejected: BTreeMap<String, u64>,
+    pub rejected_frames: BTreeMap<String, u64>,
     /// Frames that were delivered a second time.
-    pub twice: u64,
+    pub duplicates: u64,
     /// Frames lost with their connection.
     pub lost: u64,
     /// Pushes that found their lane full.
@@ -50,7 +50,7 @@ pub struct Tally {
     /// Events of the queue that were handled.
     pub events: u64,
     /// Faults that bit, by name, as the methods of the world count them.
-    pub bites: BTreeMap<&'static str, u64>,
+    pub fault_counts: BTreeMap<&'static str, u64>,
 }
 
 /// Counts of a few names, most of which are met again and again.
@@ -60,9 +60,9 @@ pub struct Counts(Vec<(&'static str, u64)>);
 impl Counts {
     fn add(&mut self, name: &'static str) {
         // Mostly the very same text, which need not be read.
-        let place = self.0.iter().position(|(known, _)| std::ptr::eq(*known, name) || *known == name);
-        match place {
-            Some(place) => self.0[place].1 += 1,
+        let index = self.0.iter().position(|(known, _)| std::ptr::eq(*known, name) || *known == name);
+        match index {
+            Some(index) => self.0[index].1 += 1,
             None => self.0.push((name, 1)),
         }
     }
@@ -89,21 +89,21 @@ impl Tally {
     }
 
     /// Counts a fault that bit.
-    pub fn bite(&mut self, fault: &'static str) {
-        self.bite_times(fault, 1);
+    pub fn count_fault(&mut self, fault: &'static str) {
+        self.count_faults(fault, 1);
     }
 
     /// Counts a fault that bit several times.
-    pub fn bite_times(&mut self, fault: &'static str, times: u64) {
+    pub fn count_faults(&mut self, fault: &'static str, times: u64) {
         if times > 0 {
-            *self.bites.entry(fault).or_insert(0) += times;
+            *self.fault_counts.entry(fault).or_insert(0) += times;
         }
     }
 
     /// How often a fault bit.
     #[must_use]
-    pub fn bites_of(&self, fault: &str) -> u64 {
-        self.bites.get(fault).copied().unwrap_or(0)
+    pub fn fault_count(&self, fault: &str) -> u64 {
+        self.fault_counts.get(fault).copied().unwrap_or(0)
     }
 
     /// Messages of a kind.
@@ -131,20 +131,20 @@ impl Tally {
 pub struct History {
     hash: Xxh3,
     /// Everything that went into the hash, if somebody wants to read it.
-    pub kept: Option<Kept>,
+    pub log: Option<EventLog>,
 }
 
 impl History {
     /// Adds what happened.
-    pub fn note(&mut self, at: u64, node: usize, what: &[u8]) {
+    pub fn record(&mut self, at: u64, node: usize, payload: &[u8]) {
         let mut head = [0; 24];
         head[..8].copy_from_slice(&at.to_le_bytes());
         head[8..16].copy_from_slice(&(node as u64).to_le_bytes());
-        head[16..].copy_from_slice(&(what.len() as u64).to_le_bytes());
+        head[16..].copy_from_slice(&(payload.len() as u64).to_le_bytes());
         self.hash.update(&head);
-        self.hash.update(what);
-        if let Some(kept) = &mut self.kept {
-            kept.note(at, node, what);
+        self.hash.update(payload);
+        if let Some(kept) = &mut self.log {
+            kept.record(at, node, payload);
         }
     }
 

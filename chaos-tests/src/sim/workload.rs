@@ -7,12 +7,12 @@ use vatra_model::view::View;
 use vatra_model::{Class, MemberCode, RecordId};
 use vatra_node::core::local::LocalOp;
 
-use crate::sim::oracle::Views;
-use crate::sim::rng::Chance;
+use crate::sim::oracle::ViewOracle;
+use crate::sim::rng::SimRng;
 
 /// A new alert of this class.
 #[must_use]
-pub fn alert(chance: &mut Chance, member: MemberCode, class: Class, number: u64) -> LocalOp {
+pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) -> LocalOp {
     let severity = match class {
         Class::Flash => Severity::Extreme,
         Class::Priority => Severity::Moderate,
@@ -21,18 +21,18 @@ pub fn alert(chance: &mut Chance, member: MemberCode, class: Class, number: u64)
     let title = format!("Alert {number} of {member}");
     let mut draft = AlertDraft::new(AlertKind::Incident, title, severity, vec![Sector::Energy], Tlp::Green);
     draft.class = Some(class);
-    draft.body = Some("x".repeat(usize::try_from(chance.below(300)).expect("small")));
-    let create = draft.into_create(member, chance.nonce()).expect("the draft is good");
+    draft.body = Some("x".repeat(usize::try_from(rng.below(300)).expect("the length fits in usize")));
+    let create = draft.into_create(member, rng.nonce()).expect("the draft is valid");
     LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
 }
 
 /// A new alert with so many indicators, and its parts.
 #[must_use]
-pub fn large_alert(chance: &mut Chance, member: MemberCode, indicators: usize) -> LocalOp {
+pub fn large_alert(rng: &mut SimRng, member: MemberCode, indicators: usize) -> LocalOp {
     let mut draft =
         AlertDraft::new(AlertKind::Threat, "Botnet".to_owned(), Severity::Severe, vec![Sector::Energy], Tlp::Green);
     draft.indicators = (0..indicators).map(indicator).collect();
-    let creates = draft.into_creates(member, chance.nonce()).expect("the draft is good");
+    let creates = draft.into_creates(member, rng.nonce()).expect("the draft is valid");
     LocalOp::Create { create: Box::new(creates.alert), parts: creates.parts, class: Class::Routine }
 }
 
@@ -50,20 +50,20 @@ fn indicator(number: usize) -> Indicator {
 
 /// A class as people choose it.
 #[must_use]
-pub fn class(chance: &mut Chance) -> Class {
-    *chance.pick(&Class::ALL).expect("there are classes")
+pub fn class(rng: &mut SimRng) -> Class {
+    *rng.pick(&Class::ALL).expect("the list of classes is not empty")
 }
 
 /// Whatever somebody at this node does next: an alert, or an edit of one that is shown there.
 #[must_use]
-pub fn any(chance: &mut Chance, member: MemberCode, views: &Views, number: u64) -> LocalOp {
+pub fn any(rng: &mut SimRng, member: MemberCode, views: &ViewOracle, number: u64) -> LocalOp {
     let seen = views.ids();
-    let edits = chance.permille(400);
-    let chosen = chance.pick(&seen).copied().filter(|_| edits);
-    let edited = chosen.and_then(|record| edit(chance, member, views, record, number, None));
+    let edits = rng.permille(400);
+    let chosen = rng.pick(&seen).copied().filter(|_| edits);
+    let edited = chosen.and_then(|record| edit(rng, member, views, record, number, None));
     edited.unwrap_or_else(|| {
-        let class = class(chance);
-        alert(chance, member, class, number)
+        let class = class(rng);
+        alert(rng, member, class, number)
     })
 }
 
@@ -71,9 +71,9 @@ pub fn any(chance: &mut Chance, member: MemberCode, views: &Views, number: u64) 
 /// left to chance unless that is said.
 #[must_use]
 pub fn edit(
-    chance: &mut Chance,
+    rng: &mut SimRng,
     member: MemberCode,
-    views: &Views,
+    views: &ViewOracle,
     record: RecordId,
     number: u64,
     cancels: Option<bool>,
@@ -86,7 +86,7 @@ pub fn edit(
         return Some(LocalOp::Respond { record, draft: Box::new(draft) });
     }
     let kinds = if cancels == Some(false) { 3 } else { 4 };
-    let json = match chance.below(kinds) {
+    let json = match rng.below(kinds) {
         _ if cancels == Some(true) => r#"{"status":"cancelled"}"#.to_owned(),
         0 => format!(r#"{{"title":"Title {number}"}}"#),
         1 => r#"{"severity":"severe"}"#.to_owned(),

@@ -15,16 +15,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use vatra_model::pack::Packer;
 use vatra_model::{EntryHash, LogId, NodeKey};
 use vatra_node::core::CoreInput;
-use vatra_replica::{Cost, Event as Note, Input};
+use vatra_replica::{Cost, Event as ReplicaEvent, Input};
 
 use crate::sim::federation::{Federation, Site};
-use crate::sim::hostile::Hostile;
+use crate::sim::hostile::HostileNode;
 use crate::sim::injected_bugs::Bug;
-use crate::sim::latencies::Delays;
-use crate::sim::monitor::Watch;
-use crate::sim::network::{Flying, Shape};
+use crate::sim::latencies::Latencies;
+use crate::sim::monitor::Monitor;
+use crate::sim::network::{InFlight, Shape};
 use crate::sim::node::Node;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 use crate::sim::signatures::Fidelity;
 use crate::sim::tally::{History, Tally};
 use crate::sim::world::links::{Link, Links};
@@ -69,7 +69,7 @@ pub struct Setup {
     /// Bytes of entries of one origin that a disk may hold; `None` = not looked at.
     pub origin_bytes_max: Option<u64>,
     /// A mistake to be caught; takes effect with the feature `planted` only.
-    pub planted: Option<Bug>,
+    pub bug: Option<Bug>,
 }
 
 impl Setup {
@@ -87,7 +87,7 @@ impl Setup {
             views: true,
             fidelity: Fidelity::of(seed),
             origin_bytes_max: None,
-            planted: None,
+            bug: None,
         }
     }
 }
@@ -97,13 +97,13 @@ impl Setup {
 pub(crate) enum Event {
     Tick { node: usize },
     Synced { node: usize, run: u64 },
-    LineFree { from: usize, to: usize, number: u64 },
-    Arrive { from: usize, to: usize, number: u64, flying: Flying },
+    PipeFree { from: usize, to: usize, number: u64 },
+    Arrive { from: usize, to: usize, number: u64, in_flight: InFlight },
     Up { node: usize, peer: usize, number: u64 },
-    Measured { node: usize, peer: usize, number: u64 },
-    Silent { node: usize, peer: usize, number: u64, cut_number: u64 },
+    RttMeasured { node: usize, peer: usize, number: u64 },
+    IdleTimeout { node: usize, peer: usize, number: u64, cut_number: u64 },
     Dial { a: usize, b: usize },
-    Line { from: usize, to: usize, is_cut: bool },
+    SetCut { from: usize, to: usize, is_cut: bool },
     Act { node: usize },
     Repair { node: usize, run: u64 },
 }
@@ -119,38 +119,38 @@ pub struct World {
     /// What was counted.
     pub tally: Tally,
     /// How long deliveries took.
-    pub delays: Delays,
+    pub latencies: Latencies,
     /// What the cores noted, by node.
-    pub notes: Vec<(usize, Note)>,
+    pub replica_events: Vec<(usize, ReplicaEvent)>,
     /// What must not happen and did.
     pub violations: Vec<String>,
     /// Every entry that the core of its own node ever signed, by place.
     pub ledger: BTreeMap<(LogId, u64), BTreeSet<EntryHash>>,
     /// What the invariants remember.
-    pub watch: Watch,
+    pub monitor: Monitor,
     /// Nodes that share a key.
     pub(crate) twins: BTreeMap<NodeKey, Vec<usize>>,
     /// Nodes that hold a valid key and do as they like.
-    pub(crate) hostile: BTreeMap<usize, Hostile>,
+    pub(crate) hostile: BTreeMap<usize, HostileNode>,
     pub(crate) index: BTreeMap<NodeKey, usize>,
     pub(crate) links: Links,
     pub(crate) now_us: u64,
     pub(crate) queue: Queue,
     pub(crate) inbox: VecDeque<(usize, Input)>,
     pub(crate) history: History,
-    pub(crate) network_chance: Chance,
-    pub(crate) work_chance: Chance,
-    pub(crate) fault_chance: Chance,
+    pub(crate) network_rng: SimRng,
+    pub(crate) work_rng: SimRng,
+    pub(crate) fault_rng: SimRng,
     pub(crate) packer: Packer,
-    pub(crate) works: u64,
+    pub(crate) op_count: u64,
     /// Acknowledged on a store that was replaced since, and held elsewhere then.
-    pub(crate) owed: BTreeSet<(LogId, u64, EntryHash)>,
+    pub(crate) recoverable: BTreeSet<(LogId, u64, EntryHash)>,
     /// Copies of stores from earlier runs.
     pub(crate) backups: BTreeMap<usize, crate::sim::disk::Backup>,
 }
 
 /// Notes and violations that are kept.
-const NOTES_MAX: usize = 20_000;
+const RECORDED_MAX: usize = 20_000;
 
 impl World {
     /// A running world.
@@ -164,7 +164,7 @@ impl World {
     /// A running world of nodes that may be of several federations; each has its own charter.
     #[must_use]
     pub fn with_sites(setup: Setup, federation: Federation, sites: Vec<Site>) -> World {
-        let mut clocks = Chance::new(setup.seed, "clocks");
+        let mut clocks = SimRng::new(setup.seed, "clocks");
         let mut skew = || {
             let skew = clocks.below(2 * setup.skew_ms + 1);
             i64::try_from(skew).unwrap_or(0) - i64::try_from(setup.skew_ms).unwrap_or(0)
@@ -177,19 +177,19 @@ impl World {
             queue: Queue::default(),
             inbox: VecDeque::new(),
             history: History::default(),
-            network_chance: Chance::new(setup.seed, "network"),
-            work_chance: Chance::new(setup.seed, "work"),
-            fault_chance: Chance::new(setup.seed, "faults"),
+            network_rng: SimRng::new(setup.seed, "network"),
+            work_rng: SimRng::new(setup.seed, "work"),
+            fault_rng: SimRng::new(setup.seed, "faults"),
             packer: Packer::new(),
-            works: 0,
-            owed: BTreeSet::new(),
+            op_count: 0,
+            recoverable: BTreeSet::new(),
             backups: BTreeMap::new(),
-            watch: Watch::default(),
+            monitor: Monitor::default(),
             twins: BTreeMap::new(),
             hostile: BTreeMap::new(),
             tally: Tally::default(),
-            delays: Delays::default(),
-            notes: Vec::new(),
+            latencies: Latencies::default(),
+            replica_events: Vec::new(),
             violations: Vec::new(),
             ledger: BTreeMap::new(),
             federation,
@@ -200,7 +200,7 @@ impl World {
             world.links.insert(a, b, Link::new(world.setup.shape));
         }
         for node in 0..world.nodes.len() {
-            world.watch.grow(node);
+            world.monitor.grow(node);
         }
         for node in 0..world.nodes.len() {
             world.start(node);
@@ -212,8 +212,8 @@ impl World {
         let count = self.nodes.len();
         let all = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
         let ring = |a: usize, b: usize| a + 1 == b || (a == 0 && b + 1 == count);
-        let mut chance = Chance::new(self.setup.seed, "chords");
-        let mut chord = |degree: u64| chance.below(1_000_000) * (count as u64) < degree.saturating_sub(2) * 1_000_000;
+        let mut rng = SimRng::new(self.setup.seed, "chords");
+        let mut chord = |degree: u64| rng.below(1_000_000) * (count as u64) < degree.saturating_sub(2) * 1_000_000;
         let linked = |(a, b): &(usize, usize)| match self.setup.topology {
             Topology::Full => true,
             Topology::Line => a + 1 == *b,
@@ -252,17 +252,17 @@ impl World {
     }
 
     /// Lets time pass until something holds; says after how many milliseconds, or `None` when it did not.
-    pub fn run_until(&mut self, ms_max: u64, mut holds: impl FnMut(&World) -> bool) -> Option<u64> {
-        const LOOK_MS: u64 = 20;
+    pub fn run_until(&mut self, ms_max: u64, mut condition: impl FnMut(&World) -> bool) -> Option<u64> {
+        const POLL_MS: u64 = 20;
         let start = self.now_ms();
         loop {
-            if holds(self) {
+            if condition(self) {
                 return Some(self.now_ms() - start);
             }
             if self.now_ms() - start >= ms_max {
                 return None;
             }
-            self.run_for(LOOK_MS);
+            self.run_for(POLL_MS);
         }
     }
 
@@ -273,18 +273,20 @@ impl World {
         match event {
             Event::Tick { node } => self.tick(node),
             Event::Synced { node, run } => self.synced(node, run),
-            Event::LineFree { from, to, number } => self.line_free(from, to, number),
-            Event::Arrive { from, to, number, flying } => self.arrive(from, to, number, flying),
-            Event::Up { node, peer, number } => self.up(node, peer, number),
-            Event::Measured { node, peer, number } => self.measured(node, peer, number),
-            Event::Silent { node, peer, number, cut_number } => self.silent(node, peer, number, cut_number),
+            Event::PipeFree { from, to, number } => self.on_pipe_free(from, to, number),
+            Event::Arrive { from, to, number, in_flight } => self.arrive(from, to, number, in_flight),
+            Event::Up { node, peer, number } => self.on_connected(node, peer, number),
+            Event::RttMeasured { node, peer, number } => self.on_rtt_measured(node, peer, number),
+            Event::IdleTimeout { node, peer, number, cut_number } => {
+                self.on_idle_timeout(node, peer, number, cut_number)
+            }
             Event::Dial { a, b } => self.dial(a, b),
-            Event::Line { from, to, is_cut } => self.switch_line(from, to, is_cut),
+            Event::SetCut { from, to, is_cut } => self.set_cut(from, to, is_cut),
             Event::Repair { node, run } => self.repair_store(node, run),
             Event::Act { node } => self.act(node),
         }
         self.drain();
-        self.look_in_time();
+        self.run_periodic_checks();
     }
 
     fn tick(&mut self, node: usize) {
@@ -320,20 +322,20 @@ impl World {
     }
 
     /// Notes what must not happen.
-    pub(crate) fn violation(&mut self, what: String) {
-        if self.violations.len() < NOTES_MAX {
-            self.violations.push(format!("{} ms: {what}", self.now_ms()));
+    pub(crate) fn violation(&mut self, message: String) {
+        if self.violations.len() < RECORDED_MAX {
+            self.violations.push(format!("{} ms: {message}", self.now_ms()));
         }
     }
 
-    pub(crate) fn note(&mut self, node: usize, note: Note) {
-        match note {
-            Note::Damaged { .. } => self.tally.bite("flips_found"),
-            Note::Mended { .. } => self.tally.bite("flips_mended"),
+    pub(crate) fn record_replica_event(&mut self, node: usize, event: ReplicaEvent) {
+        match event {
+            ReplicaEvent::Corrupt { .. } => self.tally.count_fault("flips_found"),
+            ReplicaEvent::Repaired { .. } => self.tally.count_fault("flips_mended"),
             _ => {}
         }
-        if self.notes.len() < NOTES_MAX {
-            self.notes.push((node, note));
+        if self.replica_events.len() < RECORDED_MAX {
+            self.replica_events.push((node, event));
         }
     }
 }
@@ -345,9 +347,13 @@ impl World {
 /// If a variable is set and not a number.
 #[must_use]
 pub fn seeds(first: u64, count: u64) -> Vec<u64> {
-    let asked = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number is asked for"));
-    match asked("VATRA_SIM_SEED") {
+    let env_number = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse::<u64>().expect("VATRA_SIM_SEED and VATRA_SIM_MORE must be unsigned integers"))
+    };
+    match env_number("VATRA_SIM_SEED") {
         Some(seed) => vec![seed],
-        None => (first..first + count * asked("VATRA_SIM_MORE").unwrap_or(1)).collect(),
+        None => (first..first + count * env_number("VATRA_SIM_MORE").unwrap_or(1)).collect(),
     }
 }

@@ -38,35 +38,41 @@ const PARSERS: &[&str] = &[
 ];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
 }
 
-fn sources(dir: &Path, found: &mut Vec<(PathBuf, String)>) {
-    let mut items: Vec<_> = fs::read_dir(dir).expect("a folder").map(|item| item.expect("an item").path()).collect();
+fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
+    let mut items: Vec<_> = fs::read_dir(dir)
+        .expect("the directory is readable")
+        .map(|item| item.expect("the directory entry is readable").path())
+        .collect();
     items.sort();
     for path in items {
         if path.is_dir() {
-            sources(&path, found);
+            collect_sources(&path, files);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let code = fs::read_to_string(&path).expect("a source");
+            let code = fs::read_to_string(&path).expect("the source file is readable");
             let code = code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>();
-            found.push((path.strip_prefix(root()).expect("a path below").to_owned(), code.join("\n")));
+            files.push((
+                path.strip_prefix(root()).expect("the path is inside the workspace").to_owned(),
+                code.join("\n"),
+            ));
         }
     }
 }
 
 fn all_sources() -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    for crate_dir in fs::read_dir(root().join("crates")).expect("a folder") {
-        sources(&crate_dir.expect("an item").path().join("src"), &mut found);
+    let mut files = Vec::new();
+    for crate_dir in fs::read_dir(root().join("crates")).expect("the directory is readable") {
+        collect_sources(&crate_dir.expect("the directory entry is readable").path().join("src"), &mut files);
     }
-    sources(&root().join("chaos-tests/src"), &mut found);
-    assert!(found.len() > 100, "only {} sources were found", found.len());
-    found
+    collect_sources(&root().join("chaos-tests/src"), &mut files);
+    assert!(files.len() > 100, "only {} sources were found", files.len());
+    files
 }
 
 #[test]
-fn one_file_names_automerge_and_parses_in_one_place() {
+fn automerge_is_used_in_one_file_and_parses_once() {
     let sources = all_sources();
     let naming: Vec<_> =
         sources.iter().filter(|(_, code)| code.contains("automerge::")).map(|(path, _)| path).collect();
@@ -82,11 +88,14 @@ fn one_file_names_automerge_and_parses_in_one_place() {
         .collect();
     // The second takes a change that the line before made on a fork of the same document.
     assert_eq!(calls, [("load_unverified_heads(", 1), ("apply_changes(", 1)]);
-    assert!(!document.contains("fn from") || document.matches("fn from(").count() == 1, "only the error converts");
+    assert!(
+        !document.contains("fn from") || document.matches("fn from(").count() == 1,
+        "only the error type may have a `From` conversion"
+    );
 }
 
 #[test]
-fn only_what_was_saved_is_loaded() {
+fn only_locally_saved_records_are_loaded() {
     let sources = all_sources();
     let calling = |name: &str| -> Vec<PathBuf> {
         sources.iter().filter(|(_, code)| code.contains(name)).map(|(path, _)| path.clone()).collect()
@@ -97,14 +106,20 @@ fn only_what_was_saved_is_loaded() {
     assert_eq!(
         loading,
         [Path::new("crates/vatra-projection/src/views/documents.rs"), Path::new("chaos-tests/src/fuzz/targets.rs")],
-        "whoever else loads records must say where their bytes come from"
+        "a new caller of `Record::load` must justify the source of its bytes here"
     );
     let (_, views) =
         sources.iter().find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs")).unwrap();
     assert_eq!(views.matches("DocumentRow::read(").count(), 1);
-    assert!(views.contains("snapshot.document(record)"), "rows come from the store, which checks their sums");
+    assert!(
+        views.contains("snapshot.document(record)"),
+        "rows must come from the store, which verifies their checksums"
+    );
     let (_, saved) = sources.iter().find(|(path, _)| path.ends_with("vatra-record/src/saved.rs")).unwrap();
-    assert!(saved.contains("catch_unwind(AssertUnwindSafe(|| load(saved)))"), "a damaged document may panic");
+    assert!(
+        saved.contains("catch_unwind(AssertUnwindSafe(|| load(saved)))"),
+        "loading a corrupt document can panic, so the panic must be caught"
+    );
 }
 
 /// A chunk as Automerge reads it: magic, checksum, type, length, body.
@@ -112,10 +127,10 @@ fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut length = Vec::new();
     let mut rest = body.len();
     while rest >= 0x80 {
-        length.push(u8::try_from(rest & 0x7f).expect("a byte") | 0x80);
+        length.push(u8::try_from(rest & 0x7f).expect("the value fits in a byte") | 0x80);
         rest >>= 7;
     }
-    length.push(u8::try_from(rest).expect("a byte"));
+    length.push(u8::try_from(rest).expect("the value fits in a byte"));
     let content = [&[kind][..], &length, body].concat();
     [&[0x85, 0x6f, 0x4a, 0x83][..], &Sha256::digest(&content)[..4], &content].concat()
 }
@@ -124,7 +139,7 @@ fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
 fn operations_bomb() -> Vec<u8> {
     let head = [&[0, 16][..], &[7; 16], &[1, 1, 0, 0, 0]].concat();
     let run = [0x80, 0xad, 0xe2, 0x04, 0x01];
-    let columns = [&[1, 0x42, u8::try_from(run.len()).expect("a byte")][..], &run].concat();
+    let columns = [&[1, 0x42, u8::try_from(run.len()).expect("the value fits in a byte")][..], &run].concat();
     chunk(1, &[head, columns].concat())
 }
 
@@ -134,7 +149,7 @@ fn hostile_chunks() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn chunks_of_automerge_are_refused_or_mere_text() {
+fn automerge_chunks_are_rejected_or_treated_as_text() {
     let before = usage::of_process(std::process::id()).unwrap().rss_peak_bytes;
     let begin = Instant::now();
     for chunk in hostile_chunks() {
@@ -166,6 +181,6 @@ fn chunks_of_automerge_are_refused_or_mere_text() {
         assert_eq!(Change::decode(&change.encode()), Ok(change));
     }
     let grown = usage::of_process(std::process::id()).unwrap().rss_peak_bytes.saturating_sub(before);
-    assert!(grown < 64 << 20, "{grown} bytes were taken by a few hostile ones");
+    assert!(grown < 64 << 20, "the hostile chunks increased peak memory by {grown} bytes");
     assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
@@ -26,8 +26,8 @@ fn alert_with(changes: Value) -> String {
 }
 
 #[test]
-fn http_refuses_by_name_and_changes_nothing() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let client = lab.client(0);
     let id = client.publish(&Corpus::load()?.alert(1))?.id;
     let (count, digest) = (client.alert_count()?, client.digest()?);
@@ -100,23 +100,23 @@ fn http_refuses_by_name_and_changes_nothing() -> anyhow::Result<()> {
         (post, "/api/v1/contacts".to_owned(), r#"{"nme":"x"}"#.to_owned(), "nme"),
     ]);
     for (method, path, body, word) in cases {
-        let shown: String = body.chars().take(80).collect();
-        let what = format!("{method} {path} {shown}");
-        let answer = client.send(method, &path, "application/json", body.into_bytes())?;
-        ensure!((400..500).contains(&answer.status), "{what}: HTTP {} {}", answer.status, answer.text);
-        ensure!(answer.content_type.starts_with("application/problem+json"), "{what}: {answer:?}");
-        ensure!(answer.text.contains(word), "{what}: {word:?} is not named: {}", answer.text);
-        ensure!(answer.json()["status"] == answer.status, "{what}: {}", answer.text);
+        let excerpt: String = body.chars().take(80).collect();
+        let case = format!("{method} {path} {excerpt}");
+        let reply = client.send(method, &path, "application/json", body.into_bytes())?;
+        ensure!((400..500).contains(&reply.status), "{case}: HTTP {} {}", reply.status, reply.text);
+        ensure!(reply.content_type.starts_with("application/problem+json"), "{case}: {reply:?}");
+        ensure!(reply.text.contains(word), "{case}: the error does not mention {word:?}: {}", reply.text);
+        ensure!(reply.json()["status"] == reply.status, "{case}: {}", reply.text);
     }
     assert_eq!((client.alert_count()?, client.digest()?), (count, digest));
-    assert_eq!(client.links_up()?.len(), 1, "a refused cut cut nothing");
+    assert_eq!(client.links_up()?.len(), 1, "a rejected cut request must not affect any link");
     Ok(())
 }
 
 /// A caller that sends all it has before it reads must still learn why it was refused.
 #[test]
-fn a_body_past_the_limit_is_told() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn oversized_body_receives_413() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let body = alert_with(json!({"body": "x".repeat(9 * 1024 * 1024)}));
     let head = format!(
         "POST /api/v1/alerts HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\nContent-Type: application/json\r\n\
@@ -128,17 +128,17 @@ fn a_body_past_the_limit_is_told() -> anyhow::Result<()> {
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
     socket.write_all(head.as_bytes())?;
     let sent = socket.write_all(body.as_bytes());
-    let mut answer = [0; 2_000];
-    let length = socket.read(&mut answer).with_context(|| format!("no answer; sending ended with {sent:?}"))?;
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    ensure!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+    let mut response = [0; 2_000];
+    let length = socket.read(&mut response).with_context(|| format!("no response; the send returned {sent:?}"))?;
+    let response = String::from_utf8_lossy(&response[..length]);
+    ensure!(response.starts_with("HTTP/1.1 413"), "{response}");
     assert_eq!(lab.client(0).alert_count()?, 0);
     Ok(())
 }
 
 #[test]
-fn bulk_takes_the_good_lines_and_names_the_bad() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn bulk_publish_accepts_valid_lines_and_reports_invalid() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let lines = [
         alert_with(json!({})),
         "{".to_owned(),
@@ -146,36 +146,36 @@ fn bulk_takes_the_good_lines_and_names_the_bad() -> anyhow::Result<()> {
         alert_with(json!({"title": "Another"})),
         "\u{fffd}".to_owned(),
     ];
-    let answers = lab.client(0).bulk(lines.join("\n").into_bytes())?;
-    assert_eq!(answers.len(), 5, "{answers:?}");
-    for (index, answer) in answers.iter().enumerate() {
-        assert_eq!(answer["line"], index + 1, "{answer}");
-        assert_eq!(answer["id"].is_string(), [0, 3].contains(&index), "{answer}");
-        assert_eq!(answer["problem"].is_null(), [0, 3].contains(&index), "{answer}");
+    let results = lab.client(0).bulk(lines.join("\n").into_bytes())?;
+    assert_eq!(results.len(), 5, "{results:?}");
+    for (index, result) in results.iter().enumerate() {
+        assert_eq!(result["line"], index + 1, "{result}");
+        assert_eq!(result["id"].is_string(), [0, 3].contains(&index), "{result}");
+        assert_eq!(result["problem"].is_null(), [0, 3].contains(&index), "{result}");
     }
-    assert!(answers[2].to_string().contains("tlpp"), "{}", answers[2]);
+    assert!(results[2].to_string().contains("tlpp"), "{}", results[2]);
     assert_eq!(lab.client(0).alert_count()?, 2);
     Ok(())
 }
 
 #[test]
-fn no_route_answers_without_a_role() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn routes_reject_invalid_tokens() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     for token in ["", "wrong", "admin", "0000000000000000000000000000000000000000000000000000000000000000"] {
         let client = lab.client(0).with_token(token);
         for path in ["/api/v1/status", "/api/v1/alerts", "/api/v1/stream", "/metrics", "/api/v1/contacts"] {
-            let answer = client.get(path)?;
-            assert_eq!(answer.status, 401, "{path} under token {token:?}: {}", answer.text);
+            let response = client.get(path)?;
+            assert_eq!(response.status, 401, "{path} with token {token:?}: {}", response.text);
         }
-        let answer = client.post("/api/v1/links/cut", &json!({"members": "all", "seconds": 5, "reason": "x"}))?;
-        assert_eq!(answer.status, 401, "{}", answer.text);
+        let response = client.post("/api/v1/links/cut", &json!({"members": "all", "seconds": 5, "reason": "x"}))?;
+        assert_eq!(response.status, 401, "{}", response.text);
     }
     Ok(())
 }
 
 #[test]
-fn raw_nonsense_on_the_socket_leaves_the_node_well() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA"]))?;
+fn node_survives_malformed_http() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let token = lab.client(0).token().to_owned();
     let endless = format!(
         "POST /api/v1/alerts/bulk HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\
@@ -195,18 +195,18 @@ fn raw_nonsense_on_the_socket_leaves_the_node_well() -> anyhow::Result<()> {
         socket.set_read_timeout(Some(Duration::from_millis(300)))?;
         // The node may close while we still write: that is an answer, too.
         let _closed = socket.write_all(bytes);
-        let mut answer = [0; 512];
-        let _closed = socket.read(&mut answer);
+        let mut response = [0; 512];
+        let _closed = socket.read(&mut response);
     }
     assert_eq!(lab.client(0).alert_count()?, 0);
-    assert!(lab.node_mut(0).exit_status()?.is_none(), "the node ended");
+    assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
     assert!(!lab.node(0).log()?.contains("panicked"), "{}", lab.node(0).log_tail());
     Ok(())
 }
 
 #[test]
-fn the_command_line_refuses_with_its_exit_codes() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA"]))?;
+fn cli_errors_use_documented_exit_codes() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let digest = lab.client(0).digest()?;
     let zeros = "0".repeat(32);
     let cases: Vec<(Vec<&str>, i32, &str)> = vec![
@@ -221,7 +221,11 @@ fn the_command_line_refuses_with_its_exit_codes() -> anyhow::Result<()> {
     for (arguments, code, word) in cases {
         let outcome = lab.cli(0).run(&arguments)?;
         assert_eq!(outcome.code, Some(code), "{arguments:?}: {outcome:?}");
-        assert!(outcome.err.contains(word), "{arguments:?}: {word:?} is not named: {}", outcome.err);
+        assert!(
+            outcome.stderr.contains(word),
+            "{arguments:?}: the error does not mention {word:?}: {}",
+            outcome.stderr
+        );
     }
     assert_eq!(lab.client(0).digest()?, digest);
     lab.node_mut(0).stop()?;
@@ -230,8 +234,8 @@ fn the_command_line_refuses_with_its_exit_codes() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_broken_configuration_is_named_by_file_key_and_value() -> anyhow::Result<()> {
-    let lab = Lab::new(&Plan::of(&["UA", "LT"]))?;
+fn invalid_configuration_error_names_file_and_key() -> anyhow::Result<()> {
+    let lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     let path = lab.node(0).dir().join("node.toml");
     let good = std::fs::read_to_string(&path)?;
     lab.cli(0).run(["node", "check"])?.expect_code(0)?;
@@ -244,13 +248,16 @@ fn a_broken_configuration_is_named_by_file_key_and_value() -> anyhow::Result<()>
         (String::new(), "node.toml"),
     ];
     for (text, word) in cases {
-        assert_ne!(text, good, "the case for {word:?} changes nothing");
+        assert_ne!(text, good, "the case for {word:?} does not change the configuration");
         std::fs::write(&path, text)?;
         for command in ["check", "run"] {
             let outcome = lab.cli(0).run(["node", command])?;
             assert!(matches!(outcome.code, Some(1 | 2)), "{word}: {outcome:?}");
-            let told = format!("{}{}", outcome.out, outcome.err);
-            assert!(told.contains(word) && told.contains("node.toml"), "{command}: {word:?} is not named: {told}");
+            let output = format!("{}{}", outcome.stdout, outcome.stderr);
+            assert!(
+                output.contains(word) && output.contains("node.toml"),
+                "{command}: the error does not mention {word:?}: {output}"
+            );
         }
     }
     Ok(())

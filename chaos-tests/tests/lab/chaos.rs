@@ -11,10 +11,10 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The scenario's file, with three members at work around some steps; `None` if this machine cannot run it.
 fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
     if let Err(remedy) = [Injector::Namespaces].iter().chain(needs).try_for_each(|injector| injector.probe()) {
-        eprintln!("not tested: {remedy}");
+        eprintln!("skipped: {remedy}");
         return None;
     }
-    let around = r#"
+    let preamble = r#"
         schema = 1
         name = "smoke"
         duration = "8s"
@@ -22,7 +22,7 @@ fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
         link.default = { delay = "10ms", loss = "1%" }
         workload = { alerts = "8/s", sealed = "20%", readers = "2/s" }
     "#;
-    fs::write(dir.join("smoke.toml"), format!("{around}{steps}")).expect("a file");
+    fs::write(dir.join("smoke.toml"), format!("{preamble}{steps}")).expect("the scenario file is writable");
     Some(chaos(dir, "run smoke.toml --backend netns --report report"))
 }
 
@@ -32,15 +32,15 @@ fn chaos(dir: &Path, words: &str) -> Command {
     command
 }
 
-fn ends_with(code: i32, mut command: Command) -> String {
-    let output = command.output().expect("it runs");
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-    assert_eq!(output.status.code(), Some(code), "{said}");
-    said
+fn expect_exit_code(code: i32, mut command: Command) -> String {
+    let output = command.output().expect("the command starts");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("the output is UTF-8");
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    text
 }
 
 #[test]
-fn a_cut_and_a_restore_of_a_running_nodes_backup_pass_and_a_history_that_lacks_the_alerts_fails() {
+fn partition_and_restore_pass_and_tampered_history_fails() {
     let dir = tempfile::tempdir().unwrap();
     let steps = r#"
         step = [
@@ -51,9 +51,9 @@ fn a_cut_and_a_restore_of_a_running_nodes_backup_pass_and_a_history_that_lacks_t
         must_bite = { dropped_by_cut = ">= 1", restored_disks = "== 1" }
     "#;
     let Some(run) = scenario(dir.path(), &[], steps) else { return };
-    ends_with(0, run);
+    expect_exit_code(0, run);
     assert!(fs::read_to_string(dir.path().join("report/report.html")).unwrap().contains("<svg"));
-    ends_with(0, chaos(dir.path(), "check report"));
+    expect_exit_code(0, chaos(dir.path(), "check report"));
 
     let history = fs::read_to_string(dir.path().join("report/history.jsonl")).unwrap();
     let emptied = history.lines().map(|line| {
@@ -62,11 +62,11 @@ fn a_cut_and_a_restore_of_a_running_nodes_backup_pass_and_a_history_that_lacks_t
         format!("{line}\n")
     });
     fs::write(dir.path().join("emptied.jsonl"), String::from_iter(emptied)).unwrap();
-    assert!(ends_with(1, chaos(dir.path(), "check emptied.jsonl")).contains("lost: "));
+    assert!(expect_exit_code(1, chaos(dir.path(), "check emptied.jsonl")).contains("lost: "));
 }
 
 #[test]
-fn power_cuts_on_ext4_and_a_wrong_clock_lose_nothing() {
+fn ext4_power_loss_and_clock_jump_lose_no_data() {
     let dir = tempfile::tempdir().unwrap();
     let steps = r#"
         step = [
@@ -76,11 +76,11 @@ fn power_cuts_on_ext4_and_a_wrong_clock_lose_nothing() {
         must_bite = { power_losses = ">= 2", clock_changes = "== 1" }
     "#;
     let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else { return };
-    ends_with(0, run);
+    expect_exit_code(0, run);
 }
 
 #[test]
-fn ctrl_c_leaves_no_process_and_no_store() {
+fn ctrl_c_cleans_up_processes_and_stores() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut run) = scenario(dir.path(), &[], "") else { return };
     let mut child = run.stderr(Stdio::null()).spawn().unwrap();
@@ -91,7 +91,7 @@ fn ctrl_c_leaves_no_process_and_no_store() {
         while lines().filter(|line| line.contains("node\0run") && line.contains(dir.path().to_str().unwrap())).count()
             != count
         {
-            assert!(began.elapsed() < Duration::from_secs(30), "there are not {count} nodes");
+            assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting for exactly {count} node processes");
             std::thread::sleep(Duration::from_millis(50));
         }
     };
@@ -99,5 +99,9 @@ fn ctrl_c_leaves_no_process_and_no_store() {
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(4));
     wait_for_nodes(0);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the scenario and the report's folder");
+    assert_eq!(
+        fs::read_dir(dir.path()).unwrap().count(),
+        2,
+        "only the scenario file and the report directory may remain"
+    );
 }

@@ -5,12 +5,12 @@
 use std::fs;
 use std::process::Command;
 
-use chaos_tests::clients::{files, in_browser, programs, run};
-use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::clients::{browser_command, run, scripts_dir, tools_dir};
+use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::json;
 
 fn lab() -> anyhow::Result<Lab> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     client.publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
@@ -20,26 +20,26 @@ fn lab() -> anyhow::Result<Lab> {
 }
 
 #[test]
-fn what_the_description_allows_is_accepted_and_what_it_forbids_refused() -> anyhow::Result<()> {
-    let Some(programs) = programs() else { return Ok(()) };
+fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
+    let Some(programs) = tools_dir() else { return Ok(()) };
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
     run(Command::new(programs.join("st"))
         .arg("--config-file")
-        .arg(files().join("schemathesis.toml"))
+        .arg(scripts_dir().join("schemathesis.toml"))
         .args(["run", &format!("{}/api/v1/openapi.json", client.url()), "--max-examples", "10", "--warnings", "off"])
         .arg("--header")
         .arg(format!("Authorization: Bearer {}", client.token()))
-        .env("PYTHONPATH", files())
+        .env("PYTHONPATH", scripts_dir())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(scratch.path()))?;
     Ok(())
 }
 
 #[test]
-fn a_generated_client_does_the_work_of_a_desk() -> anyhow::Result<()> {
-    let Some(programs) = programs() else { return Ok(()) };
+fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
+    let Some(programs) = tools_dir() else { return Ok(()) };
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
@@ -48,7 +48,7 @@ fn a_generated_client_does_the_work_of_a_desk() -> anyhow::Result<()> {
         .args(["generate", "--path", "vatra.json", "--meta", "none", "--output-path", "vatra_client"])
         .current_dir(scratch.path()))?;
     run(Command::new(programs.join("python"))
-        .arg(files().join("generated.py"))
+        .arg(scripts_dir().join("generated.py"))
         .args([&client.url(), client.token()])
         .env("PYTHONPATH", scratch.path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -57,13 +57,13 @@ fn a_generated_client_does_the_work_of_a_desk() -> anyhow::Result<()> {
 }
 
 #[test]
-fn two_desks_work_on_the_console_in_a_browser() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
-    let Some(mut desks) = in_browser("console.py", &[], &[lab.client(0), lab.client(1)]) else { return Ok(()) };
+fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let Some(mut desks) = browser_command("console.py", &[], &[lab.client(0), lab.client(1)]) else { return Ok(()) };
     lab.client(0).publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;
-    lab.wait_all_hold(1, 20)?;
+    lab.wait_alert_count(1, 20)?;
     run(&mut desks)?;
     Ok(())
 }

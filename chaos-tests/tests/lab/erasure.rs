@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
-use chaos_tests::lab::{Lab, Plan, text};
+use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 
 const UA: usize = 0;
@@ -16,13 +16,13 @@ pub(crate) fn alert(title: &str) -> Value {
 }
 
 /// Runs a command that must succeed, and gives its JSON. Words are split at spaces.
-pub(crate) fn vatra(lab: &Lab, node: usize, words: &str) -> Result<Value> {
-    lab.cli(node).run(words.split(' ').chain(["--json"]))?.expect_code(0)?.json()
+pub(crate) fn vatra(lab: &Lab, node: usize, command: &str) -> Result<Value> {
+    lab.cli(node).run(command.split(' ').chain(["--json"]))?.expect_code(0)?.json()
 }
 
-fn files_hold(path: &Path, bytes: &[u8]) -> bool {
+fn files_contain(path: &Path, bytes: &[u8]) -> bool {
     match fs::read_dir(path) {
-        Ok(items) => items.flatten().any(|item| files_hold(&item.path(), bytes)),
+        Ok(items) => items.flatten().any(|item| files_contain(&item.path(), bytes)),
         Err(_) => fs::read(path)
             .is_ok_and(|file| file.windows(bytes.len()).any(|window| window[0] == bytes[0] && window == bytes)),
     }
@@ -34,22 +34,22 @@ fn last_entry(store: &Path) -> Result<Vec<u8>> {
     let row = store.reader().snapshot()?.stream_before(None, 1)?.rows[0];
     let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
     let shorter = vatra_projection::entry_codec::compress_entry(&mut vatra_model::pack::Packer::default(), &bytes);
-    anyhow::ensure!(shorter.is_none(), "the node has left the entry uncompressed");
+    anyhow::ensure!(shorter.is_none(), "the node did not compress the entry");
     Ok(bytes[bytes.len() - 32..].to_vec())
 }
 
 #[test]
-fn an_erased_alert_leaves_views_streams_and_files_and_no_backup_brings_it_back() -> Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     lab.client(UA).publish(&alert("It stays"))?;
     let id = lab.client(UA).publish(&alert("Home address of the dispatcher"))?.id;
-    lab.wait_all_hold(2, 30)?;
+    lab.wait_alert_count(2, 30)?;
     lab.node_mut(PL).stop()?;
     let (backup, stored) = (lab.dir().join("backup"), last_entry(&lab.node(PL).dir().join("store"))?);
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
     // The journal has the entry as it is, the engine compresses it later: both forms must go.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
-    lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_hold(lab.node(LT).dir(), form))))?;
+    lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_contain(lab.node(LT).dir(), form))))?;
     lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
 
     lab.cli(LT).run(["erase", &id, "--reason", "not ours"])?.expect_code(1)?;
@@ -69,28 +69,28 @@ fn an_erased_alert_leaves_views_streams_and_files_and_no_backup_brings_it_back()
     for node in [UA, LT, PL] {
         lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("the store was compacted")))?;
         lab.node_mut(node).kill()?;
-        assert!(!forms.iter().any(|form| files_hold(lab.node(node).dir(), form)));
+        assert!(!forms.iter().any(|form| files_contain(lab.node(node).dir(), form)));
         vatra(&lab, node, "fsck")?;
     }
 
     // On the same machine the list beside the fence knows; a new one has to hear it.
-    for is_new_machine in [false, true] {
+    for is_new_host in [false, true] {
         vatra(&lab, PL, &format!("node restore --from {}", backup.display()))?;
-        if is_new_machine {
+        if is_new_host {
             fs::remove_file(lab.node(PL).dir().join("erasures"))?;
         }
         lab.start(PL)?;
-        assert_eq!(lab.client(PL).has_alert(&id)?, is_new_machine);
+        assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
         assert!(lab.client(PL).status()?.to_string().contains("may serve records that were erased"));
         lab.node_mut(PL).stop()?;
     }
     lab.start_all()?;
-    lab.wait_all_hold(1, 30).map(drop)
+    lab.wait_alert_count(1, 30).map(drop)
 }
 
 #[test]
-fn ended_alerts_are_pruned_everywhere_and_a_new_store_gets_the_rest_from_a_bundle() -> Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn ended_alerts_are_pruned_and_bundle_restores_remainder() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for number in 0..9 {
         let id = lab.client(UA).publish(&alert("Grid"))?.id;
         if number % 3 != 1 {
@@ -98,7 +98,7 @@ fn ended_alerts_are_pruned_everywhere_and_a_new_store_gets_the_rest_from_a_bundl
         }
     }
     lab.amend_charter("retention", &["1s"])?;
-    lab.wait_all_hold(3, 120)?;
+    lab.wait_alert_count(3, 120)?;
     let (bundle, digest) = (lab.dir().join("all.bundle"), lab.client(UA).digest()?);
     vatra(&lab, UA, &format!("bundle export {}", bundle.display()))?;
     for node in [UA, LT] {
@@ -114,8 +114,8 @@ fn ended_alerts_are_pruned_everywhere_and_a_new_store_gets_the_rest_from_a_bundl
 }
 
 #[test]
-fn acts_stand_in_a_chain_that_shows_changes() -> Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn audit_log_hash_chain_detects_tampering() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = lab.client(UA).publish(&alert("Not for the log"))?.id;
     let token = text(
         &vatra(&lab, UA, &format!("token add --name olena --role subscriber --token {}", lab.client(UA).token()))?,
@@ -126,11 +126,11 @@ fn acts_stand_in_a_chain_that_shows_changes() -> Result<()> {
     olena.post("/api/v1/links/heal", &json!({}))?.expect_status(403)?;
     lab.amend_charter("retention", &["400d"])?;
     lab.client(UA).cut(json!("all"), 1, "cable works")?;
-    lab.wait_until(30, "the last line", || Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks"))?;
+    lab.wait_until(30, "last line", || Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks"))?;
 
     let head = text(&vatra(&lab, UA, "audit verify")?, "head");
-    let log = lab.cli(UA).run(["audit", "export"])?.expect_code(0)?.out;
-    for said in [
+    let log = lab.cli(UA).run(["audit", "export"])?.expect_code(0)?.stdout;
+    for expected in [
         &id,
         "token add",
         r#""token olena","act":"signIn""#,
@@ -138,7 +138,7 @@ fn acts_stand_in_a_chain_that_shows_changes() -> Result<()> {
         "charter verify",
         "applyCharter",
     ] {
-        assert!(log.contains(said), "{said} in {log}");
+        assert!(log.contains(expected), "{expected} is missing from {log}");
     }
     assert!(![&token, lab.client(UA).token(), "Not for the log"].iter().any(|secret| log.contains(secret)), "{log}");
     let without = |word: &str| String::from_iter(log.split_inclusive('\n').filter(|line| !line.contains(word)));

@@ -1,7 +1,7 @@
 //! Exercises at real nodes.
 
 use anyhow::Result;
-use chaos_tests::lab::{Lab, Plan, Start, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Start, Topology};
 use serde_json::json;
 use ureq::http::Method;
 
@@ -12,26 +12,27 @@ const PL: usize = 1;
 const LT: usize = 2;
 
 /// UA and LT play, and PL relays between them.
-fn started() -> Result<Lab> {
-    let lab = Lab::running(&Plan::of(&["UA", "PL", "LT"]).linked(Topology::Line))?;
+fn lab_with_exercise() -> Result<Lab> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))?;
     vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
-    lab.wait_until(30, "the exercise", || Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN"))?;
+    lab.wait_until(30, "exercise", || Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN"))?;
     Ok(lab)
 }
 
 #[test]
-fn only_who_asks_for_an_exercise_gets_it_and_then_it_is_marked() -> Result<()> {
-    let mut lab = started()?;
+fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
+    let mut lab = lab_with_exercise()?;
     let mut draft = alert("Blackout");
     draft["exercise"] = "lantern".into();
     let id = lab.client(LT).publish(&draft)?.id;
-    lab.wait_until(30, "a receipt", || Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string()))?;
+    lab.wait_until(30, "receipt", || Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string()))?;
     lab.node_mut(UA).stop()?;
     vatra(&lab, UA, "fsck")?;
     lab.start(UA)?;
     let ua = lab.client(UA);
     let real = ua.publish(&alert("Real"))?.id;
-    let read = |path: &str| ua.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new()).map(|answer| answer.text);
+    let read =
+        |path: &str| ua.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new()).map(|response| response.text);
     for path in [
         "/api/v1/alerts",
         "/api/v1/board",
@@ -89,8 +90,8 @@ sectors = ["transport"]
 "#;
 
 #[test]
-fn a_script_is_played_and_the_report_says_who_met_its_targets() -> Result<()> {
-    let lab = started()?;
+fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
+    let lab = lab_with_exercise()?;
     let [script, page] = ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
     std::fs::write(&script, SCRIPT)?;
     lab.cli(UA).run(["exercise", "run", "lantern", &script])?.expect_code(1)?;
@@ -102,11 +103,15 @@ fn a_script_is_played_and_the_report_says_who_met_its_targets() -> Result<()> {
     }
     vatra(&lab, UA, "exercise pause lantern")?;
     let report = || vatra(&lab, UA, &format!("exercise report lantern --script {script} --out {page}"));
-    lab.wait_until(30, "the answer", || Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"])))?;
+    lab.wait_until(30, "response", || Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"])))?;
     let (report, page) = (report()?, std::fs::read_to_string(&page)?);
     assert_eq!([0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]), ["missed", "met"], "{report}");
     assert_eq!((&report["not_played"], &report["injects"][1]), (&json!({"rail": "skipped"}), &json!(null)));
     assert!(report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000) && page.contains("EXERCISE Grid &lt;down&gt;"));
-    assert_eq!(report["made"]["time"], vatra(&lab, UA, "exercise report lantern")?["made"]["time"], "the clock stands");
+    assert_eq!(
+        report["made"]["time"],
+        vatra(&lab, UA, "exercise report lantern")?["made"]["time"],
+        "the exercise clock is paused"
+    );
     Ok(())
 }

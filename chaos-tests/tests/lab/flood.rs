@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Client, Follower, Lab, Plan, Start, Topology};
+use chaos_tests::lab::{Client, Lab, LabConfig, Start, StreamSubscriber, Topology};
 
 const UA: usize = 0;
 const LT: usize = 1;
@@ -19,7 +19,7 @@ const BULK: u64 = 500;
 /// Rate of the honest member.
 const HONEST_PER_SECOND: u32 = 5;
 /// How late 99 of 100 honest alerts may be.
-const HONEST_LATE_MAX: Duration = Duration::from_secs(3);
+const HONEST_P99_MAX: Duration = Duration::from_secs(3);
 const RSS_BYTES_MAX: u64 = 256 << 20;
 const CONVERGED_SECONDS_MAX: u64 = 120;
 /// Entries of one origin that a node takes in by push, sustained; so low that the flood of a slow machine exceeds it,
@@ -37,14 +37,14 @@ fn limit_origins(lab: &Lab) -> anyhow::Result<()> {
 
 /// Publishes in bulk until told to stop; how many alerts were taken.
 fn flood(client: &Client, corpus: &Corpus, stop: &AtomicBool) -> anyhow::Result<u64> {
-    let mut taken = 0;
+    let mut accepted = 0;
     let mut next = 1_000_000;
     while !stop.load(Ordering::Relaxed) {
-        let answers = client.bulk(corpus.lines(next..next + BULK))?;
-        taken += answers.iter().filter(|answer| answer["id"].is_string()).count() as u64;
+        let results = client.bulk(corpus.lines(next..next + BULK))?;
+        accepted += results.iter().filter(|result| result["id"].is_string()).count() as u64;
         next += BULK;
     }
-    Ok(taken)
+    Ok(accepted)
 }
 
 /// Publishes at a rate; ids and when each was handed in.
@@ -64,12 +64,12 @@ fn publish_steadily(client: &Client, corpus: &Corpus, during: Duration) -> anyho
 }
 
 /// How late each honest alert came at a follower, sorted.
-fn delays(follower: &Follower, sent: &[(String, Instant)]) -> anyhow::Result<Vec<Duration>> {
+fn delays(follower: &StreamSubscriber, sent: &[(String, Instant)]) -> anyhow::Result<Vec<Duration>> {
     let events = follower.events();
     let mut delays = Vec::with_capacity(sent.len());
     for (id, at) in sent {
         let event = events.iter().find(|event| event.subject == *id);
-        delays.push(event.with_context(|| format!("{id} never came"))?.at.saturating_duration_since(*at));
+        delays.push(event.with_context(|| format!("{id} never arrived"))?.at.saturating_duration_since(*at));
     }
     delays.sort();
     Ok(delays)
@@ -77,15 +77,16 @@ fn delays(follower: &Follower, sent: &[(String, Instant)]) -> anyhow::Result<Vec
 
 fn counter(client: &Client, name: &str) -> anyhow::Result<u64> {
     let metrics = client.get("/metrics")?.text;
-    let line = metrics.lines().find(|line| line.starts_with(name)).with_context(|| format!("no {name}"))?;
-    let value = line.rsplit(' ').next().context("a value")?;
+    let line =
+        metrics.lines().find(|line| line.starts_with(name)).with_context(|| format!("metric {name} not found"))?;
+    let value = line.rsplit(' ').next().context("the metric has no value")?;
     value.parse().with_context(|| line.to_owned())
 }
 
 #[test]
-fn a_flood_of_one_member_delays_only_itself() -> anyhow::Result<()> {
+fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
     limit_origins(&lab)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
@@ -99,27 +100,35 @@ fn a_flood_of_one_member_delays_only_itself() -> anyhow::Result<()> {
         Ok::<_, anyhow::Error>((flooded?, sent?))
     })?;
     let total = flooded + sent.len() as u64;
-    ensure!(flooded > 20 * sent.len() as u64, "{flooded} alerts beside {} are no flood", sent.len());
+    ensure!(
+        flooded > 20 * sent.len() as u64,
+        "the flood is too small: {flooded} alerts against {} honest ones",
+        sent.len()
+    );
 
-    let took = lab.wait_all_hold(total, CONVERGED_SECONDS_MAX)?;
+    let elapsed = lab.wait_alert_count(total, CONVERGED_SECONDS_MAX)?;
     for (follower, name) in followers.into_iter().zip(["UA", "PL"]) {
         let follower = follower?;
         follower.wait(CONVERGED_SECONDS_MAX, "every honest alert", |events| {
             sent.iter().all(|(id, _)| events.iter().any(|event| event.subject == *id))
         })?;
         let delays = delays(&follower, &sent)?;
-        let late = delays[(delays.len() * 99 / 100).min(delays.len() - 1)];
-        println!("{name}: {flooded} flooding alerts, honest p50 {:?}, p99 {late:?}", delays[delays.len() / 2]);
-        ensure!(late <= HONEST_LATE_MAX, "at {name}, 1 of 100 honest alerts was {late:?} late\n{}", lab.explain());
+        let p99 = delays[(delays.len() * 99 / 100).min(delays.len() - 1)];
+        println!("{name}: {flooded} flooding alerts, honest p50 {:?}, p99 {p99:?}", delays[delays.len() / 2]);
+        ensure!(p99 <= HONEST_P99_MAX, "the p99 latency of honest alerts at {name} was {p99:?}\n{}", lab.diagnostics());
     }
     let mut throttled = 0;
     for (index, node) in lab.nodes().iter().enumerate() {
         let usage = node.usage()?;
-        println!("{}: {} MiB at most, converged {took:?} after the flood", node.name(), usage.rss_peak_bytes >> 20);
-        ensure!(usage.rss_peak_bytes <= RSS_BYTES_MAX, "{} took {} bytes", node.name(), usage.rss_peak_bytes);
+        println!(
+            "{}: peak memory {} MiB, converged {elapsed:?} after the flood",
+            node.name(),
+            usage.rss_peak_bytes >> 20
+        );
+        ensure!(usage.rss_peak_bytes <= RSS_BYTES_MAX, "{} used {} bytes of memory", node.name(), usage.rss_peak_bytes);
         throttled += counter(lab.client(index), "vatra_pushes_throttled_total")?;
         ensure!(counter(lab.client(index), "vatra_panics_total")? == 0, "{} panicked", node.name());
     }
-    ensure!(throttled > 0, "nothing of the flood was throttled");
+    ensure!(throttled > 0, "the flood was never throttled");
     Ok(())
 }

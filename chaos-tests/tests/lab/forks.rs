@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Topology};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
@@ -37,7 +37,7 @@ impl Snapshot {
         Ok(Snapshot(to))
     }
 
-    fn put_back(&self, lab: &Lab, index: usize) -> anyhow::Result<()> {
+    fn restore(&self, lab: &Lab, index: usize) -> anyhow::Result<()> {
         let dir = lab.node(index).dir();
         fs::remove_dir_all(dir.join("store"))?;
         copy_dir(&self.0.join("store"), &dir.join("store"))?;
@@ -47,11 +47,11 @@ impl Snapshot {
 }
 
 #[test]
-fn a_snapshot_put_back_while_cut_off_loses_nothing_and_mutes_nobody() -> anyhow::Result<()> {
+fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
-    lab.wait_all_hold(20, SECONDS_MAX)?;
+    lab.wait_alert_count(20, SECONDS_MAX)?;
 
     // The machine's snapshot is of the stopped node; afterwards it goes on as if nothing had been.
     lab.node_mut(0).stop()?;
@@ -59,15 +59,15 @@ fn a_snapshot_put_back_while_cut_off_loses_nothing_and_mutes_nobody() -> anyhow:
     lab.start(0)?;
     lab.wait_linked(Topology::Full)?;
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
-    lab.wait_all_hold(40, SECONDS_MAX)?;
+    lab.wait_alert_count(40, SECONDS_MAX)?;
 
     // The snapshot is put back, fence and all, and the node starts with nobody in reach. Neither store nor fence shows
     // that twenty entries are gone, and it must take alerts at once.
     lab.node_mut(0).kill()?;
-    snapshot.put_back(&lab, 0)?;
+    snapshot.restore(&lab, 0)?;
     (1..3).try_for_each(|index| lab.node_mut(index).stop().map(drop))?;
     lab.start(0)?;
-    assert_eq!(lab.client(0).alert_count()?, 20, "the store is not the old one: this test shows nothing");
+    assert_eq!(lab.client(0).alert_count()?, 20, "invalid test setup: the store was not rolled back");
     ids.extend(lab.publish(&corpus, 0, 200..220)?);
     lab.node_mut(0).stop()?;
     (1..3).try_for_each(|index| lab.start(index).map(drop))?;
@@ -76,19 +76,19 @@ fn a_snapshot_put_back_while_cut_off_loses_nothing_and_mutes_nobody() -> anyhow:
 
     lab.start(0)?;
     lab.wait_linked(Topology::Full)?;
-    lab.wait_all_hold(80, SECONDS_MAX)?;
+    lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     // It is not muted: what it writes now arrives, and what others write arrives at it.
     ids.extend(lab.publish(&corpus, 0, 500..505)?);
     ids.extend(lab.publish(&corpus, 1, 600..605)?);
-    lab.wait_all_hold(90, SECONDS_MAX)?;
+    lab.wait_alert_count(90, SECONDS_MAX)?;
     lab.check_everywhere(&ids)
 }
 
 /// Puts a running node's directory as it is beside it, and makes the copy listen elsewhere; of its listed peers with one alone.
 fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Result<usize> {
-    let place = lab.len();
-    let (mesh, api) = lab.addresses(place);
+    let clone_index = lab.len();
+    let (mesh, api) = lab.addresses(clone_index);
     let (from, to) = (lab.node(index).dir().to_owned(), lab.dir().join("clone"));
     let (old_mesh, old_api) = (lab.node(index).mesh(), lab.node(index).api());
     copy_dir(&from, &to)?;
@@ -102,7 +102,7 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
             // Blocks of peers begin with a line of comment; those of other peers are left out.
             let wanted = format!("address = \"{}\"", lab.node(peer).mesh());
             let mut blocks = text.split("[[peer]]");
-            let head = blocks.next().context("a configuration has a head")?;
+            let head = blocks.next().context("the configuration is empty")?;
             let peer = blocks.find(|block| block.contains(&wanted));
             format!("{head}[[peer]]{}", peer.with_context(|| format!("no peer at {wanted}"))?)
         }
@@ -118,43 +118,43 @@ fn shows_fork(status: &Value, member: &str) -> bool {
 }
 
 #[test]
-fn a_clone_of_a_running_node_forks_its_log_and_nothing_is_lost() -> anyhow::Result<()> {
+fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     // UA is linked with LT alone, its copy with PL alone, and the cable between LT and PL is cut.
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, folder) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
-    let make = ["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--topology", "ring", "--dir", &folder];
+    let (base, dir) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
+    let make = ["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--topology", "ring", "--dir", &dir];
     lab.vatra(make)?.expect_code(0)?;
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
     let (lt, ua, pl) = (0, 1, 2);
-    let cable = lab.cable(lt, pl)?;
+    let cable = lab.emulate_link(lt, pl)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
     let mut ids = lab.publish(&corpus, ua, 0..20)?;
-    lab.wait_all_hold(20, SECONDS_MAX)?;
+    lab.wait_alert_count(20, SECONDS_MAX)?;
 
     // The cable of UA and PL is taken away for good, then the one of LT and PL is cut for a while.
     lab.client(ua).cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
     cable.cut_all(true);
-    lab.wait_until(SECONDS_MAX, "end of the links to PL", || Ok(lab.client(pl).links_up()?.is_empty()))?;
+    lab.wait_until(SECONDS_MAX, "loss of all links to PL", || Ok(lab.client(pl).links_up()?.is_empty()))?;
     let clone = clone_running(&mut lab, ua, Some(pl))?;
     lab.start(clone)?;
-    lab.wait_until(SECONDS_MAX, "link of the copy with PL", || Ok(lab.client(clone).links_up()?.len() == 1))?;
+    lab.wait_until(SECONDS_MAX, "link between the clone and PL", || Ok(lab.client(clone).links_up()?.len() == 1))?;
     for round in 1..=5 {
         ids.extend(lab.publish(&corpus, ua, round * 100..round * 100 + 4)?);
         ids.extend(lab.publish(&corpus, clone, round * 1_000..round * 1_000 + 4)?);
     }
-    lab.wait_until(SECONDS_MAX, "the copy's alerts at PL", || Ok(lab.client(pl).alert_count()? == 40))?;
+    lab.wait_until(SECONDS_MAX, "clone's alerts at PL", || Ok(lab.client(pl).alert_count()? == 40))?;
     lab.wait_until(SECONDS_MAX, "UA's alerts at LT", || Ok(lab.client(lt).alert_count()? == 40))?;
 
     cable.cut_all(false);
-    lab.wait_all_hold(60, SECONDS_MAX)?;
+    lab.wait_alert_count(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     for index in [lt, ua, pl, clone] {
-        lab.wait_until(SECONDS_MAX, "the fork in the status", || Ok(shows_fork(&lab.client(index).status()?, "UA")))?;
+        lab.wait_until(SECONDS_MAX, "fork in the status", || Ok(shows_fork(&lab.client(index).status()?, "UA")))?;
         let doctor = lab.cli(index).run(["doctor", "--json"])?.json()?;
         let codes: Vec<&str> = doctor["findings"]
             .as_array()
@@ -162,30 +162,30 @@ fn a_clone_of_a_running_node_forks_its_log_and_nothing_is_lost() -> anyhow::Resu
             .iter()
             .filter_map(|f| f["code"].as_str())
             .collect();
-        ensure!(codes.contains(&"fork"), "{} does not tell of the fork: {codes:?}", lab.node(index).name());
+        ensure!(codes.contains(&"fork"), "{} does not report the fork: {codes:?}", lab.node(index).name());
     }
     // Neither is muted afterwards.
     ids.extend(lab.publish(&corpus, ua, 9_000..9_005)?);
     ids.extend(lab.publish(&corpus, clone, 9_100..9_105)?);
-    lab.wait_all_hold(70, SECONDS_MAX)?;
+    lab.wait_alert_count(70, SECONDS_MAX)?;
     lab.check_everywhere(&ids)
 }
 
 /// Links that came up at a node since its start.
-fn links_up(lab: &Lab, index: usize) -> anyhow::Result<u64> {
+fn connection_count(lab: &Lab, index: usize) -> anyhow::Result<u64> {
     let metrics = lab.client(index).get("/metrics")?.text;
     let line = metrics.lines().find(|line| line.starts_with("vatra_mesh_links_up_total "));
-    let count = line.and_then(|line| line.rsplit(' ').next()).context("the metrics have no links_up")?;
+    let count = line.and_then(|line| line.rsplit(' ').next()).context("the links_up metric is missing")?;
     Ok(count.parse::<f64>()? as u64)
 }
 
 #[test]
-fn a_machine_and_its_running_copy_are_named_and_hold_up_nobody() -> anyhow::Result<()> {
+fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, folder) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
-    lab.vatra(["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--dir", &folder])?.expect_code(0)?;
+    let (base, dir) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
+    lab.vatra(["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--dir", &dir])?.expect_code(0)?;
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
@@ -193,7 +193,7 @@ fn a_machine_and_its_running_copy_are_named_and_hold_up_nobody() -> anyhow::Resu
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     let copy = clone_running(&mut lab, pl, None)?;
-    let before = links_up(&lab, lt)?;
+    let before = connection_count(&lab, lt)?;
     lab.start(copy)?;
 
     let twin = |index: usize| {
@@ -201,23 +201,23 @@ fn a_machine_and_its_running_copy_are_named_and_hold_up_nobody() -> anyhow::Resu
         let findings = doctor["findings"].as_array().cloned().unwrap_or_default();
         Ok::<_, anyhow::Error>(findings.into_iter().find(|finding| finding["code"] == "twin"))
     };
-    let places = [lab.node(pl).mesh().to_string(), lab.node(copy).mesh().to_string()];
+    let addresses = [lab.node(pl).mesh().to_string(), lab.node(copy).mesh().to_string()];
     for index in [lt, ua, pl, copy] {
-        lab.wait_until(SECONDS_MAX, "the two processes by their addresses", || {
-            let what = twin(index)?.map(|found| found["what"].to_string()).unwrap_or_default();
-            Ok(places.iter().all(|place| what.contains(place)))
+        lab.wait_until(SECONDS_MAX, "finding with the addresses of both processes", || {
+            let message = twin(index)?.map(|twin_finding| twin_finding["message"].to_string()).unwrap_or_default();
+            Ok(addresses.iter().all(|address| message.contains(address)))
         })?;
     }
-    let taken = links_up(&lab, lt)? - before;
-    ensure!(taken < 12, "the two took the link with LT {taken} times");
+    let reconnects = connection_count(&lab, lt)? - before;
+    ensure!(reconnects < 12, "the original and its clone connected to LT {reconnects} times");
 
     // Others hear of each other as if nothing were.
     let begin = std::time::Instant::now();
     let ids = lab.publish(&corpus, ua, 0..10)?;
     lab.wait_until(SECONDS_MAX, "alerts of UA at LT", || Ok(lab.client(lt).alert_count()? == 10))?;
-    println!("10 alerts of UA were at LT after {:?}, {taken} links of PL came up at LT", begin.elapsed());
+    println!("10 alerts from UA reached LT after {:?}; PL connected to LT {reconnects} times", begin.elapsed());
     lab.publish(&corpus, pl, 100..105)?;
     lab.publish(&corpus, copy, 200..205)?;
-    lab.wait_all_hold(20, 2 * SECONDS_MAX)?;
+    lab.wait_alert_count(20, 2 * SECONDS_MAX)?;
     lab.check_everywhere(&ids)
 }

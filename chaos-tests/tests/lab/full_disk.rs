@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{bail, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan, Start};
+use chaos_tests::lab::{Lab, LabConfig, Start};
 
 const SECONDS_MAX: u64 = 20;
 /// Room for the store at first.
@@ -18,14 +18,11 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Mounts it over a folder; the error says why this machine cannot.
-    fn mount(folder: &Path) -> anyhow::Result<SmallDisk> {
+    fn mount(dir: &Path) -> anyhow::Result<SmallDisk> {
         ensure!(rustix::process::geteuid().is_root(), "not root");
-        std::fs::create_dir_all(folder)?;
-        run(
-            "mount",
-            &["-t", "tmpfs", "-o", &format!("size={SMALL_MIB}m,mode=700"), "tmpfs", &folder.to_string_lossy()],
-        )?;
-        Ok(SmallDisk(folder.to_owned()))
+        std::fs::create_dir_all(dir)?;
+        run("mount", &["-t", "tmpfs", "-o", &format!("size={SMALL_MIB}m,mode=700"), "tmpfs", &dir.to_string_lossy()])?;
+        Ok(SmallDisk(dir.to_owned()))
     }
 
     fn enlarge(&self) -> anyhow::Result<()> {
@@ -37,7 +34,7 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily: the node may still hold files there.
         if let Err(error) = run("umount", &["-l", &self.0.to_string_lossy()]) {
-            eprintln!("{} stays mounted: {error:#}", self.0.display());
+            eprintln!("failed to unmount {}: {error:#}", self.0.display());
         }
     }
 }
@@ -51,13 +48,13 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_recovers_by_itself() -> anyhow::Result<()> {
+fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     let disk = match SmallDisk::mount(&lab.node(0).dir().join("store")) {
         Ok(disk) => disk,
         Err(error) => {
-            println!("skipped: no small disk can be mounted here ({error:#})");
+            println!("skipped: cannot mount a tmpfs on this host ({error:#})");
             return Ok(());
         }
     };
@@ -66,48 +63,48 @@ fn a_full_disk_refuses_writes_and_recovers_by_itself() -> anyhow::Result<()> {
     let follower = lab.client(0).follow(Start::Now)?;
 
     // Fill it through the front door.
-    let mut refused = None;
+    let mut rejected = None;
     for number in (0..400_000u64).step_by(2_000) {
         let lines = corpus.lines(1_000 + number..1_000 + number + 2_000);
         match lab.client(0).bulk(lines) {
-            Ok(answers) if answers.iter().all(|answer| answer["id"].is_string()) => {}
+            Ok(results) if results.iter().all(|response| response["id"].is_string()) => {}
             Ok(_) | Err(_) => {
-                let answer = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_000))?;
-                if answer.status != 201 {
-                    refused = Some(answer);
+                let response = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_000))?;
+                if response.status != 201 {
+                    rejected = Some(response);
                     break;
                 }
             }
         }
     }
-    let Some(refused) = refused else { bail!("{SMALL_MIB} MiB never became full") };
-    assert_eq!(refused.status, 507, "a full disk is told as such: {}", refused.text);
+    let Some(rejected) = rejected else { bail!("the {SMALL_MIB} MiB disk never filled up") };
+    assert_eq!(rejected.status, 507, "a full disk must return HTTP 507: {}", rejected.text);
 
     // Reads, the stream and the links go on.
-    let held = lab.client(0).alert_count()?;
+    let count_when_full = lab.client(0).alert_count()?;
     assert!(lab.client(0).has_alert(&first.id)?);
     lab.client(0).get("/api/v1/alerts?limit=10")?.expect_status(200)?;
     assert_eq!(follower.ended(), None, "the stream ended");
     assert_eq!(lab.client(0).links_up()?.len(), 1);
     let elsewhere = lab.client(1).publish(&corpus.alert(900_001))?;
     let status = lab.client(0).status()?["store"].to_string();
-    assert!(!status.contains("\"ok\""), "the status does not tell that the store is full: {status}");
+    assert!(!status.contains("\"ok\""), "the status does not report the full store: {status}");
 
     // Space returns; nobody restarts anything.
     disk.enlarge()?;
     let mut later = None;
-    lab.wait_until(SECONDS_MAX, "write after space returned", || {
-        let answer = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_002))?;
-        later = answer.json()["id"].as_str().map(str::to_owned);
-        Ok(answer.status == 201)
+    lab.wait_until(SECONDS_MAX, "write after the disk was enlarged", || {
+        let response = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_002))?;
+        later = response.json()["id"].as_str().map(str::to_owned);
+        Ok(response.status == 201)
     })?;
-    lab.wait_until(SECONDS_MAX, "the other node's alert", || lab.client(0).has_alert(&elsewhere.id))?;
-    lab.wait_equal(&[0, 1], SECONDS_MAX)?;
+    lab.wait_until(SECONDS_MAX, "other node's alert", || lab.client(0).has_alert(&elsewhere.id))?;
+    lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     let after = lab.client(0).alert_count()?;
-    ensure!(after >= held + 2, "{held} alerts when full, {after} afterwards");
+    ensure!(after >= count_when_full + 2, "{count_when_full} alerts when full, {after} afterwards");
     let later = later.unwrap_or_default();
-    ensure!(lab.client(1).has_alert(&later)?, "the first alert after the full disk did not travel");
-    follower.wait(SECONDS_MAX, "the first alert after the full disk", |events| {
+    ensure!(lab.client(1).has_alert(&later)?, "the first alert after recovery did not replicate");
+    follower.wait(SECONDS_MAX, "the first alert after recovery", |events| {
         events.iter().any(|event| event.subject == later)
     })?;
     lab.node_mut(0).stop()?;

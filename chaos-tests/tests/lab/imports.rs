@@ -3,19 +3,19 @@
 use std::fs;
 
 use chaos_tests::corpus::{Corpus, extracts_dir};
-use chaos_tests::lab::{Lab, Plan, text};
+use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 
 const SECONDS_MAX: u64 = 20;
 
 #[test]
-fn a_second_import_changes_nothing() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn repeated_import_is_idempotent() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for name in ["kev/kev-extract.json", "misp/endor.json", "stix/poisonivy.json"] {
         let (file, before) = (extracts_dir().join(name).display().to_string(), lab.client(0).alert_count()?);
         lab.cli(0).run(["alert", "import", &file, "--unlabelled-tlp", "green"])?.expect_code(0)?;
         let (alerts, digest) = (lab.client(0).alert_count()?, lab.client(0).digest()?);
-        assert!(alerts > before, "{name} brought nothing");
+        assert!(alerts > before, "{name} imported no alerts");
         lab.cli(0).run(["alert", "import", &file, "--unlabelled-tlp", "green"])?.expect_code(0)?;
         assert_eq!((lab.client(0).alert_count()?, lab.client(0).digest()?), (alerts, digest), "{name}");
     }
@@ -38,8 +38,8 @@ fn catalogue(released: &str, entries: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn alerts_follow_their_source_and_keep_what_people_changed() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let (client, file) = (lab.client(0), lab.dir().join("feed.json"));
     let import = |text: &str, code: i32| -> anyhow::Result<Value> {
         fs::write(&file, text)?;
@@ -51,8 +51,8 @@ fn alerts_follow_their_source_and_keep_what_people_changed() -> anyhow::Result<(
     let first = catalogue("2026-12-01", &[(one, "2026-12-22"), (two, "2026-12-22"), (three, "2026-12-22")]);
     assert_eq!(import(&first, 0)?, json!([3, 0, 0, 0, []]));
     let id = |cve: &str| -> anyhow::Result<String> {
-        let found = client.get(&format!("/api/v1/alerts?external_id=kev:{cve}"))?.expect_status(200)?;
-        Ok(text(&found["items"][0], "id"))
+        let page = client.get(&format!("/api/v1/alerts?external_id=kev:{cve}"))?.expect_status(200)?;
+        Ok(text(&page["items"][0], "id"))
     };
     client.update(&id(one)?, &json!({"title": "Our own words", "severity": "extreme"}))?;
     client.post(&format!("/api/v1/alerts/{}/cancel", id(two)?), &json!({}))?.expect_status(200)?;
@@ -73,23 +73,23 @@ fn alerts_follow_their_source_and_keep_what_people_changed() -> anyhow::Result<(
 }
 
 #[test]
-fn the_same_file_imported_on_both_sides_of_a_cut_is_one() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn reimport_after_partition_creates_no_duplicates() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     // One member with two desks would share records; two members own what each imported.
     let file = extracts_dir().join("kev/kev-extract.json").display().to_string();
     lab.node_mut(1).stop()?;
     lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
     let alone = lab.client(0).alert_count()?;
     lab.start(1)?;
-    lab.wait_all_hold(alone, SECONDS_MAX)?;
+    lab.wait_alert_count(alone, SECONDS_MAX)?;
     lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
     assert_eq!(lab.client(0).alert_count()?, alone);
     Ok(())
 }
 
 #[test]
-fn two_desks_of_one_member_import_one_record_each() -> anyhow::Result<()> {
-    let mut plan = Plan::of(&["UA"]);
+fn partitioned_nodes_of_one_member_import_same_records() -> anyhow::Result<()> {
+    let mut plan = LabConfig::of(&["UA"]);
     plan.nodes_per_site = 2;
     let lab = Lab::running(&plan)?;
     let file = extracts_dir().join("kev/kev-extract.json").display().to_string();
@@ -101,14 +101,14 @@ fn two_desks_of_one_member_import_one_record_each() -> anyhow::Result<()> {
     let alone = lab.client(0).alert_count()?;
     lab.client(0).heal()?;
     lab.wait_until(SECONDS_MAX, "link", || Ok(lab.client(0).links_up()?.len() == 1))?;
-    lab.wait_all_hold(alone, SECONDS_MAX)?;
+    lab.wait_alert_count(alone, SECONDS_MAX)?;
     Ok(())
 }
 
 #[test]
-fn a_half_broken_file_gives_its_good_lines() -> anyhow::Result<()> {
+fn partly_invalid_file_imports_valid_lines() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let mut lines: Vec<String> = (0..6).map(|number| corpus.alert(number).to_string()).collect();
     lines[1] = "{\"kind\": \"incident\"".to_owned();
     lines[3] = lines[3].replace("\"tlp\"", "\"tlpp\"");
@@ -119,17 +119,17 @@ fn a_half_broken_file_gives_its_good_lines() -> anyhow::Result<()> {
     fs::write(&file, lines.join("\n"))?;
     let outcome = lab.cli(0).run(["alert".as_ref(), "import".as_ref(), file.as_os_str()])?.expect_code(3)?;
     assert_eq!(lab.client(0).alert_count()?, 3);
-    let told = format!("{}{}", outcome.out, outcome.err);
+    let output = format!("{}{}", outcome.stdout, outcome.stderr);
     for number in ["2", "4", "5"] {
-        assert!(told.contains(number), "line {number} is not named: {told}");
+        assert!(output.contains(number), "line {number} is not reported: {output}");
     }
-    assert!(told.contains("tlpp") && told.contains("severity"), "the wrong fields are not named: {told}");
+    assert!(output.contains("tlpp") && output.contains("severity"), "the invalid fields are not reported: {output}");
     Ok(())
 }
 
 #[test]
-fn a_file_that_is_nothing_is_refused() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn unparsable_file_is_rejected() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let digest = lab.client(0).digest()?;
     let file = lab.dir().join("nothing");
     for content in [&b""[..], b"\x00\xff\xfe garbage", b"[1,2,3]", b"{\"a\":", &[b'[', 200]] {
@@ -137,7 +137,7 @@ fn a_file_that_is_nothing_is_refused() -> anyhow::Result<()> {
         let outcome = lab.cli(0).run(["alert".as_ref(), "import".as_ref(), file.as_os_str()])?;
         let code = outcome.code.unwrap_or(-1);
         assert!(code == 1 || code == 3 || (content.is_empty() && code == 0), "code {code}: {outcome:?}");
-        assert!(!outcome.err.contains("panicked"), "{outcome:?}");
+        assert!(!outcome.stderr.contains("panicked"), "{outcome:?}");
     }
     let missing = lab.dir().join("missing").display().to_string();
     lab.cli(0).run(["alert", "import", &missing])?.expect_code(1)?;
@@ -170,8 +170,8 @@ fn report(modified: &str, fields: &Value, indicators: &[(u8, &str, &str)]) -> St
 }
 
 #[test]
-fn old_and_partial_states_of_a_source_take_nothing_away() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn stale_and_partial_imports_remove_no_data() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (client, file) = (lab.client(0), lab.dir().join("feed.json"));
     let import = |text: &str, more: &[&str]| -> anyhow::Result<Value> {
         fs::write(&file, text)?;
@@ -198,7 +198,11 @@ fn old_and_partial_states_of_a_source_take_nothing_away() -> anyhow::Result<()> 
     assert_eq!(import(&report(fifth, &json!({"revoked": true}), &[]), &[])?, json!([0, 0, 0, 1]));
     assert_eq!(text(&only()?, "status"), "active");
     let last = report("2026-12-11T00:00:00Z", &json!({"revoked": true}), &[]);
-    assert_eq!(import(&last, &[])?, json!([0, 0, 1, 0]), "whoever may write it besides");
+    assert_eq!(
+        import(&last, &[])?,
+        json!([0, 0, 1, 0]),
+        "a revocation withdraws the alert regardless of its other writers"
+    );
 
     let line = |title: &str, modified: &str| {
         json!({"kind": "outage", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "clear",

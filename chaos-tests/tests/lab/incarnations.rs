@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Outcome, Plan, Topology};
+use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
@@ -22,7 +22,7 @@ fn incarnation(lab: &Lab, index: usize) -> anyhow::Result<String> {
 }
 
 /// The kinds of findings of `vatra doctor --json`, with its exit code.
-fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, Outcome)> {
+fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, CommandOutput)> {
     let outcome = lab.cli(index).run(["doctor", "--json"])?;
     let findings = outcome.json()?["findings"].as_array().cloned().unwrap_or_default();
     let codes = findings.iter().map(|finding| finding["code"].as_str().unwrap_or_default().to_owned()).collect();
@@ -32,37 +32,42 @@ fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, 
 /// Expects of `vatra doctor` this exit code and a finding of this kind; gives that finding.
 fn expect_finding(lab: &Lab, index: usize, code: i32, kind: &str) -> anyhow::Result<Value> {
     let (exit, codes, outcome) = doctor(lab, index)?;
-    ensure!(exit == Some(code), "doctor ended with {exit:?} instead of {code}: {}{}", outcome.out, outcome.err);
+    ensure!(exit == Some(code), "doctor exited with {exit:?} instead of {code}: {}{}", outcome.stdout, outcome.stderr);
     let findings = outcome.json()?["findings"].as_array().cloned().unwrap_or_default();
-    let found = findings.into_iter().find(|finding| finding["code"] == kind);
-    found.with_context(|| format!("no {kind} among {codes:?}"))
+    let matching = findings.into_iter().find(|finding| finding["code"] == kind);
+    matching.with_context(|| format!("no {kind} finding among {codes:?}"))
 }
 
 #[test]
-fn a_restored_backup_opens_a_new_incarnation_and_gets_the_rest_back() -> anyhow::Result<()> {
+fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     let backup = lab.dir().join("backup");
     lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?.expect_code(0)?;
-    ensure!(!lab.node(0).dir().join("store.snapshot").exists(), "the running node's snapshot was left");
+    ensure!(!lab.node(0).dir().join("store.snapshot").exists(), "the temporary snapshot was not removed");
     let before = incarnation(&lab, 0)?;
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
-    lab.wait_all_hold(40, SECONDS_MAX)?;
+    lab.wait_alert_count(40, SECONDS_MAX)?;
 
     let restore = ["node", "restore", "--from", &text(&backup)];
     let running = lab.cli(0).run(restore)?;
-    ensure!(running.code == Some(1) && running.err.contains("stop the node first"), "{}", running.err);
+    ensure!(running.code == Some(1) && running.stderr.contains("stop the node first"), "{}", running.stderr);
     let elsewhere = lab.cli(1).run(restore)?;
-    ensure!(elsewhere.code == Some(1), "another node's running store was replaced: {}", elsewhere.out);
+    ensure!(elsewhere.code == Some(1), "the store of another running node was replaced: {}", elsewhere.stdout);
     lab.node_mut(0).stop()?;
     lab.node_mut(1).stop()?;
     let elsewhere = lab.cli(1).run(restore)?;
-    ensure!(elsewhere.code == Some(1) && elsewhere.err.contains("clone"), "{} {}", elsewhere.out, elsewhere.err);
+    ensure!(
+        elsewhere.code == Some(1) && elsewhere.stderr.contains("clone"),
+        "{} {}",
+        elsewhere.stdout,
+        elsewhere.stderr
+    );
 
     let done = lab.cli(0).run(["node", "restore", "--from", &text(&backup), "--json"])?.expect_code(0)?.json()?;
-    let kept = PathBuf::from(done["kept"].as_str().context("the store before is not kept")?);
-    ensure!(kept.join("FORMAT").is_file(), "{} is no store", kept.display());
+    let kept = PathBuf::from(done["kept"].as_str().context("the previous store was not kept")?);
+    ensure!(kept.join("FORMAT").is_file(), "{} is not a store", kept.display());
     expect_finding(&lab, 0, 1, "node-stopped")?;
     let explained = expect_finding(&lab, 0, 1, "next-incarnation")?;
     ensure!(explained.to_string().contains("restored from a backup"), "{explained}");
@@ -74,20 +79,20 @@ fn a_restored_backup_opens_a_new_incarnation_and_gets_the_rest_back() -> anyhow:
     assert_ne!(before, after);
     ids.extend(lab.publish(&corpus, 0, 200..220)?);
     lab.start(1)?;
-    lab.wait_all_hold(60, SECONDS_MAX)?;
+    lab.wait_alert_count(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     let status = lab.client(1).status()?;
-    assert_eq!(status["forks"], serde_json::json!([]), "nothing was numbered twice");
+    assert_eq!(status["forks"], serde_json::json!([]), "a sequence number was reused");
     let incarnation = expect_finding(&lab, 0, 0, "incarnation")?;
-    ensure!(incarnation["what"].as_str().is_some_and(|what| what.contains(&after)), "{incarnation}");
+    ensure!(incarnation["message"].as_str().is_some_and(|message| message.contains(&after)), "{incarnation}");
     expect_finding(&lab, 0, 0, "old-copy")?;
     Ok(())
 }
 
 #[test]
-fn a_damaged_backup_changes_nothing() -> anyhow::Result<()> {
+fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&Plan::of(&["UA"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
     lab.start(0)?;
     let ids = lab.publish(&corpus, 0, 0..20)?;
     lab.node_mut(0).stop()?;
@@ -98,25 +103,25 @@ fn a_damaged_backup_changes_nothing() -> anyhow::Result<()> {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&data, bytes)?;
-    let refused = lab.cli(0).run(["node", "restore", "--from", &text(&backup)])?;
-    ensure!(refused.code == Some(1) && refused.err.contains("damaged"), "{} {}", refused.out, refused.err);
-    let left: Vec<String> = fs::read_dir(lab.node(0).dir())?
+    let rejected = lab.cli(0).run(["node", "restore", "--from", &text(&backup)])?;
+    ensure!(rejected.code == Some(1) && rejected.stderr.contains("damaged"), "{} {}", rejected.stdout, rejected.stderr);
+    let leftovers: Vec<String> = fs::read_dir(lab.node(0).dir())?
         .filter_map(|item| item.ok()?.file_name().into_string().ok())
         .filter(|name| name.starts_with("store."))
         .collect();
-    assert_eq!(left, Vec::<String>::new(), "something was left behind");
+    assert_eq!(leftovers, Vec::<String>::new(), "the failed restore left files behind");
     lab.start(0)?;
     lab.check_everywhere(&ids)
 }
 
 #[test]
-fn a_cloned_node_has_its_own_key_and_a_head_start() -> anyhow::Result<()> {
+fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::empty(3, None)?;
     let federation = lab.dir().join("lab");
     let base = lab.addresses(0).0.port().to_string();
-    let folder = text(&federation);
-    let make = ["lab", "new", "--members", "UA,LT", "--base-port", &base, "--dir", &folder];
+    let federation_dir = text(&federation);
+    let make = ["lab", "new", "--members", "UA,LT", "--base-port", &base, "--dir", &federation_dir];
     lab.vatra(make)?.expect_code(0)?;
     for (name, member) in [("ua-1", "UA"), ("lt-1", "LT")] {
         lab.adopt(name, member, &federation.join(name))?;
@@ -124,7 +129,7 @@ fn a_cloned_node_has_its_own_key_and_a_head_start() -> anyhow::Result<()> {
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
-    lab.wait_all_hold(20, SECONDS_MAX)?;
+    lab.wait_alert_count(20, SECONDS_MAX)?;
     lab.node_mut(0).stop()?;
 
     let dir = federation.join("ua-2");
@@ -141,7 +146,7 @@ fn a_cloned_node_has_its_own_key_and_a_head_start() -> anyhow::Result<()> {
     ids.extend(lab.publish(&corpus, clone, 100..110)?);
     lab.start(0)?;
     ids.extend(lab.publish(&corpus, 0, 200..210)?);
-    lab.wait_all_hold(40, SECONDS_MAX)?;
+    lab.wait_alert_count(40, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     let key = |index: usize| Ok::<_, anyhow::Error>(lab.client(index).status()?["node"].clone());
     assert_ne!(key(0)?, key(clone)?);

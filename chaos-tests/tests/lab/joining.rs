@@ -3,7 +3,7 @@
 use std::fs;
 
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::lab::{Lab, LabConfig};
 
 const SECONDS_MAX: u64 = 20;
 
@@ -16,32 +16,32 @@ fn move_node(lab: &Lab, index: usize, port: u16) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_node_that_moved_is_found_by_all() -> anyhow::Result<()> {
+fn peers_find_node_after_address_change() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let all_linked = |lab: &Lab| Ok((0..3).all(|index| lab.client(index).links_up().is_ok_and(|up| up.len() == 2)));
-    lab.wait_until(SECONDS_MAX, "every link, though nobody lists a peer", || all_linked(&lab))?;
+    lab.wait_until(SECONDS_MAX, "full mesh without configured peers", || all_linked(&lab))?;
     lab.node_mut(1).stop()?;
     let (free, _) = lab.addresses(5);
     move_node(&lab, 1, free.port())?;
     lab.start(1)?;
-    lab.wait_until(SECONDS_MAX, "every link again", || all_linked(&lab))?;
+    lab.wait_until(SECONDS_MAX, "full mesh after the move", || all_linked(&lab))?;
     lab.node_mut(2).stop()?;
     lab.start(2)?;
-    lab.wait_until(SECONDS_MAX, "every link after a restart of another", || all_linked(&lab))?;
+    lab.wait_until(SECONDS_MAX, "full mesh after another node restarted", || all_linked(&lab))?;
     lab.client(1).publish(&corpus.alert(1))?;
-    lab.wait_all_hold(1, SECONDS_MAX)?;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
     Ok(())
 }
 
 #[test]
-fn a_node_of_another_federation_learns_why_it_is_refused() -> anyhow::Result<()> {
-    let (mut ours, mut theirs) = (Lab::new(&Plan::of(&["UA"]))?, Lab::new(&Plan::of(&["EE", "XX"]))?);
+fn foreign_node_logs_rejection_reason() -> anyhow::Result<()> {
+    let (mut ours, mut theirs) = (Lab::new(&LabConfig::of(&["UA"]))?, Lab::new(&LabConfig::of(&["EE", "XX"]))?);
     // Our node has the address that their charter names for one of their members.
     move_node(&ours, 0, theirs.node(1).mesh().port())?;
     ours.start(0)?;
     theirs.start(0)?;
-    theirs.wait_until(SECONDS_MAX, "the reason in its log", || {
+    theirs.wait_until(SECONDS_MAX, "rejection reason in the log", || {
         Ok(theirs
             .node(0)
             .log()?

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chaos_tests::lab::{Client, Lab, Plan, Start, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
@@ -22,9 +22,9 @@ fn values(client: &Client, id: &str) -> anyhow::Result<(BTreeSet<String>, u64, u
     let (mut values, mut cursor) = (BTreeSet::new(), String::new());
     loop {
         let page = client.get(&format!("/api/v1/alerts/{id}/indicators?limit=700{cursor}"))?.expect_status(200)?;
-        let items = page["items"].as_array().expect("a list");
+        let items = page["items"].as_array().expect("items is an array");
         for item in items {
-            assert!(values.insert(text(item, "value")), "{item} came twice");
+            assert!(values.insert(text(item, "value")), "{item} was listed twice");
         }
         match page["next"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
@@ -38,21 +38,25 @@ fn expected(indicators: &[Value]) -> BTreeSet<String> {
 }
 
 #[test]
-fn five_thousand_indicators_are_one_alert_at_every_node() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, lt) = (lab.client(0), lab.client(1));
     let follower = lt.follow(Start::Now)?;
     let indicators: Vec<Value> = (0..5000).map(|number| indicator(number, "one")).collect();
     let lines =
         format!("{}\n{}\n", event(indicators.clone()), event(Vec::new()).to_string().replace("botnet", "other"));
-    let answers = ua.bulk(lines.into_bytes())?;
-    let id = text(&answers[0], "id");
+    let results = ua.bulk(lines.into_bytes())?;
+    let id = text(&results[0], "id");
     let view = ua.alert(&id)?;
-    assert_eq!(view["indicators_total"], 5000, "{}", answers[0]);
-    assert_eq!(values(ua, &id)?, (expected(&indicators), 5000, 0), "the answer comes when all is stored");
+    assert_eq!(view["indicators_total"], 5000, "{}", results[0]);
+    assert_eq!(
+        values(ua, &id)?,
+        (expected(&indicators), 5000, 0),
+        "the response is sent only after all parts are stored"
+    );
 
     lab.wait_until(SECONDS_MAX, "all indicators at LT", || Ok(lt.has_alert(&id)? && values(lt, &id)?.2 == 0))?;
-    lab.wait_equal(&[0, 1], SECONDS_MAX)?;
+    lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     assert_eq!(values(lt, &id)?, (expected(&indicators), 5000, 0));
     assert_eq!((lt.alert_count()?, lt.get("/api/v1/alerts")?.json()["total"].as_u64()), (2, Some(2)));
     let reach = ua.get(&format!("/api/v1/alerts/{id}/reach"))?.expect_status(200)?;
@@ -65,10 +69,10 @@ fn five_thousand_indicators_are_one_alert_at_every_node() -> anyhow::Result<()> 
         assert_eq!(event.body["data"]["record"], "alert", "{}", event.body);
     }
 
-    let shown = lab.cli(1).run(["alert", "show", &id])?.expect_code(0)?;
-    assert!(shown.out.contains("5,000 indicators"), "{}", shown.out);
+    let output = lab.cli(1).run(["alert", "show", &id])?.expect_code(0)?;
+    assert!(output.stdout.contains("5,000 indicators"), "{}", output.stdout);
     let table = lab.cli(1).run(["alert", "indicators", &id, "--csv"])?.expect_code(0)?;
-    assert_eq!(table.out.lines().count(), 5001);
+    assert_eq!(table.stdout.lines().count(), 5001);
 
     // What a token may not read it cannot count either.
     let unknown = lt.get(&format!("/api/v1/alerts/{}/indicators", "0".repeat(32)))?;
@@ -79,8 +83,8 @@ fn five_thousand_indicators_are_one_alert_at_every_node() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_large_event_follows_its_source_and_keeps_what_people_took_out() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn large_event_tracks_source_and_preserves_manual_edits() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     let put = |indicators: &[Value]| {
         client.json(Method::PUT, "/api/v1/alerts/by-external-id/misp:botnet", &event(indicators.to_vec()))
@@ -111,7 +115,7 @@ fn a_large_event_follows_its_source_and_keeps_what_people_took_out() -> anyhow::
 
     let history = client.get(&format!("/api/v1/alerts/{id}/history?limit=1000"))?.expect_status(200)?;
     let sections: BTreeSet<String> =
-        history["items"].as_array().expect("a list").iter().map(|item| text(item, "section")).collect();
+        history["items"].as_array().expect("items is an array").iter().map(|item| text(item, "section")).collect();
     assert!(sections.contains("core") && sections.contains("part(UA.1)"), "{sections:?}");
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan, Start, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Start, Topology};
 use serde_json::json;
 
 const SECONDS_MAX: u64 = 20;
@@ -11,42 +11,42 @@ const SECONDS_MAX: u64 = 20;
 fn publish_everywhere(lab: &Lab, corpus: &Corpus, per_node: u64) -> anyhow::Result<()> {
     for index in 0..lab.len() {
         let first = index as u64 * per_node;
-        let answers = lab.client(index).bulk(corpus.lines(first..first + per_node))?;
-        ensure!(answers.iter().all(|answer| answer["id"].is_string()), "refused: {answers:?}");
+        let results = lab.client(index).bulk(corpus.lines(first..first + per_node))?;
+        ensure!(results.iter().all(|result| result["id"].is_string()), "an alert was rejected: {results:?}");
     }
     Ok(())
 }
 
 #[test]
-fn three_nodes_show_the_same_bytes() -> anyhow::Result<()> {
+fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut ids = Vec::new();
     for number in 0..30 {
         ids.push(lab.client(number % 3).publish(&corpus.alert(number as u64))?.id);
     }
     let contact = json!({"name": "Duty desk", "role": "duty-officer", "tlp": "green"});
     lab.client(1).post("/api/v1/contacts", &contact)?.expect_status(201)?;
-    lab.wait_all_hold(30, SECONDS_MAX)?;
+    lab.wait_alert_count(30, SECONDS_MAX)?;
 
     // Answers and edits travel as alerts do.
     lab.client(2).respond(&ids[0], &json!({"assessment": "not-affected"}))?;
     lab.client(0).update(&ids[0], &json!({"severity": "severe"}))?;
-    lab.wait_until(SECONDS_MAX, "answer and edit everywhere", || {
+    lab.wait_until(SECONDS_MAX, "response and the edit at all nodes", || {
         let views: Vec<_> = (0..3).map(|index| lab.client(index).alert(&ids[0])).collect::<Result<_, _>>()?;
         Ok(views.iter().all(|view| view["severity"] == "severe" && view["responses"]["PL"].is_object()))
     })?;
-    lab.wait_equal(&[0, 1, 2], SECONDS_MAX)?;
+    lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
 
     for id in &ids {
         let path = format!("/api/v1/alerts/{id}");
         // Only when it came here is each node's own.
         let shared = |text: String| text.split_once(",\"received_at\"").map(|(shared, _)| shared.to_owned());
-        let shown: Vec<Option<String>> =
+        let bodies: Vec<Option<String>> =
             (0..3).map(|index| Ok(shared(lab.client(index).get(&path)?.text))).collect::<anyhow::Result<_>>()?;
-        assert!(shown[0].is_some());
-        assert_eq!(shown[0], shown[1]);
-        assert_eq!(shown[1], shown[2]);
+        assert!(bodies[0].is_some());
+        assert_eq!(bodies[0], bodies[1]);
+        assert_eq!(bodies[1], bodies[2]);
     }
     let roster = lab.client(0).get("/api/v1/roster/LT")?.expect_status(200)?;
     assert!(roster.to_string().contains("Duty desk"), "{roster}");
@@ -54,9 +54,9 @@ fn three_nodes_show_the_same_bytes() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_node_says_which_members_hold_an_alert() -> anyhow::Result<()> {
+fn reach_lists_members_that_store_alert() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     lab.node_mut(2).stop()?;
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
     let path = format!("/api/v1/alerts/{id}/reach");
@@ -68,60 +68,60 @@ fn a_node_says_which_members_hold_an_alert() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_line_relays_from_end_to_end() -> anyhow::Result<()> {
+fn line_topology_relays_end_to_end() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["AA", "BB", "CC", "DD"]).linked(Topology::Line))?;
+    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Line))?;
     publish_everywhere(&lab, &corpus, 50)?;
-    lab.wait_all_hold(200, SECONDS_MAX)?;
-    let of_the_end: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
-    assert_eq!(of_the_end, ["BB"], "the ends of a line have one link");
+    lab.wait_alert_count(200, SECONDS_MAX)?;
+    let neighbours: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
+    assert_eq!(neighbours, ["BB"], "each end of a line has one link");
 
     // Without CC the line falls apart; what was written meanwhile arrives when it is back.
     lab.node_mut(2).kill()?;
     let at_the_start = lab.client(0).publish(&corpus.alert(1_000))?;
     let at_the_end = lab.client(3).publish(&corpus.alert(1_001))?;
     lab.wait_until(SECONDS_MAX, "alert at BB", || lab.client(1).has_alert(&at_the_start.id))?;
-    assert!(!lab.client(3).has_alert(&at_the_start.id)?, "an alert jumped over a missing node");
+    assert!(!lab.client(3).has_alert(&at_the_start.id)?, "an alert crossed the partition");
     lab.start(2)?;
-    lab.wait_all_hold(202, SECONDS_MAX)?;
+    lab.wait_alert_count(202, SECONDS_MAX)?;
     assert!(lab.client(0).has_alert(&at_the_end.id)?);
     Ok(())
 }
 
 #[test]
-fn a_ring_goes_the_other_way_round() -> anyhow::Result<()> {
+fn ring_topology_routes_around_failed_node() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["AA", "BB", "CC", "DD"]).linked(Topology::Ring))?;
+    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
     publish_everywhere(&lab, &corpus, 20)?;
-    lab.wait_all_hold(80, SECONDS_MAX)?;
+    lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(1).kill()?;
     let first = lab.client(0).publish(&corpus.alert(1_000))?;
     let second = lab.client(2).publish(&corpus.alert(1_001))?;
-    lab.wait_until(SECONDS_MAX, "alert over DD", || lab.client(2).has_alert(&first.id))?;
-    lab.wait_until(SECONDS_MAX, "alert over DD", || lab.client(0).has_alert(&second.id))?;
-    lab.wait_equal(&[0, 2, 3], SECONDS_MAX)?;
+    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || lab.client(2).has_alert(&first.id))?;
+    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || lab.client(0).has_alert(&second.id))?;
+    lab.wait_converged(&[0, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
 
 #[test]
-fn a_star_relays_through_its_middle() -> anyhow::Result<()> {
+fn star_topology_relays_through_hub() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["AA", "BB", "CC", "DD"]).linked(Topology::Star))?;
+    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Star))?;
     publish_everywhere(&lab, &corpus, 20)?;
-    lab.wait_all_hold(80, SECONDS_MAX)?;
+    lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(0).stop()?;
     let apart = lab.client(1).publish(&corpus.alert(1_000))?;
     lab.start(0)?;
-    lab.wait_until(SECONDS_MAX, "alert at another point", || lab.client(3).has_alert(&apart.id))?;
-    lab.wait_equal(&[0, 1, 2, 3], SECONDS_MAX)?;
+    lab.wait_until(SECONDS_MAX, "alert at another leaf", || lab.client(3).has_alert(&apart.id))?;
+    lab.wait_converged(&[0, 1, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
 
 #[test]
-fn a_flash_alert_overtakes_a_backlog() -> anyhow::Result<()> {
+fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     const BACKLOG: usize = 1_500;
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).cut(json!("all"), 120, "backlog")?;
     lab.wait_until(SECONDS_MAX, "cut", || Ok(lab.client(1).links_up()?.is_empty()))?;
     // One at a time, so that each is an entry of its own. The corpus has a few flash alerts: they are
@@ -140,14 +140,14 @@ fn a_flash_alert_overtakes_a_backlog() -> anyhow::Result<()> {
     follower.wait(SECONDS_MAX, "backlog and flash", |events| {
         events.iter().filter(|event| event.is_new_alert()).count() > BACKLOG
     })?;
-    let place = follower.events().iter().filter(|event| event.is_new_alert()).position(|event| event.subject == urgent);
-    assert!(place.is_some_and(|place| place < BACKLOG / 10), "the flash alert came as number {place:?} of {BACKLOG}");
+    let rank = follower.events().iter().filter(|event| event.is_new_alert()).position(|event| event.subject == urgent);
+    assert!(rank.is_some_and(|rank| rank < BACKLOG / 10), "the flash alert arrived at position {rank:?} of {BACKLOG}");
     Ok(())
 }
 
 #[test]
-fn who_lacks_a_change_of_an_alert_is_named_to_be_telephoned() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn duty_desk_lists_members_missing_alert_update() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(0);
     let id = ua.publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "moderate", "sectors": ["energy"], "tlp": "green",
@@ -161,7 +161,7 @@ fn who_lacks_a_change_of_an_alert_is_named_to_be_telephoned() -> anyhow::Result<
     ua.cut(json!("all"), 60, "exercise")?;
     lab.wait_until(SECONDS_MAX, "cut", || Ok(ua.links_up()?.is_empty()))?;
     ua.update(&id.id, &json!({"severity": "extreme"}))?;
-    assert_eq!(mark()?, "missing", "LT knows of something moderate only");
+    assert_eq!(mark()?, "missing", "LT has only the version with moderate severity");
     let duty = ua.get("/api/v1/duty")?.expect_status(200)?;
     assert_eq!(duty["not_reached"][0]["missing"], json!(["LT"]), "{duty}");
 

@@ -5,9 +5,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos_tests::clients::{files, programs, run};
+use chaos_tests::clients::{run, scripts_dir, tools_dir};
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, Plan, text};
+use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
@@ -15,21 +15,21 @@ const SECONDS_MAX: u64 = 45;
 
 /// Two members, of which only the first runs.
 fn lab() -> anyhow::Result<Lab> {
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(0)?;
     Ok(lab)
 }
 
-fn trial(lab: &Lab, name: &str) -> Option<Command> {
-    let mut command = Command::new(programs()?.join("python"));
-    command.arg("-B").arg(files().join("outputs").join(name)).args([lab.binary(), lab.node(0).dir()]);
+fn script_command(lab: &Lab, name: &str) -> Option<Command> {
+    let mut command = Command::new(tools_dir()?.join("python"));
+    command.arg("-B").arg(scripts_dir().join("outputs").join(name)).args([lab.binary(), lab.node(0).dir()]);
     command.args([&lab.client(0).url(), lab.client(0).token()]).current_dir(lab.dir());
     Some(command)
 }
 
-fn passes(name: &str) -> anyhow::Result<()> {
+fn run_script(name: &str) -> anyhow::Result<()> {
     let lab = lab()?;
-    trial(&lab, name).map_or(Ok(()), |mut command| run(&mut command).map(drop))
+    script_command(&lab, name).map_or(Ok(()), |mut command| run(&mut command).map(drop))
 }
 
 fn alert(title: &str, severity: &str) -> Value {
@@ -37,27 +37,27 @@ fn alert(title: &str, severity: &str) -> Value {
 }
 
 fn sink(lab: &Lab, arguments: &str) -> anyhow::Result<String> {
-    Ok(lab.cli(0).run(["sink"].into_iter().chain(arguments.split(' ')))?.expect_code(0)?.out)
+    Ok(lab.cli(0).run(["sink"].into_iter().chain(arguments.split(' ')))?.expect_code(0)?.stdout)
 }
 
 #[test]
-fn the_tools_of_the_trade_read_the_feeds() -> anyhow::Result<()> {
-    passes("feeds.py")
+fn third_party_tools_read_feeds() -> anyhow::Result<()> {
+    run_script("feeds.py")
 }
 
 #[test]
-fn the_clients_of_taxii_get_everything() -> anyhow::Result<()> {
-    passes("taxii.py")
+fn taxii_clients_receive_all_objects() -> anyhow::Result<()> {
+    run_script("taxii.py")
 }
 
 #[test]
-fn real_receivers_take_what_sinks_send() -> anyhow::Result<()> {
-    passes("sinks.py")
+fn third_party_receivers_accept_sink_output() -> anyhow::Result<()> {
+    run_script("sinks.py")
 }
 
 #[test]
-fn paging_goes_on_after_a_kill_and_begins_anew_at_another_node() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).bulk(format!("{}\n", alert("One of many", "minor")).repeat(30).into())?;
     let path = "/api/ops/collections/alerts/manifest/?match[type]=report";
     let path = format!("{path}&next={}", text(&lab.client(0).get(&format!("{path}&limit=10"))?.json(), "next"));
@@ -65,7 +65,7 @@ fn paging_goes_on_after_a_kill_and_begins_anew_at_another_node() -> anyhow::Resu
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).get(&path)?.json(), rest);
-    lab.wait_all_hold(30, SECONDS_MAX)?;
+    lab.wait_alert_count(30, SECONDS_MAX)?;
     assert_eq!(
         [rest, lab.client(1).get(&path)?.json()].map(|page| page["objects"].as_array().map(Vec::len)),
         [Some(20), Some(30)]
@@ -74,34 +74,34 @@ fn paging_goes_on_after_a_kill_and_begins_anew_at_another_node() -> anyhow::Resu
 }
 
 #[test]
-fn a_refused_record_holds_up_no_other_and_is_delivered_later() -> anyhow::Result<()> {
+fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
     let (mut lab, receiver) = (lab()?, Receiver::start()?);
     receiver.subscribe(lab.client(0), "siem", &[])?;
-    receiver.answer(|body| if body.contains("Indigestible") { 422 } else { 200 });
-    let refused = lab.client(0).publish(&alert("Indigestible", "minor"))?.id;
-    let ids = [lab.client(0).publish(&alert("Plain", "minor"))?.id, refused];
+    receiver.respond_with(|body| if body.contains("Indigestible") { 422 } else { 200 });
+    let rejected = lab.client(0).publish(&alert("Indigestible", "minor"))?.id;
+    let ids = [lab.client(0).publish(&alert("Plain", "minor"))?.id, rejected];
     lab.wait_until(SECONDS_MAX, "dead letter", || {
         Ok(receiver.has(&ids[..1]) && sink(&lab, "list")?.contains(&ids[1][..8]))
     })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert!(lab.client(0).get("/api/v1/doctor")?.text.contains("dead-letters"));
-    receiver.answer(|_| 200);
+    receiver.respond_with(|_| 200);
     sink(&lab, "redeliver siem")?;
     lab.wait_until(SECONDS_MAX, "redelivery", || Ok(receiver.has(&ids) && !sink(&lab, "list")?.contains("dead")))?;
     Ok(())
 }
 
 #[test]
-fn gone_pauses_a_sink_and_a_flash_alert_overtakes_its_backlog() -> anyhow::Result<()> {
+fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
     let (lab, receiver) = (lab()?, Receiver::start()?);
     receiver.subscribe(lab.client(0), "siem", &["sector=energy"])?;
-    receiver.answer(|_| 410);
+    receiver.respond_with(|_| 410);
     lab.client(0).bulk(format!("{}\n", alert("Routine", "minor")).repeat(300).into())?;
     lab.wait_until(SECONDS_MAX, "pause", || Ok(sink(&lab, "list")?.contains("410 Gone")))?;
     let flash = lab.client(0).publish(&alert("Flash", "extreme"))?.id;
     lab.client(0).update(&flash, &json!({"sectors": ["energy", "water"]}))?;
-    receiver.answer(|_| 200);
+    receiver.respond_with(|_| 200);
     sink(&lab, "resume siem")?;
     let of_flash = || Vec::from_iter(receiver.events().into_iter().filter(|event| event["subject"] == flash));
     lab.wait_until(SECONDS_MAX, "backlog", || Ok(of_flash().len() == 2))?;
@@ -115,7 +115,7 @@ fn gone_pauses_a_sink_and_a_flash_alert_overtakes_its_backlog() -> anyhow::Resul
 }
 
 #[test]
-fn a_sink_that_cannot_work_is_refused_by_its_field() -> anyhow::Result<()> {
+fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
     let (lab, receiver) = (lab()?, Receiver::start()?);
     let cases = [
         (json!({"url": "ftp://siem.example"}), "url"),
@@ -142,37 +142,37 @@ fn a_sink_that_cannot_work_is_refused_by_its_field() -> anyhow::Result<()> {
         lab.cli(0).run(["token", "add", "--name", "low", "--role", "admin", "--tlp", "clear", "--json"])?.json()?;
     assert!(
         receiver.subscribe(&lab.client(0).with_token(&text(&added, "token")), "siem", &[]).is_err(),
-        "above the token's clearance"
+        "the sink exceeds the token's clearance"
     );
     assert!(sink(&lab, "list")?.contains("no subscriptions"));
     Ok(())
 }
 
 #[test]
-fn the_python_client_goes_on_through_kills() -> anyhow::Result<()> {
+fn python_client_survives_node_kills() -> anyhow::Result<()> {
     let mut lab = lab()?;
-    let Some(mut command) = trial(&lab, "example.py") else { return Ok(()) };
-    let mut program = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    for line in BufReader::new(program.stdout.take().context("a pipe")?).lines() {
+    let Some(mut command) = script_command(&lab, "example.py") else { return Ok(()) };
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    for line in BufReader::new(child.stdout.take().context("stdout is not piped")?).lines() {
         match &*line? {
             "10" | "30" => {
                 lab.node_mut(0).kill()?;
                 lab.start(0)?;
             }
-            "50" => drop(program.stdin.take()),
+            "50" => drop(child.stdin.take()),
             _ => {}
         }
     }
-    assert_eq!((program.wait()?.success(), lab.client(0).alert_count()?), (true, 61));
+    assert_eq!((child.wait()?.success(), lab.client(0).alert_count()?), (true, 61));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_rust_client_goes_on_through_kills_and_hears_a_replay() -> anyhow::Result<()> {
+async fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
     let mut lab = lab()?;
     lab.cli(0).run(["subscription", "add", "siem", "--for", "admin", "--filter", "severity=severe"])?.expect_code(0)?;
     let client = vatra_client::Client::new(&["http://127.0.0.1:1", &lab.client(0).url()], lab.client(0).token(), None)?;
-    assert!(matches!(client.publish("bad", &json!({})).await, Err(vatra_client::Error::Refused { status: 422, .. })));
+    assert!(matches!(client.publish("bad", &json!({})).await, Err(vatra_client::Error::Rejected { status: 422, .. })));
     let mut events = client.follow("siem", &[]);
     let publishing = tokio::spawn(async move {
         for number in 0..120 {
@@ -180,12 +180,12 @@ async fn the_rust_client_goes_on_through_kills_and_hears_a_replay() -> anyhow::R
         }
         anyhow::Ok(())
     });
-    let (mut heard, patience) = (std::collections::BTreeSet::new(), Duration::from_secs(SECONDS_MAX));
-    while heard.len() < 60 {
-        let event = tokio::time::timeout(patience, events.next()).await??;
+    let (mut received, deadline) = (std::collections::BTreeSet::new(), Duration::from_secs(SECONDS_MAX));
+    while received.len() < 60 {
+        let event = tokio::time::timeout(deadline, events.next()).await??;
         assert_eq!(event.data["severity"], "severe");
         events.acknowledge(&event).await?;
-        if heard.insert(event.subject) && heard.len() % 25 == 5 {
+        if received.insert(event.subject) && received.len() % 25 == 5 {
             lab.node_mut(0).kill()?;
             lab.start(0)?;
         }
@@ -193,12 +193,12 @@ async fn the_rust_client_goes_on_through_kills_and_hears_a_replay() -> anyhow::R
     publishing.await??;
     assert_eq!(lab.client(0).alert_count()?, 120);
     lab.cli(0).run(["subscription", "replay", "siem", "--from-start"])?.expect_code(0)?;
-    while !heard.is_empty() {
-        heard.remove(&tokio::time::timeout(patience, events.next()).await??.subject);
+    while !received.is_empty() {
+        received.remove(&tokio::time::timeout(deadline, events.next()).await??.subject);
     }
     lab.cli(0).run(["subscription", "remove", "siem"])?.expect_code(0)?;
-    while let Ok(event) = tokio::time::timeout(patience, events.next()).await? {
-        assert_eq!(event.data["severity"], "severe", "it came back without its filter");
+    while let Ok(event) = tokio::time::timeout(deadline, events.next()).await? {
+        assert_eq!(event.data["severity"], "severe", "the subscription was recreated without its filter");
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan};
+use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::json;
 
 const SECONDS_MAX: u64 = 60;
@@ -20,22 +20,22 @@ const CRASHES_MAX: usize = 2;
 fn keep_running(
     lab: &mut Lab,
     crashes: &mut [usize],
-    mut holds: impl FnMut(&Lab) -> anyhow::Result<bool>,
+    mut condition: impl FnMut(&Lab) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
     loop {
-        for (index, ends) in crashes.iter_mut().enumerate() {
+        for (index, count) in crashes.iter_mut().enumerate() {
             if lab.node_mut(index).reap()? {
-                *ends += 1;
-                ensure!(*ends <= CRASHES_MAX, "{} goes on crashing\n{}", lab.node(index).name(), lab.explain());
+                *count += 1;
+                ensure!(*count <= CRASHES_MAX, "{} keeps crashing\n{}", lab.node(index).name(), lab.diagnostics());
                 // It may crash again before it answers; then the next round starts it again.
                 let _crashed_again = lab.start(index);
             }
         }
-        if holds(lab).unwrap_or(false) {
+        if condition(lab).unwrap_or(false) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "no end of it\n{}", lab.explain());
+        ensure!(Instant::now() < deadline, "timed out waiting for the condition\n{}", lab.diagnostics());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -46,9 +46,9 @@ fn quarantined(lab: &Lab, index: usize) -> anyhow::Result<bool> {
 }
 
 #[test]
-fn an_alert_that_crashes_every_node_stops_none_for_good() -> anyhow::Result<()> {
+fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
     // The node that publishes it does not crash: the poison is for those that it reaches.
     for index in [1, 2] {
         lab.node_mut(index).set_environment(CRASH_VARIABLE, POISON);
@@ -88,7 +88,7 @@ fn an_alert_that_crashes_every_node_stops_none_for_good() -> anyhow::Result<()> 
     };
     let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
     while entries(0)? != entries(1)? || entries(0)? != entries(2)? {
-        ensure!(Instant::now() < deadline, "logs differ\n{}", lab.explain());
+        ensure!(Instant::now() < deadline, "logs differ\n{}", lab.diagnostics());
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(())

@@ -4,94 +4,97 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, Plan, Topology, Wan};
+use chaos_tests::lab::{Lab, LabConfig, Topology, Wan};
 use chaos_tests::scenario::network::{Direction, Network};
 
 use crate::partitions::{check_everywhere, publish};
 
 const SECONDS_MAX: u64 = 30;
 /// Both ends of a `wan` link know within 3 seconds that it is dead; the rest is for a busy machine.
-const NOTICED_MAX: Duration = Duration::from_secs(6);
+const DETECTION_MAX: Duration = Duration::from_secs(6);
 /// A link that is cut is tried again each second, later every five.
-const RELINKED_MAX: Duration = Duration::from_secs(12);
+const RECONNECT_MAX: Duration = Duration::from_secs(12);
 
 /// Two members whose link runs through a relay.
-fn two() -> anyhow::Result<(Lab, Wan)> {
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT"]).linked(Topology::Line))?;
-    let relay = lab.cable(0, 1)?;
+fn two_members() -> anyhow::Result<(Lab, Wan)> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_topology(Topology::Line))?;
+    let relay = lab.emulate_link(0, 1)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     Ok((lab, relay))
 }
 
 /// Waits until a node has no link left; says how long that took.
-fn alone(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
-    lab.wait_until(SECONDS_MAX, "end of the link", || Ok(lab.client(index).links_up()?.is_empty()))
+fn wait_disconnected(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
+    lab.wait_until(SECONDS_MAX, "loss of the link", || Ok(lab.client(index).links_up()?.is_empty()))
 }
 
 /// Cuts by the given means, publishes at both ends, heals, and expects both to be equal with nothing lost.
 fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let (lab, mut relay) = two()?;
+    let (lab, mut relay) = two_members()?;
     let mut ids = publish(&lab, &corpus, 0, 0..10)?;
-    lab.wait_all_hold(10, SECONDS_MAX)?;
+    lab.wait_alert_count(10, SECONDS_MAX)?;
 
     let begin = Instant::now();
     directions.iter().for_each(|direction| relay.set_cut(*direction, true));
     for index in [0, 1] {
-        alone(&lab, index)?;
+        wait_disconnected(&lab, index)?;
         let noticed = begin.elapsed();
-        println!("{} noticed the cut after {noticed:?}", lab.node(index).name());
-        ensure!(noticed < NOTICED_MAX, "{} noticed the cut after {noticed:?}", lab.node(index).name());
+        println!("{} detected the cut after {noticed:?}", lab.node(index).name());
+        ensure!(noticed < DETECTION_MAX, "{} detected the cut only after {noticed:?}", lab.node(index).name());
     }
     ids.extend(publish(&lab, &corpus, 0, 100..120)?);
     ids.extend(publish(&lab, &corpus, 1, 200..220)?);
     for (index, other) in [(0, "LT"), (1, "UA")] {
-        let shown = lab.cli(index).run(["status"])?.expect_code(0)?.out;
-        ensure!(shown.starts_with("UNHEALTHY"), "the cut is not told first: {shown}");
+        let output = lab.cli(index).run(["status"])?.expect_code(0)?.stdout;
+        ensure!(output.starts_with("UNHEALTHY"), "the status does not start by reporting the cut: {output}");
         // Troubles are wrapped.
-        let words = shown.split_whitespace().collect::<Vec<_>>().join(" ");
-        let told = words.split_once(&format!("- {other} is out of reach")).map(|(_, told)| told);
-        let told = told.and_then(|told| told.split(" - ").next());
-        ensure!(told.is_some_and(|told| told.contains("(since 20")), "since when is not told: {shown}");
+        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        let issue = words.split_once(&format!("- {other} is out of reach")).map(|(_, issue)| issue);
+        let issue = issue.and_then(|issue| issue.split(" - ").next());
+        ensure!(
+            issue.is_some_and(|issue| issue.contains("(since 20")),
+            "the status does not say when the member became unreachable: {output}"
+        );
     }
     let dropped = relay.counts()["dropped_by_cut"];
-    ensure!(dropped > 0, "the cut dropped nothing: this test shows nothing");
+    ensure!(dropped > 0, "invalid test setup: the cut dropped no packets");
 
     let begin = Instant::now();
     relay.cut_all(false);
     lab.wait_linked(Topology::Full)?;
     let relinked = begin.elapsed();
-    println!("linked again {relinked:?} after the heal");
-    ensure!(relinked < RELINKED_MAX, "linked again only {relinked:?} after the heal");
-    lab.wait_all_hold(50, SECONDS_MAX)?;
+    println!("reconnected {relinked:?} after healing");
+    ensure!(relinked < RECONNECT_MAX, "reconnected only {relinked:?} after healing");
+    lab.wait_alert_count(50, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)
 }
 
 #[test]
-fn a_cut_cable_is_noticed_at_both_ends() -> anyhow::Result<()> {
+fn bidirectional_cut_is_detected_at_both_ends() -> anyhow::Result<()> {
     cut_and_heal(&[(0, 1), (1, 0)])
 }
 
 #[test]
-fn a_cable_that_is_cut_one_way_is_noticed_at_both_ends() -> anyhow::Result<()> {
+fn forward_cut_is_detected_at_both_ends() -> anyhow::Result<()> {
     cut_and_heal(&[(0, 1)])
 }
 
 #[test]
-fn a_cable_that_is_cut_the_other_way_is_noticed_at_both_ends() -> anyhow::Result<()> {
+fn reverse_cut_is_detected_at_both_ends() -> anyhow::Result<()> {
     cut_and_heal(&[(1, 0)])
 }
 
 #[test]
-fn a_ring_that_is_never_healed_converges() -> anyhow::Result<()> {
+fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&Plan::of(&["AA", "BB", "CC", "DD"]).linked(Topology::Ring))?;
-    let relay = lab.cable(1, 2)?;
+    let mut lab = Lab::new(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
+    let relay = lab.emulate_link(1, 2)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
     let mut ids = publish(&lab, &corpus, 1, 0..10)?;
-    lab.wait_all_hold(10, SECONDS_MAX)?;
+    lab.wait_alert_count(10, SECONDS_MAX)?;
 
     // From here on it is a line of AA's two neighbours and theirs, for ever.
     relay.cut_all(true);
@@ -99,33 +102,33 @@ fn a_ring_that_is_never_healed_converges() -> anyhow::Result<()> {
         let first = 100 * (index as u64 + 1);
         ids.extend(publish(&lab, &corpus, index, first..first + 20)?);
     }
-    lab.wait_all_hold(90, SECONDS_MAX)?;
+    lab.wait_alert_count(90, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
-    lab.wait_until(SECONDS_MAX, "end of the link between BB and CC", || {
+    lab.wait_until(SECONDS_MAX, "loss of the link between BB and CC", || {
         let up: Vec<String> = lab.client(1).links_up()?.into_iter().map(|link| link.member).collect();
         Ok(up == ["AA"])
     })?;
     ids.extend(publish(&lab, &corpus, 2, 900..905)?);
-    lab.wait_all_hold(95, SECONDS_MAX)?;
+    lab.wait_alert_count(95, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
     // Nobody is out of reach, because the others relay, and the status says how.
     let status = lab.client(1).status()?;
-    let standing = |code: &str| {
+    let reachability = |code: &str| {
         let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
-        members.iter().find(|member| member["member"] == code).map(|member| member["standing"].clone())
+        members.iter().find(|member| member["member"] == code).map(|member| member["reachability"].clone())
     };
-    assert_eq!(standing("CC"), Some("relayed".into()), "{status}");
-    assert_eq!(standing("DD"), Some("relayed".into()), "{status}");
+    assert_eq!(reachability("CC"), Some("relayed".into()), "{status}");
+    assert_eq!(reachability("DD"), Some("relayed".into()), "{status}");
     Ok(())
 }
 
 #[test]
-fn a_long_lossy_link_carries_everything() -> anyhow::Result<()> {
+fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
     const ROUNDS_MAX: u64 = 10;
     let corpus = Corpus::load()?;
-    let (lab, mut relay) = two()?;
+    let (lab, mut relay) = two_members()?;
     for direction in relay.directions() {
-        relay.set_line(direction, toml::from_str("delay = '300ms'\nloss = '5%'")?);
+        relay.set_conditions(direction, toml::from_str("delay = '300ms'\nloss = '5%'")?);
     }
     let (mut ids, mut dropped) = (Vec::new(), 0);
     // Until the line has lost something of what it had to carry.
@@ -133,13 +136,13 @@ fn a_long_lossy_link_carries_everything() -> anyhow::Result<()> {
         let first = 100 * round;
         ids.extend(publish(&lab, &corpus, 0, first..first + 40)?);
         ids.extend(publish(&lab, &corpus, 1, first + 50..first + 90)?);
-        lab.wait_all_hold(ids.len() as u64, 60)?;
+        lab.wait_alert_count(ids.len() as u64, 60)?;
         dropped = relay.counts()["lost_packets"];
         if dropped > 0 {
             break;
         }
     }
     check_everywhere(&lab, &ids)?;
-    ensure!(dropped > 0, "no datagram was lost: this test shows nothing");
+    ensure!(dropped > 0, "invalid test setup: no datagram was lost");
     Ok(())
 }

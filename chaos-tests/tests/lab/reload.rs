@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use chaos_tests::lab::{Lab, Plan, Start, Topology, text};
+use chaos_tests::lab::{Lab, LabConfig, Start, Topology, text};
 use serde_json::{Value, json};
 
 const SECONDS_MAX: u64 = 20;
@@ -13,8 +13,8 @@ fn alert() -> Value {
 }
 
 #[test]
-fn a_token_is_made_used_and_taken_back_while_the_node_runs() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA"]))?;
+fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let add =
         |lab: &Lab, name: &str| lab.cli(0).run(["token", "add", "--name", name, "--role", "subscriber", "--json"]);
     let token = text(&add(&lab, "desk")?.expect_code(0)?.json()?, "token");
@@ -23,23 +23,23 @@ fn a_token_is_made_used_and_taken_back_while_the_node_runs() -> anyhow::Result<(
 
     let file = lab.node(0).dir().join("tokens.toml");
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
-    assert!(!fs::read_to_string(&file)?.contains(&token), "only its hash is kept");
-    for taken in ["desk", "admin"] {
-        let refused = add(&lab, taken)?.expect_code(1)?;
+    assert!(!fs::read_to_string(&file)?.contains(&token), "only the token's hash may be stored");
+    for existing in ["desk", "admin"] {
+        let rejected = add(&lab, existing)?.expect_code(1)?;
         assert!(
-            refused.err.contains(&format!("--name \"{taken}\": this node has a token of this name")),
-            "{refused:?}"
+            rejected.stderr.contains(&format!("--name \"{existing}\": this node has a token of this name")),
+            "{rejected:?}"
         );
     }
     let unknown = lab.cli(0).run(["token", "add", "--name", "x", "--role", "root"])?.expect_code(2)?;
-    assert!(unknown.err.contains("--role") && unknown.err.contains("contributor"), "{unknown:?}");
+    assert!(unknown.stderr.contains("--role") && unknown.stderr.contains("contributor"), "{unknown:?}");
 
     let (stream, own) = (desk.follow(Start::Now)?, lab.client(0).follow(Start::Now)?);
     lab.cli(0).run(["token", "remove", "desk"])?.expect_code(0)?;
     assert_eq!(desk.get("/api/v1/alerts")?.status, 401);
     lab.wait_until(SECONDS_MAX, "end of the stream", || Ok(stream.ended().is_some()))?;
-    assert_eq!(own.ended(), None, "the streams of others go on");
-    assert!(lab.node_mut(0).exit_status()?.is_none(), "the node was never restarted");
+    assert_eq!(own.ended(), None, "the streams of other tokens stay open");
+    assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
 
     // While the node is down, the same commands serve.
     lab.node_mut(0).stop()?;
@@ -52,12 +52,12 @@ fn a_token_is_made_used_and_taken_back_while_the_node_runs() -> anyhow::Result<(
 }
 
 #[test]
-fn a_peer_that_moved_and_a_new_limit_need_no_restart() -> anyhow::Result<()> {
-    let mut lab = Lab::new(&Plan::of(&["UA", "LT"]).linked(Topology::Line))?;
+fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_topology(Topology::Line))?;
     let (ua, lt) = (lab.node(0).mesh(), lab.node(1).mesh());
     let nowhere = "127.0.0.1:9".parse()?;
-    lab.node(0).set_address_of_peer(lt, nowhere)?;
-    lab.node(1).set_address_of_peer(ua, nowhere)?;
+    lab.node(0).replace_peer_address(lt, nowhere)?;
+    lab.node(1).replace_peer_address(ua, nowhere)?;
     lab.start_all()?;
     lab.cli(0).run(["peer", "set", "lt-1", "--address", &lt.to_string()])?.expect_code(0)?;
     lab.wait_linked(Topology::Full)?;
@@ -69,8 +69,11 @@ fn a_peer_that_moved_and_a_new_limit_need_no_restart() -> anyhow::Result<()> {
     let good = fs::read_to_string(&file)?;
     let changed = good.replacen(&format!("listen = \"{ua}\""), "listen = \"127.0.0.1:9\"", 1);
     fs::write(&file, format!("{changed}\n[limits]\nsubscribers = 1\n"))?;
-    let told = lab.cli(0).run(["node", "reload"])?.expect_code(3)?;
-    assert!(told.out.contains("limits.subscribers") && told.err.contains("mesh.listen needs a restart"), "{told:?}");
+    let reloaded = lab.cli(0).run(["node", "reload"])?.expect_code(3)?;
+    assert!(
+        reloaded.stdout.contains("limits.subscribers") && reloaded.stderr.contains("mesh.listen needs a restart"),
+        "{reloaded:?}"
+    );
     let _only = lab.client(0).follow(Start::Now)?;
     assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503);
     let findings = lab.client(0).get("/api/v1/doctor")?.expect_status(200)?["findings"].to_string();
@@ -78,13 +81,16 @@ fn a_peer_that_moved_and_a_new_limit_need_no_restart() -> anyhow::Result<()> {
 
     // A mistake changes nothing, wherever in the file it is.
     fs::write(&file, good.replacen("role = \"admin\"", "role = \"root\"", 1))?;
-    let refused = lab.cli(0).run(["node", "reload"])?.expect_code(1)?;
-    assert!(refused.err.contains("node.toml:") && refused.err.contains("api.token.role = \"root\""), "{refused:?}");
-    assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503, "the limit from before is in force");
+    let rejected = lab.cli(0).run(["node", "reload"])?.expect_code(1)?;
+    assert!(
+        rejected.stderr.contains("node.toml:") && rejected.stderr.contains("api.token.role = \"root\""),
+        "{rejected:?}"
+    );
+    assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503, "the previous limit is still in force");
 
     fs::write(&file, good)?;
-    lab.node(0).hang_up()?;
-    lab.wait_until(SECONDS_MAX, "the limit back by SIGHUP", || Ok(lab.client(0).follow(Start::Now).is_ok()))?;
+    lab.node(0).reload()?;
+    lab.wait_until(SECONDS_MAX, "original limit after SIGHUP", || Ok(lab.client(0).follow(Start::Now).is_ok()))?;
     lab.cli(0).run(["peer", "remove", "LT/lt-1"])?.expect_code(0)?;
     assert_eq!(lab.cli(0).run(["peer", "list", "--json"])?.expect_code(0)?.json()?, json!([]));
     Ok(())

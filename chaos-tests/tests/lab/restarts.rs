@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Client, Lab, Plan};
+use chaos_tests::lab::{Client, Lab, LabConfig};
 
 const SECONDS_MAX: u64 = 30;
 /// Alerts after which a node counts as busy.
@@ -44,15 +44,15 @@ fn check(lab: &Lab, index: usize, ids: &[String]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn ten_thousand_alerts_survive_a_restart() -> anyhow::Result<()> {
+fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
     const ALERTS: u64 = 10_000;
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for first in (0..ALERTS).step_by(2_500) {
-        let answers = lab.client(0).bulk(corpus.lines(first..first + 2_500))?;
-        ensure!(answers.iter().all(|answer| answer["id"].is_string()), "a line was refused");
+        let results = lab.client(0).bulk(corpus.lines(first..first + 2_500))?;
+        ensure!(results.iter().all(|result| result["id"].is_string()), "a line was rejected");
     }
-    lab.wait_all_hold(ALERTS, SECONDS_MAX)?;
+    lab.wait_alert_count(ALERTS, SECONDS_MAX)?;
     let digest = lab.client(0).digest()?;
     for index in [0, 1] {
         lab.node_mut(index).stop()?;
@@ -64,10 +64,10 @@ fn ten_thousand_alerts_survive_a_restart() -> anyhow::Result<()> {
 }
 
 #[test]
-fn kill_after_kill_loses_nothing_that_was_acknowledged() -> anyhow::Result<()> {
+fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
     const ROUNDS: u64 = 6;
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut acknowledged: Vec<String> = Vec::new();
     for round in 0..ROUNDS {
         let client = lab.client(0).clone();
@@ -85,49 +85,49 @@ fn kill_after_kill_loses_nothing_that_was_acknowledged() -> anyhow::Result<()> {
             let fresh = publisher.join().map_err(|_| anyhow!("the publisher panicked"))?;
             killed.map(|()| fresh)
         })?;
-        ensure!(!fresh.is_empty(), "nothing was acknowledged before kill {round}: the round shows nothing");
+        ensure!(!fresh.is_empty(), "invalid test setup: nothing was acknowledged before kill {round}");
         lab.start(0)?;
         check(&lab, 0, &fresh)?;
         acknowledged.extend(fresh);
     }
-    let held = lab.client(0).alert_count()?;
-    ensure!(held >= acknowledged.len() as u64, "{held} alerts held, {} acknowledged", acknowledged.len());
-    lab.wait_all_hold(held, SECONDS_MAX)?;
+    let stored = lab.client(0).alert_count()?;
+    ensure!(stored >= acknowledged.len() as u64, "{stored} alerts stored, {} acknowledged", acknowledged.len());
+    lab.wait_alert_count(stored, SECONDS_MAX)?;
     (1..lab.len()).try_for_each(|index| check(&lab, index, &acknowledged))
 }
 
 #[test]
-fn a_node_stops_in_time_while_it_is_busy() -> anyhow::Result<()> {
+fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let client = lab.client(0).clone();
     // A subscriber that never ends must not keep the node from stopping.
     let follower = lab.client(0).follow(chaos_tests::lab::Start::Now)?;
     let stop = AtomicBool::new(false);
-    let (acknowledged, status, took) = std::thread::scope(|scope| {
+    let (acknowledged, status, elapsed) = std::thread::scope(|scope| {
         let publisher = scope.spawn(|| publish_until(&client, &corpus, 0, &stop, &AtomicBool::new(false)));
-        let give_up = Instant::now() + Duration::from_secs(SECONDS_MAX);
-        while client.alert_count().is_ok_and(|count| count < BUSY_ALERTS) && Instant::now() < give_up {
+        let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
+        while client.alert_count().is_ok_and(|count| count < BUSY_ALERTS) && Instant::now() < deadline {
             std::thread::yield_now();
         }
         let stopped = lab.node_mut(0).stop();
         stop.store(true, Ordering::Relaxed);
         let acknowledged = publisher.join().map_err(|_| anyhow!("the publisher panicked"))?;
-        stopped.map(|(status, took)| (acknowledged, status, took))
+        stopped.map(|(status, elapsed)| (acknowledged, status, elapsed))
     })?;
-    assert_eq!(status.code(), Some(0), "exit after SIGTERM, {took:?}");
+    assert_eq!(status.code(), Some(0), "exit after SIGTERM, {elapsed:?}");
     drop(follower);
     lab.start(0)?;
     check(&lab, 0, &acknowledged)?;
     let held = lab.client(0).alert_count()?;
-    lab.wait_all_hold(held, SECONDS_MAX)?;
+    lab.wait_alert_count(held, SECONDS_MAX)?;
     check(&lab, 1, &acknowledged)
 }
 
 #[test]
-fn a_whole_federation_starts_cold() -> anyhow::Result<()> {
+fn federation_converges_after_cold_start() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut ids = Vec::new();
     for number in 0..60 {
         ids.push(lab.client(number % 3).publish(&corpus.alert(number as u64))?.id);
@@ -137,6 +137,6 @@ fn a_whole_federation_starts_cold() -> anyhow::Result<()> {
     for index in [2, 0, 1] {
         lab.start(index)?;
     }
-    lab.wait_all_hold(60, SECONDS_MAX)?;
+    lab.wait_alert_count(60, SECONDS_MAX)?;
     (0..3).try_for_each(|index| check(&lab, index, &ids))
 }

@@ -5,39 +5,39 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Event, Lab, Plan, Start, text};
+use chaos_tests::lab::{Event, Lab, LabConfig, Start, text};
 
 const SECONDS_MAX: u64 = 30;
 
-fn show(path: &Path) -> String {
+fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// The log of a node, and its last entry, as another node holds it.
 fn log_of(lab: &Lab, index: usize, name: &str) -> anyhow::Result<(String, u64)> {
-    let answer = lab.client(index).get("/api/v1/logs")?.expect_status(200)?;
-    let logs = answer["logs"].as_array().context("a list")?;
-    let log = logs.iter().find(|log| log["name"] == name).with_context(|| format!("no log of {name}: {answer}"))?;
-    Ok((text(log, "log"), log["last"]["seq"].as_u64().context("it has entries")?))
+    let response = lab.client(index).get("/api/v1/logs")?.expect_status(200)?;
+    let logs = response["logs"].as_array().context("logs is not an array")?;
+    let log = logs.iter().find(|log| log["name"] == name).with_context(|| format!("no log of {name}: {response}"))?;
+    Ok((text(log, "log"), log["last"]["seq"].as_u64().context("the log has no entries")?))
 }
 
 /// Drafts, signs and puts together the next epoch, which revokes the key of a node from after an entry of its log.
-fn revoke(lab: &Lab, asked: usize, node: &str, keep: &str) -> anyhow::Result<PathBuf> {
+fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir();
     let (draft, charter) = (dir.join("draft-2"), dir.join("charter-2.vatra"));
-    let current = show(&lab.node(asked).dir().join("charter.vatra"));
-    lab.vatra(["charter", "new", "--from", &current, "--out", &show(&draft)])?.expect_code(0)?;
-    let unknown = lab.cli(asked).run(["charter", "revoke", &show(&draft), "nobody-7"])?;
-    ensure!(unknown.code == Some(2) && unknown.err.contains("nobody-7"), "{} {}", unknown.out, unknown.err);
-    let told = lab.cli(asked).run(["charter", "revoke", &show(&draft), node, "--keep", keep])?.expect_code(0)?;
-    ensure!(told.out.contains("revokes node key"), "{}", told.out);
-    let again = lab.cli(asked).run(["charter", "revoke", &show(&draft), node])?;
-    ensure!(again.code == Some(1) && again.err.contains("revoked already"), "{} {}", again.out, again.err);
+    let current = path_arg(&lab.node(index).dir().join("charter.vatra"));
+    lab.vatra(["charter", "new", "--from", &current, "--out", &path_arg(&draft)])?.expect_code(0)?;
+    let unknown = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), "nobody-7"])?;
+    ensure!(unknown.code == Some(2) && unknown.stderr.contains("nobody-7"), "{} {}", unknown.stdout, unknown.stderr);
+    let revoked = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node, "--keep", keep])?.expect_code(0)?;
+    ensure!(revoked.stdout.contains("revokes node key"), "{}", revoked.stdout);
+    let again = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node])?;
+    ensure!(again.code == Some(1) && again.stderr.contains("revoked already"), "{} {}", again.stdout, again.stderr);
     for member in ["ua", "pl"] {
-        let member = show(&dir.join("lab/members").join(member));
-        lab.vatra(["charter", "sign", &show(&draft), "--member", &member])?.expect_code(0)?;
+        let member = path_arg(&dir.join("lab/members").join(member));
+        lab.vatra(["charter", "sign", &path_arg(&draft), "--member", &member])?.expect_code(0)?;
     }
-    lab.vatra(["charter", "verify", &show(&draft), "--out", &show(&charter)])?.expect_code(0)?;
+    lab.vatra(["charter", "verify", &path_arg(&draft), "--out", &path_arg(&charter)])?.expect_code(0)?;
     Ok(charter)
 }
 
@@ -46,26 +46,26 @@ fn is_retraction(event: &Event) -> bool {
 }
 
 #[test]
-fn what_a_thief_wrote_vanishes_from_every_node_and_subscribers_are_told() -> anyhow::Result<()> {
+fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT", "PL"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let honest = [lab.publish(&corpus, 0, 0..3)?, lab.publish(&corpus, 1, 100..103)?].concat();
-    lab.wait_all_hold(6, SECONDS_MAX)?;
+    lab.wait_alert_count(6, SECONDS_MAX)?;
     let before = lab.client(2).digest()?;
     let (log, last) = log_of(&lab, 0, "lt-1")?;
     // From here on somebody else has the key.
     let stolen = lab.publish(&corpus, 1, 200..205)?;
-    lab.wait_all_hold(11, SECONDS_MAX)?;
+    lab.wait_alert_count(11, SECONDS_MAX)?;
     let follower = lab.client(2).follow_lines(Start::Now)?;
 
     let charter = revoke(&lab, 0, "lt-1", &format!("{log}:{last}"))?;
     lab.node_mut(0).stop()?;
     std::fs::copy(&charter, lab.node(0).dir().join("charter.vatra"))?;
     lab.start(0)?;
-    lab.wait_until(SECONDS_MAX, "equal views without what was stolen", || {
+    lab.wait_until(SECONDS_MAX, "equal views without the attacker's alerts", || {
         Ok(lab.client(0).digest()? == before && lab.client(2).digest()? == before)
     })?;
-    follower.wait(SECONDS_MAX, "five alerts are taken back", |events| {
+    follower.wait(SECONDS_MAX, "five retractions", |events| {
         events.iter().filter(|event| is_retraction(event)).count() == stolen.len()
     })?;
     for event in follower.events().iter().filter(|event| is_retraction(event)) {
@@ -80,7 +80,7 @@ fn what_a_thief_wrote_vanishes_from_every_node_and_subscribers_are_told() -> any
             ensure!(!lab.client(node).has_alert(id)?, "node {node} still shows {id}");
         }
         ensure!(lab.client(node).alert_count()? == 6);
-        ensure!(lab.client(node).links_up()?.len() == 1, "the thief is linked with node {node}");
+        ensure!(lab.client(node).links_up()?.len() == 1, "the attacker is still connected to node {node}");
     }
     let findings = lab.cli(2).run(["doctor", "--json"])?.json()?.to_string();
     ensure!(findings.contains("revoked-entries") && findings.contains(&stolen[0]), "{findings}");
@@ -88,7 +88,7 @@ fn what_a_thief_wrote_vanishes_from_every_node_and_subscribers_are_told() -> any
     // What the thief writes on reaches nobody, and nothing comes back with a restart.
     let _ = lab.publish(&corpus, 1, 300..303);
     lab.node_mut(2).stop()?;
-    lab.vatra(["fsck", "--dir", &show(lab.node(2).dir())])?.expect_code(0)?;
+    lab.vatra(["fsck", "--dir", &path_arg(lab.node(2).dir())])?.expect_code(0)?;
     lab.start(2)?;
     lab.publish(&corpus, 0, 400..401)?;
     lab.wait_until(SECONDS_MAX, "new alert at both", || {

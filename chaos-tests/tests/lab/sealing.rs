@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use chaos_tests::lab::{Lab, Plan, Topology, text};
+use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
@@ -34,23 +34,23 @@ pub(crate) fn add_group(lab: &Lab, name: &str) -> anyhow::Result<()> {
     lab.amend_charter("group", &[name, "UA,LT"])
 }
 
-fn line() -> anyhow::Result<Lab> {
-    Lab::running(&Plan::of(&["UA", "PL", "LT"]).linked(Topology::Line))
+fn line_lab() -> anyhow::Result<Lab> {
+    Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))
 }
 
-fn wait_shown(lab: &Lab, node: usize, id: &str) -> anyhow::Result<Value> {
+fn wait_visible(lab: &Lab, node: usize, id: &str) -> anyhow::Result<Value> {
     lab.wait_until(SECONDS_MAX, "alert", || lab.client(node).has_alert(id))?;
     lab.client(node).alert(id)
 }
 
 #[test]
-fn an_alert_is_widened_narrowed_and_made_public() -> anyhow::Result<()> {
-    let lab = line()?;
+fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
+    let lab = line_lab()?;
     add_group(&lab, "UA-LT")?;
     let words =
         "alert publish --kind threat --severity severe --sector energy --tlp red --title t --to @UA-LT --dry-run";
     assert_eq!(
-        lab.cli(UA).run(words.split(' '))?.out,
+        lab.cli(UA).run(words.split(' '))?.stdout,
         "readable by 2 of 3 members: LT, UA; the others relay it unread\n"
     );
     assert_eq!(lab.client(UA).alert_count()?, 0);
@@ -59,23 +59,23 @@ fn an_alert_is_widened_narrowed_and_made_public() -> anyhow::Result<()> {
         .map(|number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("d{number}.example")}))
         .collect();
     let first = lab.client(UA).publish(&draft)?.id;
-    assert_eq!(wait_shown(&lab, LT, &first)?["audience"], json!(["LT", "UA"]));
+    assert_eq!(wait_visible(&lab, LT, &first)?["audience"], json!(["LT", "UA"]));
     assert!(!lab.client(PL).has_alert(&first)?);
     assert!(
         lab.client(UA).get("/api/v1/board")?.json()["items"][0]["members"].get("PL").is_none(),
-        "nobody is to call PL"
+        "PL is outside the audience and must not be listed"
     );
 
     let readdress = |id: &str, words: &str| {
         lab.cli(UA).run(["alert", "readdress", "--json", id].into_iter().chain(words.split(' ')))
     };
     let wide = text(&readdress(&first, "--to @all")?.json()?, "id");
-    assert_eq!(wait_shown(&lab, PL, &wide)?["supersedes"], json!([first]));
-    let answer = readdress(&wide, "--to LT --reason mole")?.json()?;
-    let narrow = text(&answer, "id");
-    assert_eq!(answer["already_delivered_to"], json!(["PL"]));
-    assert_eq!(readdress(&wide, "--to LT")?.json()?["id"], narrow, "a repeated call finds it");
-    assert!(wait_shown(&lab, LT, &narrow)?.to_string().contains("mole"));
+    assert_eq!(wait_visible(&lab, PL, &wide)?["supersedes"], json!([first]));
+    let response = readdress(&wide, "--to LT --reason mole")?.json()?;
+    let narrow = text(&response, "id");
+    assert_eq!(response["already_delivered_to"], json!(["PL"]));
+    assert_eq!(readdress(&wide, "--to LT")?.json()?["id"], narrow, "a repeated request returns the same alert");
+    assert!(wait_visible(&lab, LT, &narrow)?.to_string().contains("mole"));
     wait_relayed(&lab)?;
     let dropped = lab.client(PL).alert(&wide)?;
     assert!(
@@ -84,9 +84,9 @@ fn an_alert_is_widened_narrowed_and_made_public() -> anyhow::Result<()> {
             && !lab.client(PL).has_alert(&narrow)?
     );
 
-    assert!(readdress(&narrow, "--to @federation")?.code != Some(0), "it is AMBER");
+    assert!(readdress(&narrow, "--to @federation")?.code != Some(0), "an AMBER alert cannot be unsealed");
     let public = text(&readdress(&narrow, "--to @federation --tlp green")?.json()?, "id");
-    assert!(!wait_shown(&lab, PL, &public)?.to_string().contains("mole"));
+    assert!(!wait_visible(&lab, PL, &public)?.to_string().contains("mole"));
     wait_relayed(&lab)?;
     assert_eq!(
         lab.client(PL).get(&format!("/api/v1/alerts/{public}/indicators?limit=1000"))?.json()["items"]
@@ -94,15 +94,15 @@ fn an_alert_is_widened_narrowed_and_made_public() -> anyhow::Result<()> {
             .map(Vec::len),
         Some(700)
     );
-    let digests = |node| Ok::<_, anyhow::Error>(lab.cli(node).run(["digest"])?.out);
+    let digests = |node| Ok::<_, anyhow::Error>(lab.cli(node).run(["digest"])?.stdout);
     lab.wait_until(SECONDS_MAX, "equal digests", || Ok(digests(UA)? == digests(LT)?))?;
     assert_eq!((digests(UA)?.lines().count(), digests(PL)?.lines().count()), (3, 2));
     Ok(())
 }
 
 #[test]
-fn what_would_reach_the_wrong_readers_is_refused() -> anyhow::Result<()> {
-    let lab = line()?;
+fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
+    let lab = line_lab()?;
     let token = |words: &str| -> anyhow::Result<_> {
         let added =
             lab.cli(UA).run("token add --json --role contributor".split(' ').chain(words.split(' ')))?.json()?;
@@ -144,11 +144,11 @@ fn what_would_reach_the_wrong_readers_is_refused() -> anyhow::Result<()> {
 }
 
 #[test]
-fn after_a_node_is_lost_its_key_opens_nothing_new() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan { nodes_per_site: 2, ..Plan::of(&["UA", "LT"]) })?;
+fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA", "LT"]) })?;
     let (ua, lt, stolen) = (0, 2, 3);
     let old = lab.client(ua).publish(&amber(json!(["LT"])))?.id;
-    wait_shown(&lab, stolen, &old)?;
+    wait_visible(&lab, stolen, &old)?;
 
     let config = lab.node(ua).dir().join("node.toml");
     let before = fs::read_to_string(&config)?;
@@ -168,15 +168,15 @@ fn after_a_node_is_lost_its_key_opens_nothing_new() -> anyhow::Result<()> {
     fs::write(&config, before)?;
     lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
     let new = text(&lab.cli(ua).run(["alert", "readdress", "--json", &old, "--to", "LT"])?.json()?, "id");
-    assert_eq!(wait_shown(&lab, lt, &new)?["title"], "Held back");
+    assert_eq!(wait_visible(&lab, lt, &new)?["title"], "Held back");
     wait_relayed(&lab)?;
     assert!(!lab.client(stolen).has_alert(&new)?);
     assert_eq!(lab.client(stolen).post("/api/v1/alerts", &amber(json!(["UA"])))?.status, 503);
-    assert!(lab.client(stolen).status()?["troubles"].to_string().contains("sealing-key"));
+    assert!(lab.client(stolen).status()?["issues"].to_string().contains("sealing-key"));
 
     // Had it been an honest node that only lacked the new key:
     lab.cli(stolen).run(["node", "key", "add", &text(&rekeyed, "file")])?.expect_code(0)?;
-    wait_shown(&lab, stolen, &new)?;
+    wait_visible(&lab, stolen, &new)?;
 
     // Its keys move to the service manager, and its store is made anew without them.
     lab.node_mut(stolen).stop()?;
@@ -190,12 +190,12 @@ fn after_a_node_is_lost_its_key_opens_nothing_new() -> anyhow::Result<()> {
     lab.cli(stolen).run(["fsck", "--repair"])?.expect_code(0)?;
     lab.node_mut(stolen).set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
     lab.start(stolen)?;
-    wait_shown(&lab, stolen, &new).map(drop)
+    wait_visible(&lab, stolen, &new).map(drop)
 }
 
 #[test]
-fn amber_material_is_imported_for_an_audience_and_carried_in_a_sealed_bundle() -> anyhow::Result<()> {
-    let lab = line()?;
+fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
+    let lab = line_lab()?;
     lab.client(UA).cut(json!("all"), 600, "by hand")?;
     let [event, bundle] = ["event.json", "ua.bundle"].map(|name| lab.dir().join(name).display().to_string());
     let attribute = |value, tlp| json!({"type": "domain", "category": "Network activity", "to_ids": true, "value": value, "Tag": [{"name": tlp}]});
@@ -204,10 +204,10 @@ fn amber_material_is_imported_for_an_audience_and_carried_in_a_sealed_bundle() -
         "Attribute": [attribute("amber.example", "tlp:amber"), attribute("red.example", "tlp:red")],
     }});
     fs::write(&event, misp.to_string())?;
-    assert!(lab.cli(UA).run(["alert", "import", &event])?.err.contains("--to"));
+    assert!(lab.cli(UA).run(["alert", "import", &event])?.stderr.contains("--to"));
     lab.cli(UA).run(["alert", "import", &event, "--to", "LT", "--sector", "energy"])?.expect_code(0)?;
     lab.cli(UA).run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?.expect_code(0)?;
-    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.err.contains("does not open"));
+    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.stderr.contains("does not open"));
     lab.cli(LT).run(["bundle", "import", &bundle])?.expect_code(0)?;
     lab.wait_until(SECONDS_MAX, "alert", || Ok(lab.client(LT).alert_count()? == 1))?;
     let listed = lab.client(LT).get("/api/v1/alerts?tlp=amber")?.text;
@@ -216,8 +216,8 @@ fn amber_material_is_imported_for_an_audience_and_carried_in_a_sealed_bundle() -
 }
 
 #[test]
-fn a_root_key_under_a_passphrase_signs_only_with_it() -> anyhow::Result<()> {
-    let lab = Lab::new(&Plan::of(&["UA"]))?;
+fn encrypted_root_key_requires_passphrase() -> anyhow::Result<()> {
+    let lab = Lab::new(&LabConfig::of(&["UA"]))?;
     let (keys, file) = (keys_of(&lab, "ua"), lab.dir().join("passphrase"));
     let run = |command: &str, variable: &str, passphrase: &str| -> anyhow::Result<bool> {
         fs::write(&file, passphrase)?;

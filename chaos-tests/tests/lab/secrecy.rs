@@ -6,10 +6,10 @@ use std::fs;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
-use chaos_tests::lab::{Lab, Plan, Topology, text};
+use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
-use vatra_bundle::{BundleReader, Part, ReadLimits};
+use vatra_bundle::{BundleItem, BundleReader, ReadLimits};
 use vatra_model::pack::Packer;
 use vatra_model::{Position, Seq};
 use vatra_projection::entry_codec::unpack_entry;
@@ -30,39 +30,39 @@ struct Search {
 }
 
 impl Search {
-    fn look(&mut self, place: &'static str, bytes: &[u8]) {
+    fn scan(&mut self, location: &'static str, bytes: &[u8]) {
         let text = String::from_utf8_lossy(bytes);
         for (number, marker) in self.markers.iter().enumerate() {
             // In base64 it may begin at any of three places of a group.
             let base64 = (0..3).map(|skip| BASE64_STANDARD_NO_PAD.encode(&marker[skip..skip + 12]));
             if base64.chain([marker.clone(), hex::encode(marker)]).any(|form| text.contains(&form)) {
-                self.found.entry(place).or_default().insert(number);
+                self.found.entry(location).or_default().insert(number);
             }
         }
     }
 
-    fn look_at_files(&mut self, path: &Path) -> anyhow::Result<()> {
+    fn scan_files(&mut self, path: &Path) -> anyhow::Result<()> {
         if path.is_dir() {
-            return fs::read_dir(path)?.try_for_each(|item| self.look_at_files(&item?.path()));
+            return fs::read_dir(path)?.try_for_each(|item| self.scan_files(&item?.path()));
         }
         // Most of a small store is empty.
         let bytes = fs::read(path)?;
-        self.look("files", &Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat());
+        self.scan("files", &Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat());
         Ok(())
     }
 
     /// Entries are also all that frames between nodes carry of records.
-    fn look_into_store(&mut self, path: &Path) -> anyhow::Result<()> {
+    fn scan_store(&mut self, path: &Path) -> anyhow::Result<()> {
         let store = Store::open(path, OpenOptions::default())?;
         let (snapshot, mut packer) = (store.reader().snapshot()?, Packer::new());
         for (log, _) in snapshot.log_rows()?.rows {
             for row in snapshot.entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1_000))?.rows {
-                self.look("entries", &unpack_entry(&mut packer, &row.bytes)?.encode_changes());
+                self.scan("entries", &unpack_entry(&mut packer, &row.bytes)?.encode_changes());
             }
         }
         for row in snapshot.stream_after(Position(0), 1_000)?.rows {
-            let record = snapshot.document(row.record)?.and_then(|row| DocumentRow::read(&row).ok()?.record.ok());
-            self.look(
+            let record = snapshot.document(row.record)?.and_then(|row| DocumentRow::decode(&row).ok()?.record.ok());
+            self.scan(
                 "documents",
                 &record.and_then(|record| record.view()).map(|view| view.canonical_bytes()).unwrap_or_default(),
             );
@@ -70,11 +70,11 @@ impl Search {
         Ok(())
     }
 
-    fn look_into_bundle(&mut self, path: &Path) -> anyhow::Result<()> {
+    fn scan_bundle(&mut self, path: &Path) -> anyhow::Result<()> {
         let mut reader = BundleReader::open(fs::File::open(path)?, None, ReadLimits { inflated_bytes_max: 1 << 24 })?;
-        while let Some(part) = reader.next_part()? {
-            let Part::Entries(chunk) = part else { continue };
-            chunk.entries.iter().for_each(|entry| self.look("bundles", &entry.entry().encode_changes()));
+        while let Some(part) = reader.next_item()? {
+            let BundleItem::Entries(chunk) = part else { continue };
+            chunk.entries.iter().for_each(|entry| self.scan("bundles", &entry.entry().encode_changes()));
         }
         Ok(())
     }
@@ -96,10 +96,10 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
     let contact = text(&ua.post("/api/v1/contacts", &contact)?.expect_status(201)?, "id");
     ua.json(Method::PATCH, &format!("/api/v1/contacts/{contact}"), &json!({"note": m[13]}))?.expect_status(200)?;
     lab.wait_until(20, "alert at LT", || lab.client(LT).has_alert(&id))?;
-    let answer = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
-    lab.client(LT).respond(&id, &answer)?;
+    let response = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
+    lab.client(LT).respond(&id, &response)?;
     ua.post(&format!("/api/v1/alerts/{id}/resolve"), &json!({"reason": m[19]}))?.expect_status(200)?;
-    lab.wait_until(20, "answer at UA", || Ok(ua.alert(&id)?.to_string().contains(&m[14])))?;
+    lab.wait_until(20, "response at UA", || Ok(ua.alert(&id)?.to_string().contains(&m[14])))?;
     wait_relayed(lab)?;
     Ok(id)
 }
@@ -107,7 +107,8 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
 fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, BTreeSet<usize>>> {
     let markers = (0..20).map(|_| format!("m{:016x}", rand::random::<u64>())).collect();
     let mut search = Search { markers, found: BTreeMap::new() };
-    let mut lab = Lab::new(&Plan { nodes_per_site: 2, ..Plan::of(&["UA", "PL", "LT"]).linked(Topology::Line) })?;
+    let mut lab =
+        Lab::new(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line) })?;
     BORDERS.iter().try_for_each(|border| fs::remove_dir_all(lab.node(*border).dir().join("sealing")))?;
     (0..lab.len()).for_each(|node| lab.node_mut(node).set_environment("VATRA_LOG", "trace"));
     lab.start_all()?;
@@ -116,50 +117,50 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
     for node in 0..lab.len() {
         let admin = lab.client(node).clone();
         for path in ["/metrics", "/api/v1/status", "/api/v1/doctor", "/api/v1/logs", "/api/v1/mesh"] {
-            search.look("health", admin.get(path)?.text.as_bytes());
+            search.scan("health", admin.get(path)?.text.as_bytes());
         }
         let green = lab.cli(node).run(["token", "add", "--json", "--name", "green", "--role", "operator"])?.json()?;
-        let stranger = if [UA, LT].contains(&node) { admin.with_token(&text(&green, "token")) } else { admin };
+        let unauthorised = if [UA, LT].contains(&node) { admin.with_token(&text(&green, "token")) } else { admin };
         let of_alert = ["", "/history", "/indicators", "/reach"].map(|part| format!("alerts/{id}{part}"));
         for path in
             of_alert.iter().map(String::as_str).chain(["alerts", "contacts", "board", "duty", "roster/UA", "audiences"])
         {
-            search.look("answers", stranger.get(&format!("/api/v1/{path}"))?.text.as_bytes());
+            search.scan("answers", unauthorised.get(&format!("/api/v1/{path}"))?.text.as_bytes());
         }
         let stale = [("content-type", "application/json"), ("if-match", "\"0\"")];
-        search.look(
+        search.scan(
             "errors",
-            stranger
+            unauthorised
                 .send_with(Method::PATCH, &format!("/api/v1/alerts/{id}"), &stale, br#"{"lang":"en"}"#.into())?
                 .text
                 .as_bytes(),
         );
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.cli(node).run(["bundle", "export", &bundle.display().to_string()])?.expect_code(0)?;
-        search.look_into_bundle(&bundle)?;
+        search.scan_bundle(&bundle)?;
     }
     for node in 0..lab.len() {
         lab.node_mut(node).stop()?;
         lab.cli(node).run(["fsck"])?.expect_code(0)?;
-        search.look_into_store(&lab.node(node).dir().join("store"))?;
+        search.scan_store(&lab.node(node).dir().join("store"))?;
     }
     lab.cli(LT).run(["node", "backup", "--to", &lab.dir().join("backup").display().to_string()])?.expect_code(0)?;
     // Stores, journals, logs, bundles and the backup.
-    search.look_at_files(lab.dir())?;
+    search.scan_files(lab.dir())?;
     Ok(search.found)
 }
 
 #[test]
-fn no_marker_of_a_sealed_record_is_found() -> anyhow::Result<()> {
+fn sealed_records_leak_no_marker() -> anyhow::Result<()> {
     assert_eq!(search("red", &json!(["LT"]))?, BTreeMap::new());
     Ok(())
 }
 
 #[test]
-fn the_search_finds_what_is_not_sealed() -> anyhow::Result<()> {
+fn leak_search_finds_unsealed_markers() -> anyhow::Result<()> {
     let found = search("green", &Value::Null)?;
-    for place in ["entries", "documents", "bundles", "answers"] {
-        assert_eq!(found.get(place).map(BTreeSet::len), Some(20), "{place}: {found:?}");
+    for location in ["entries", "documents", "bundles", "answers"] {
+        assert_eq!(found.get(location).map(BTreeSet::len), Some(20), "{location}: {found:?}");
     }
     assert!(found.contains_key("files") && found.contains_key("errors"), "{found:?}");
     Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, Plan, text};
+use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
@@ -13,11 +13,11 @@ const SECONDS_MAX: u64 = 30;
 
 /// Three nodes that all vote, and their places in the lab, the leader first.
 fn site() -> anyhow::Result<(Lab, [usize; 3])> {
-    let lab = Lab::running(&Plan { nodes_per_site: 3, ..Plan::of(&["UA"]) })?;
+    let lab = Lab::running(&LabConfig { nodes_per_site: 3, ..LabConfig::of(&["UA"]) })?;
     let mut leader = None;
     lab.wait_until(SECONDS_MAX, "three voters with a leader", || {
         let status = lab.client(0).status()?;
-        let members = status["site_group"]["members"].as_array().context("the status has members")?;
+        let members = status["site_group"]["members"].as_array().context("the status has no members")?;
         leader = members.iter().position(|member| member["leads"] == true);
         Ok(leader.is_some() && members.iter().filter(|member| member["votes"] == true).count() == 3)
     })?;
@@ -25,12 +25,12 @@ fn site() -> anyhow::Result<(Lab, [usize; 3])> {
 }
 
 #[test]
-fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::Result<()> {
+fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let (mut lab, [leader, second, third]) = site()?;
     let mut ids = lab.publish(&corpus, leader, 0..3)?;
     ids.extend(lab.publish(&corpus, second, 3..6)?);
-    lab.wait_all_hold(6, SECONDS_MAX)?;
+    lab.wait_alert_count(6, SECONDS_MAX)?;
     let path = format!("/api/v1/alerts/{}/claim", ids[0]);
     let first = lab.client(leader).post(&path, &json!({"by": "Olena"}))?.expect_status(200)?;
 
@@ -43,9 +43,9 @@ fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::
     assert!(taken["token"].as_u64() > first["token"].as_u64());
     let late =
         lab.client(third).send_with(Method::DELETE, &format!("{path}?token={}", first["token"]), &[], Vec::new())?;
-    assert_eq!(late.status, 404, "the claim that was taken over ends nothing");
-    lab.wait_until(SECONDS_MAX, "holder on the desk", || {
-        Ok(lab.cli(third).run(["duty", "handover"])?.out.contains("Taras"))
+    assert_eq!(late.status, 404, "a superseded claim token cannot release the claim");
+    lab.wait_until(SECONDS_MAX, "claim holder on the duty desk", || {
+        Ok(lab.cli(third).run(["duty", "handover"])?.stdout.contains("Taras"))
     })?;
 
     lab.node_mut(second).kill()?;
@@ -55,7 +55,7 @@ fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::
     assert!(lab.client(third).alert(&ids[79])?["serial"].is_null());
 
     lab.start_all()?;
-    lab.wait_until(SECONDS_MAX, "serial of its own for each alert", || {
+    lab.wait_until(SECONDS_MAX, "unique serial for each alert", || {
         let serials = ids.iter().map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")));
         let serials: BTreeSet<String> = serials.collect::<anyhow::Result<_>>()?;
         Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
@@ -64,7 +64,7 @@ fn claims_and_serials_survive_the_leader_and_alerts_need_no_quorum() -> anyhow::
 }
 
 #[test]
-fn one_node_delivers_a_sink_and_the_last_one_goes_on_without_a_quorum() -> anyhow::Result<()> {
+fn sink_fails_over_and_continues_without_quorum() -> anyhow::Result<()> {
     let (corpus, receiver) = (Corpus::load()?, Receiver::start()?);
     let (mut lab, [leader, second, third]) = site()?;
     receiver.subscribe(lab.client(second), "siem", &[])?;
@@ -73,9 +73,10 @@ fn one_node_delivers_a_sink_and_the_last_one_goes_on_without_a_quorum() -> anyho
         lab.wait_until(SECONDS_MAX, "delivery", || Ok(receiver.has(&ids))).map(|_| ids)
     };
     let first = deliver(&lab, 0..5)?;
-    let place = |node: usize| anyhow::Ok(lab.client(node).get("/api/v1/subscriptions")?.json()["items"][0].take());
-    lab.wait_until(SECONDS_MAX, "noted place", || {
-        Ok(place(leader)?["behind"] == 0 && place(third)?["at"] == place(leader)?["at"])
+    let subscription =
+        |node: usize| anyhow::Ok(lab.client(node).get("/api/v1/subscriptions")?.json()["items"][0].take());
+    lab.wait_until(SECONDS_MAX, "committed cursor", || {
+        Ok(subscription(leader)?["behind"] == 0 && subscription(third)?["at"] == subscription(leader)?["at"])
     })?;
     lab.node_mut(leader).kill()?;
     deliver(&lab, 5..10)?;
@@ -84,41 +85,46 @@ fn one_node_delivers_a_sink_and_the_last_one_goes_on_without_a_quorum() -> anyho
     lab.start(third)?;
     deliver(&lab, 10..15)?;
     let is_first = |event: &&Value| event["type"] == "vatra.alert.created" && first.contains(&text(event, "subject"));
-    assert_eq!(receiver.events().iter().filter(is_first).count(), 5, "what the site has noted comes once");
+    assert_eq!(
+        receiver.events().iter().filter(is_first).count(),
+        5,
+        "events before the committed cursor are delivered once"
+    );
     Ok(())
 }
 
 #[test]
-fn a_named_reader_goes_on_at_another_node_and_no_other_token_moves_it() -> anyhow::Result<()> {
+fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let (mut lab, [leader, second, _]) = site()?;
     let tail = |lab: &Lab, node: usize, count: u64| -> anyhow::Result<BTreeSet<String>> {
-        let told =
+        let output =
             lab.cli(node).run(["tail", "--json", "--name", "siem", "--from-start", "--count", &count.to_string()])?;
-        told.expect_code(0)?
-            .out
+        output
+            .expect_code(0)?
+            .stdout
             .lines()
             .map(|line| Ok(text(&serde_json::from_str::<Value>(line)?, "subject")))
             .collect()
     };
     // An alert that gets its serial late has two events.
     let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
-        let position = || lab.client(node).status()?["position"].as_u64().context("the status has a position");
+        let position = || lab.client(node).status()?["position"].as_u64().context("the status has no position");
         let (before, ids) = (position()?, lab.publish(&corpus, node, numbers)?);
         for id in &ids {
             lab.wait_until(SECONDS_MAX, "serial", || Ok(lab.client(node).alert(id)?["serial"].is_string()))?;
         }
-        lab.wait_equal(&[0, 1, 2], SECONDS_MAX)?;
+        lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
         Ok((ids.into_iter().collect(), position()? - before))
     };
-    let (heard, events) = publish(&lab, leader, 0..4)?;
-    assert_eq!(tail(&lab, leader, events)?, heard);
-    let (unheard, events) = publish(&lab, second, 4..7)?;
+    let (received, events) = publish(&lab, leader, 0..4)?;
+    assert_eq!(tail(&lab, leader, events)?, received);
+    let (pending, events) = publish(&lab, second, 4..7)?;
 
     lab.node_mut(leader).kill()?;
     let added = lab.cli(second).run(["token", "add", "--name", "other", "--role", "subscriber", "--json"])?.json()?;
     let other = lab.client(second).with_token(&text(&added, "token"));
-    lab.wait_until(SECONDS_MAX, "refusal", || Ok(other.get("/api/v1/stream?name=siem")?.status == 403))?;
-    assert_eq!(tail(&lab, second, events)?, unheard);
+    lab.wait_until(SECONDS_MAX, "rejection", || Ok(other.get("/api/v1/stream?name=siem")?.status == 403))?;
+    assert_eq!(tail(&lab, second, events)?, pending);
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Event, Lab, Plan, Start};
+use chaos_tests::lab::{Event, Lab, LabConfig, Start};
 use serde_json::json;
 
 const SECONDS_MAX: u64 = 20;
@@ -16,9 +16,9 @@ fn created(events: &[Event]) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_stream_resumes_over_the_end_of_its_node() -> anyhow::Result<()> {
+fn stream_resumes_after_node_kill() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut published = BTreeSet::new();
     let follower = lab.client(1).follow(Start::Now)?;
     for number in 0..40 {
@@ -36,20 +36,20 @@ fn a_stream_resumes_over_the_end_of_its_node() -> anyhow::Result<()> {
     let follower = lab.client(1).follow(Start::After(cursor))?;
     let wanted = published.clone();
     follower.wait(SECONDS_MAX, "every alert", |events| {
-        let mut heard = created(&first);
-        heard.extend(created(events));
-        heard.is_superset(&wanted)
+        let mut received = created(&first);
+        received.extend(created(events));
+        received.is_superset(&wanted)
     })?;
     let second = created(&follower.events());
     let twice = created(&first).intersection(&second).count();
-    assert_eq!(twice, 0, "a cursor stands after the event that carries it");
+    assert_eq!(twice, 0, "a cursor points after the event that carries it");
     Ok(())
 }
 
 #[test]
-fn a_subscriber_that_catches_up_sees_no_cancelled_alert_come_back() -> anyhow::Result<()> {
+fn catching_up_subscriber_never_sees_cancelled_alert_reactivate() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&Plan::of(&["UA"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let id = lab.client(0).publish(&corpus.alert(0))?.id;
     // Its create is now in the store alone. What follows is in memory too, and longer than one read of the store.
     lab.node_mut(0).kill()?;
@@ -60,23 +60,23 @@ fn a_subscriber_that_catches_up_sees_no_cancelled_alert_come_back() -> anyhow::R
     lab.client(0).update(&id, &json!({"title": "Another title"}))?;
     lab.client(0).post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
     let has_cancel = |events: &[Event]| events.iter().any(|event| event.kind == "vatra.alert.cancelled");
-    live.wait(SECONDS_MAX, "the cancel", has_cancel)?;
+    live.wait(SECONDS_MAX, "the cancellation", has_cancel)?;
 
     let late = lab.client(0).follow(Start::First)?;
-    late.wait(SECONDS_MAX, "the cancel", has_cancel)?;
+    late.wait(SECONDS_MAX, "the cancellation", has_cancel)?;
     let events = late.events();
-    let told =
+    let emitted =
         events.iter().filter(|event| event.subject == id).filter_map(|event| event.body["data"]["status"].as_str());
-    let mut statuses = Vec::from_iter(told);
+    let mut statuses = Vec::from_iter(emitted);
     statuses.dedup();
     assert!(matches!(statuses[..], ["cancelled"] | ["active", "cancelled"]), "{statuses:?}");
     Ok(())
 }
 
 #[test]
-fn every_kind_of_change_is_told_with_the_view() -> anyhow::Result<()> {
+fn every_change_kind_emits_event_with_view() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let follower = lab.client(1).follow(Start::First)?;
     let lines = lab.client(1).follow_lines(Start::First)?;
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
@@ -101,31 +101,33 @@ fn every_kind_of_change_is_told_with_the_view() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_grouped_stream_goes_over_to_the_alert_that_still_stands() -> anyhow::Result<()> {
+fn grouped_stream_switches_to_remaining_active_alert() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut alert = corpus.alert(1);
     alert["external_id"] = "item:1".into();
     let ids = [lab.client(0).publish(&alert)?.id, lab.client(1).publish(&alert)?.id];
-    lab.wait_all_hold(2, SECONDS_MAX)?;
+    lab.wait_alert_count(2, SECONDS_MAX)?;
     let follower = lab.client(0).follow(Start::Query("from=start&grouped=true&status=active"))?;
     follower.wait(SECONDS_MAX, "one of the two", |events| created(events).len() == 1)?;
-    let told = created(&follower.events());
-    let (owner, other) = if told.contains(&ids[0]) { (0, 1) } else { (1, 0) };
+    let emitted = created(&follower.events());
+    let (owner, other) = if emitted.contains(&ids[0]) { (0, 1) } else { (1, 0) };
     let cancel = format!("/api/v1/alerts/{}/cancel", ids[owner]);
     lab.client(owner).post(&cancel, &json!({}))?.expect_status(200)?;
-    follower.wait(SECONDS_MAX, "its end", |events| events.iter().any(|event| event.kind == "vatra.alert.left"))?;
-    let told: Vec<(String, String)> =
+    follower.wait(SECONDS_MAX, "the event for the cancelled alert", |events| {
+        events.iter().any(|event| event.kind == "vatra.alert.left")
+    })?;
+    let emitted: Vec<(String, String)> =
         follower.events().into_iter().filter(|event| !event.subject.is_empty()).map(|e| (e.kind, e.subject)).collect();
     let expected = [("created", owner), ("created", other), ("left", owner)];
-    assert_eq!(told, expected.map(|(kind, whose)| (format!("vatra.alert.{kind}"), ids[whose].clone())));
+    assert_eq!(emitted, expected.map(|(kind, whose)| (format!("vatra.alert.{kind}"), ids[whose].clone())));
     Ok(())
 }
 
 #[test]
-fn two_nodes_give_one_event_the_same_id() -> anyhow::Result<()> {
+fn event_ids_match_across_nodes() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let followers = [lab.client(0).follow(Start::First)?, lab.client(1).follow(Start::First)?];
     for number in 0..20 {
         lab.client(number % 2).publish(&corpus.alert(number as u64))?;
@@ -142,11 +144,11 @@ fn two_nodes_give_one_event_the_same_id() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_reader_that_never_reads_harms_nobody() -> anyhow::Result<()> {
+fn stalled_subscribers_do_not_affect_others() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let before = lab.node(1).usage()?.rss_bytes;
-    let mut deaf = Vec::new();
+    let mut stalled = Vec::new();
     for _ in 0..20 {
         let mut socket = TcpStream::connect(lab.node(1).api())?;
         write!(
@@ -154,27 +156,27 @@ fn a_reader_that_never_reads_harms_nobody() -> anyhow::Result<()> {
             "GET /api/v1/stream?from=start HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {}\r\n\r\n",
             lab.client(1).token()
         )?;
-        deaf.push(socket);
+        stalled.push(socket);
     }
     let follower = lab.client(1).follow(Start::First)?;
     for first in [0, 5_000] {
         lab.client(0).bulk(corpus.lines(first..first + 5_000))?;
     }
-    follower.wait(SECONDS_MAX, "10,000 alerts beside deaf readers", |events| {
+    follower.wait(SECONDS_MAX, "10,000 alerts despite stalled subscribers", |events| {
         // Checkpoints are events, too; the whole set is only made when it can be complete.
         events.len() >= 10_000 && created(events).len() == 10_000
     })?;
     let grown = lab.node(1).usage()?.rss_bytes.saturating_sub(before);
-    ensure!(grown < 150_000_000, "20 deaf readers made the node grow by {grown} bytes");
+    ensure!(grown < 150_000_000, "20 stalled subscribers increased the node's memory by {grown} bytes");
     Ok(())
 }
 
 #[test]
-fn a_foreign_cursor_is_refused_aloud() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn invalid_cursor_causes_error_or_explicit_reset() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for cursor in ["nonsense", "0000000000000000.1", "%00", "-1"] {
-        let answer = lab.client(0).follow(Start::After(cursor.to_owned()));
-        match answer {
+        let result = lab.client(0).follow(Start::After(cursor.to_owned()));
+        match result {
             // A refusal names the cursor; a stream must start with an explicit reset.
             Err(error) => assert!(format!("{error:#}").contains("cursor"), "{cursor}: {error:#}"),
             Ok(follower) => {

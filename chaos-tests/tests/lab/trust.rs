@@ -7,36 +7,36 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::wire::metric_sum;
-use chaos_tests::lab::{Lab, Plan, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Topology};
 
 const SECONDS_MAX: u64 = 20;
 /// How long a foreigner is watched.
 const WATCH: Duration = Duration::from_secs(6);
 
-fn show(path: &Path) -> String {
+fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// Makes a member's keys; gives its folder.
 fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir().join("members").join(code);
-    let (out, name) = (show(&dir), format!("Centre of {code}"));
+    let (out, name) = (path_arg(&dir), format!("Centre of {code}"));
     lab.vatra(["member", "new", "--code", code, "--name", &name, "--out", &out])?.expect_code(0)?;
     Ok(dir)
 }
 
 /// Drafts a charter over public member files, has some members sign it and writes it.
 fn make_charter(lab: &Lab, name: &str, public: &[PathBuf], signers: &[PathBuf]) -> anyhow::Result<PathBuf> {
-    let draft = show(&lab.dir().join(format!("{name}.draft")));
+    let draft = path_arg(&lab.dir().join(format!("{name}.draft")));
     let charter = lab.dir().join(format!("{name}.charter"));
     lab.vatra(["charter", "new", "--federation", name, "--out", &draft])?.expect_code(0)?;
     for file in public {
-        lab.vatra(["charter", "add", &draft, &show(file)])?.expect_code(0)?;
+        lab.vatra(["charter", "add", &draft, &path_arg(file)])?.expect_code(0)?;
     }
     for signer in signers {
-        lab.vatra(["charter", "sign", &draft, "--member", &show(signer)])?.expect_code(0)?;
+        lab.vatra(["charter", "sign", &draft, "--member", &path_arg(signer)])?.expect_code(0)?;
     }
-    lab.vatra(["charter", "verify", &draft, "--out", &show(&charter)])?.expect_code(0)?;
+    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&charter)])?.expect_code(0)?;
     Ok(charter)
 }
 
@@ -46,7 +46,7 @@ fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow
     let name = format!("{}-9", code.to_lowercase());
     let dir = lab.dir().join(&name);
     let (mesh, api) = (mesh.to_string(), api.to_string());
-    let files = [show(member), show(&dir), show(charter)];
+    let files = [path_arg(member), path_arg(&dir), path_arg(charter)];
     lab.vatra([
         "node",
         "init",
@@ -71,17 +71,17 @@ fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow
 
 /// Tells one node about another one's certificate and address.
 fn introduce(lab: &Lab, index: usize, other_dir: &Path, other_mesh: &str) -> anyhow::Result<()> {
-    let shown = lab.vatra(["node", "show", "--dir", &show(other_dir)])?.expect_code(0)?;
+    let output = lab.vatra(["node", "show", "--dir", &path_arg(other_dir)])?.expect_code(0)?;
     let certificate = lab.dir().join("certificate");
-    fs::write(&certificate, shown.out)?;
-    let dir = show(lab.node(index).dir());
-    lab.vatra(["peer", "add", "--dir", &dir, "--certificate", &show(&certificate), "--address", other_mesh])?
+    fs::write(&certificate, output.stdout)?;
+    let dir = path_arg(lab.node(index).dir());
+    lab.vatra(["peer", "add", "--dir", &dir, "--certificate", &path_arg(&certificate), "--address", other_mesh])?
         .expect_code(0)?;
     Ok(())
 }
 
 #[test]
-fn a_federation_made_by_hand_works() -> anyhow::Result<()> {
+fn manually_founded_federation_replicates() -> anyhow::Result<()> {
     let mut lab = Lab::empty(2, None)?;
     let members = [make_member(&lab, "UA")?, make_member(&lab, "LT")?];
     let public: Vec<PathBuf> = members.iter().map(|dir| dir.join("member.toml")).collect();
@@ -92,29 +92,29 @@ fn a_federation_made_by_hand_works() -> anyhow::Result<()> {
     for (index, other) in [(0, 1), (1, 0)] {
         let (dir, mesh) = (lab.node(other).dir().to_owned(), lab.node(other).mesh().to_string());
         introduce(&lab, index, &dir, &mesh)?;
-        lab.vatra(["node", "check", "--dir", &show(lab.node(index).dir())])?.expect_code(0)?;
+        lab.vatra(["node", "check", "--dir", &path_arg(lab.node(index).dir())])?.expect_code(0)?;
     }
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     lab.client(0).publish(&Corpus::load()?.alert(1))?;
-    lab.wait_all_hold(1, SECONDS_MAX)?;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
     Ok(())
 }
 
 #[test]
-fn one_signature_of_three_makes_no_charter() -> anyhow::Result<()> {
+fn charter_with_one_of_three_signatures_is_rejected() -> anyhow::Result<()> {
     let lab = Lab::empty(1, None)?;
     let members = [make_member(&lab, "UA")?, make_member(&lab, "LT")?, make_member(&lab, "PL")?];
     let public: Vec<PathBuf> = members.iter().map(|dir| dir.join("member.toml")).collect();
-    let error = make_charter(&lab, "coup", &public, &members[..1]).expect_err("one of three is no majority");
-    assert!(format!("{error:#}").contains("UA"), "the signers are not named: {error:#}");
+    let error = make_charter(&lab, "coup", &public, &members[..1]).expect_err("one of three is not a majority");
+    assert!(format!("{error:#}").contains("UA"), "the error does not list the signers: {error:#}");
     assert!(!lab.dir().join("coup.charter").exists());
     Ok(())
 }
 
 #[test]
-fn a_foreign_key_is_never_linked() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&Plan::of(&["UA", "LT"]))?;
+fn foreign_key_never_connects() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let digest = lab.client(0).digest()?;
 
     // The foreigners' own charter admits UA, so that only UA's refusal keeps them out.
@@ -130,20 +130,21 @@ fn a_foreign_key_is_never_linked() -> anyhow::Result<()> {
 
     let until = Instant::now() + WATCH;
     while Instant::now() < until {
-        assert!(lab.client(foreigner).links_up()?.is_empty(), "the foreigner believes to be linked");
+        assert!(lab.client(foreigner).links_up()?.is_empty(), "the foreign node reports a connection");
         for index in [0, 1] {
             let up: Vec<String> = lab.client(index).links_up()?.into_iter().map(|link| link.member).collect();
-            assert!(!up.contains(&"XX".to_owned()), "linked with a foreigner: {up:?}");
+            assert!(!up.contains(&"XX".to_owned()), "connected to the foreign node: {up:?}");
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    assert_eq!(lab.client(0).alert_count()?, 0, "an alert of a foreigner was taken");
+    assert_eq!(lab.client(0).alert_count()?, 0, "an alert from the foreign node was accepted");
     assert_eq!(lab.client(0).digest()?, digest);
     let metrics = lab.client(0).get("/metrics")?.text;
-    let refused = metric_sum(&metrics, REFUSED).with_context(|| format!("no {REFUSED} in /metrics"))?;
-    assert!(refused > 0, "refusals are not counted");
+    let rejections =
+        metric_sum(&metrics, REJECTS_METRIC).with_context(|| format!("no {REJECTS_METRIC} in /metrics"))?;
+    assert!(rejections > 0, "rejections are not counted");
     Ok(())
 }
 
 /// The counter in /metrics of what a node refused of its peers.
-const REFUSED: &str = "vatra_rejects_total";
+const REJECTS_METRIC: &str = "vatra_rejects_total";

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::ensure;
-use chaos_tests::lab::{Client, Lab, Plan, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use ureq::http::Method;
@@ -14,7 +14,7 @@ fn alert(title: &str) -> Value {
 
 /// A lab of one node that knows a token for each role, cleared for TLP:CLEAR only.
 fn lab_with_tokens() -> anyhow::Result<Lab> {
-    let mut lab = Lab::new(&Plan::of(&["UA"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
     let file = lab.node(0).dir().join("node.toml");
     let tokens: String = ["subscriber", "contributor", "operator", "admin"]
         .iter()
@@ -31,7 +31,7 @@ fn lab_with_tokens() -> anyhow::Result<Lab> {
 }
 
 #[test]
-fn what_a_token_may_not_read_is_not_there_for_it() -> anyhow::Result<()> {
+fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     let lab = lab_with_tokens()?;
     let (all, cleared) = (lab.client(0), lab.client(0).with_token("clear-admin"));
     let mut hidden = alert("hidden");
@@ -57,21 +57,21 @@ fn what_a_token_may_not_read_is_not_there_for_it() -> anyhow::Result<()> {
     let unknown = "0".repeat(32);
     for (method, path, body) in attempts {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-        let answer = cleared.send(method.clone(), &path, "application/json", body.clone())?;
-        ensure!(answer.status == 404, "{method} {path}: {} {}", answer.status, answer.text);
+        let response = cleared.send(method.clone(), &path, "application/json", body.clone())?;
+        ensure!(response.status == 404, "{method} {path}: {} {}", response.status, response.text);
         // Nothing tells it from a record that never was.
         let other = path.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
-        let never = cleared.send(method.clone(), &other, "application/json", body)?;
-        let same = answer.text.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
-        ensure!(never.text == same, "{method} {path}: {same} is not {}", never.text);
+        let nonexistent = cleared.send(method.clone(), &other, "application/json", body)?;
+        let same = response.text.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
+        ensure!(nonexistent.text == same, "{method} {path}: {same} differs from {}", nonexistent.text);
     }
-    assert_eq!(cleared.post("/api/v1/alerts", &hidden)?.status, 403, "nobody writes above its clearance");
+    assert_eq!(cleared.post("/api/v1/alerts", &hidden)?.status, 403, "a token cannot write above its clearance");
     hidden["tlp"] = "clear".into();
     // The id that it has elsewhere does not give it away, nor can the alert be changed by it.
-    let taken = cleared.post("/api/v1/alerts", &hidden)?;
-    ensure!(taken.status == 409 && !taken.text.contains(&id), "{} {}", taken.status, taken.text);
-    let taken = cleared.json(Method::PUT, "/api/v1/alerts/by-external-id/desk:7", &hidden)?;
-    ensure!(taken.status == 409 && !taken.text.contains(&id), "{} {}", taken.status, taken.text);
+    let conflict = cleared.post("/api/v1/alerts", &hidden)?;
+    ensure!(conflict.status == 409 && !conflict.text.contains(&id), "{} {}", conflict.status, conflict.text);
+    let conflict = cleared.json(Method::PUT, "/api/v1/alerts/by-external-id/desk:7", &hidden)?;
+    ensure!(conflict.status == 409 && !conflict.text.contains(&id), "{} {}", conflict.status, conflict.text);
     assert_eq!((all.alert(&id)?, all.get(&contact)?.json()), before);
     assert_eq!((all.alert_count()?, cleared.alert_count()?), (1, 0), "hidden alerts are not counted");
     assert_eq!(cleared.send_with(Method::POST, "/api/v1/bundle/export", &[], Vec::new())?.status, 403);
@@ -79,15 +79,15 @@ fn what_a_token_may_not_read_is_not_there_for_it() -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_was_said_before_a_label_was_lowered_stays_closed() -> anyhow::Result<()> {
+fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
     let lab = lab_with_tokens()?;
     let (all, cleared) = (lab.client(0), lab.client(0).with_token("clear-subscriber"));
     let id = all.publish(&alert("a name that few may know"))?.id;
     all.update(&id, &json!({"tlp": "clear", "title": "a public name"}))?;
     all.update(&id, &json!({"severity": "severe"}))?;
     let history = |client: &Client| -> anyhow::Result<(usize, String)> {
-        let answer = client.get(&format!("/api/v1/alerts/{id}/history"))?.expect_status(200)?;
-        Ok((answer["items"].as_array().map_or(0, Vec::len), answer.to_string()))
+        let response = client.get(&format!("/api/v1/alerts/{id}/history"))?.expect_status(200)?;
+        Ok((response["items"].as_array().map_or(0, Vec::len), response.to_string()))
     };
     let ((count, whole), (open_count, open)) = (history(all)?, history(&cleared)?);
     assert_eq!((count, open_count), (3, 3));
@@ -97,8 +97,8 @@ fn what_was_said_before_a_label_was_lowered_stays_closed() -> anyhow::Result<()>
 }
 
 #[test]
-fn a_record_is_named_as_people_read_it_out() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     let alerts = [client.publish(&alert("one"))?.id, client.publish(&alert("two"))?.id];
     let run = |line: &[&str]| lab.cli(0).run(line)?.expect_code(0);
@@ -120,7 +120,7 @@ fn a_record_is_named_as_people_read_it_out() -> anyhow::Result<()> {
     // Also when it has left.
     assert_eq!(run(&["contact", "show", &id[..8], "--json"])?.json()?["name"], "Night desk");
     let unknown = lab.cli(0).run(["alert", "show", "ZZZZ-ZZZZ"])?.expect_code(1)?;
-    ensure!(unknown.err.contains("no alert whose id begins with ffffffffff is held here"), "{}", unknown.err);
+    ensure!(unknown.stderr.contains("no alert whose id begins with ffffffffff is held here"), "{}", unknown.stderr);
     Ok(())
 }
 
@@ -130,8 +130,8 @@ fn with_header(client: &Client, method: Method, path: &str, body: &Value, header
 }
 
 #[test]
-fn two_editors_of_one_version_do_not_overwrite_each_other() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     let id = client.publish(&alert("one"))?.id;
     let path = format!("/api/v1/alerts/{id}");
@@ -139,7 +139,7 @@ fn two_editors_of_one_version_do_not_overwrite_each_other() -> anyhow::Result<()
     client.respond(&id, &json!({"note": "seen"}))?;
     let edit =
         |title: &str| with_header(client, Method::PATCH, &path, &json!({"title": title}), ("If-Match", &version));
-    assert_eq!((edit("first")?, edit("second")?), (200, 412), "an answer does not disturb the first");
+    assert_eq!((edit("first")?, edit("second")?), (200, 412), "a member's response does not invalidate the first edit");
     assert_eq!(text(&client.alert(&id)?, "title"), "first");
     let cancel = format!("{path}/cancel");
     assert_eq!(with_header(client, Method::POST, &cancel, &json!({}), ("If-Match", &version))?, 412);
@@ -149,8 +149,8 @@ fn two_editors_of_one_version_do_not_overwrite_each_other() -> anyhow::Result<()
 }
 
 #[test]
-fn a_key_stands_for_one_content() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn idempotency_key_is_bound_to_request_body() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let publish = |title: &str| {
         with_header(lab.client(0), Method::POST, "/api/v1/alerts", &alert(title), ("Idempotency-Key", "shift-1"))
     };
@@ -160,24 +160,24 @@ fn a_key_stands_for_one_content() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_feed_escalates_under_its_own_number() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn upsert_by_external_id_escalates_existing_alert() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     let put = |draft: &Value| client.json(Method::PUT, "/api/v1/alerts/by-external-id/grid%2F42", draft);
-    let made = put(&alert("Grid"))?.expect_status(201)?;
-    let mut graver = alert("Grid");
-    graver["severity"] = "extreme".into();
-    let raised = put(&graver)?.expect_status(200)?;
-    assert_eq!((&raised["id"], &raised["changed"]), (&made["id"], &json!(true)));
-    assert_eq!(put(&graver)?.expect_status(200)?["changed"], json!(false));
-    let found = client.get("/api/v1/alerts?external_id=grid/42")?.json();
-    assert_eq!((&found["total"], &found["items"][0]["severity"]), (&json!(1), &json!("extreme")));
+    let created = put(&alert("Grid"))?.expect_status(201)?;
+    let mut escalated = alert("Grid");
+    escalated["severity"] = "extreme".into();
+    let raised = put(&escalated)?.expect_status(200)?;
+    assert_eq!((&raised["id"], &raised["changed"]), (&created["id"], &json!(true)));
+    assert_eq!(put(&escalated)?.expect_status(200)?["changed"], json!(false));
+    let page = client.get("/api/v1/alerts?external_id=grid/42")?.json();
+    assert_eq!((&page["total"], &page["items"][0]["severity"]), (&json!(1), &json!("extreme")));
     Ok(())
 }
 
 #[test]
-fn an_edit_past_the_limit_leaves_no_trace() -> anyhow::Result<()> {
-    let lab = Lab::running(&Plan::of(&["UA"]))?;
+fn edit_beyond_size_limit_writes_nothing() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
     let id = client.publish(&alert("long"))?.id;
     let position = || anyhow::Ok(client.status()?["position"].clone());
@@ -185,13 +185,13 @@ fn an_edit_past_the_limit_leaves_no_trace() -> anyhow::Result<()> {
         let text = format!("{number} {}", "word ".repeat(3_000));
         let add = json!({"timeline": {"add": [{"at": "2026-12-18T00:00:00Z", "text": text}]}});
         let before = position()?;
-        let answer = client.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &add)?;
-        if answer.status == 409 {
+        let response = client.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &add)?;
+        if response.status == 409 {
             assert_eq!(position()?, before, "nothing was written");
             assert_eq!(client.status()?["quarantined"], json!(0));
             return Ok(());
         }
-        answer.expect_status(200)?;
+        response.expect_status(200)?;
     }
-    anyhow::bail!("the alert never became full")
+    anyhow::bail!("the alert never reached its size limit")
 }

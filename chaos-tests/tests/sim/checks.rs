@@ -14,39 +14,39 @@ fn settled() -> World {
     world
 }
 
-fn names(found: &[String], invariant: &str) -> bool {
-    found.iter().any(|line| line.contains(invariant))
+fn mentions(violations: &[String], invariant: &str) -> bool {
+    violations.iter().any(|line| line.contains(invariant))
 }
 
 #[test]
-fn a_lost_acknowledgement_is_seen() {
+fn lost_acknowledged_entry_is_detected() {
     let mut world = settled();
     world.publish(0, Class::Routine);
     world.run_for(1_000);
     let empty = World::new(Setup::new(1, 3)).nodes[0].disk.backup();
-    world.nodes[0].disk.put_back(empty);
-    assert!(names(&checks::all(&world), "(S1)"));
+    world.nodes[0].disk.restore(empty);
+    assert!(mentions(&checks::all(&world), "(S1)"));
 }
 
 #[test]
-fn different_views_of_the_same_entries_are_seen() {
+fn divergent_views_are_detected() {
     let mut world = settled();
     assert_eq!(checks::all(&world), Vec::<String>::new());
-    world.nodes[1].views = Default::default();
-    assert!(names(&checks::all(&world), "(S2)"));
+    world.nodes[1].oracle = Default::default();
+    assert!(mentions(&checks::all(&world), "(S2)"));
 }
 
 #[test]
-fn entries_that_nobody_signed_are_seen() {
+fn unsigned_entries_are_detected() {
     let mut world = settled();
     world.ledger.clear();
-    assert!(names(&checks::all(&world), "(S3)"));
+    assert!(mentions(&checks::all(&world), "(S3)"));
 }
 
 #[test]
-fn what_is_told_too_early_is_seen() {
+fn sending_before_durable_is_detected() {
     let world = settled();
-    let log = world.nodes[0].replica().expect("it runs").own_log();
+    let log = world.nodes[0].replica().expect("the node is running").own_log();
     let height = world.nodes[0].disk.durable().height(&log);
     let have = |height| Message::Have { heights: vec![(log, height)] };
     assert_eq!(checks::p2_durability::in_message(&world.nodes[0], &have(height)), None);
@@ -57,18 +57,18 @@ fn what_is_told_too_early_is_seen() {
 }
 
 #[test]
-fn what_does_not_converge_is_seen() {
+fn convergence_failure_is_detected() {
     let mut world = settled();
     world.isolate(&[2]);
     world.publish(2, Class::Routine);
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.converge(3_000)));
-    let text = failed.expect_err("it cannot converge");
-    let text = text.downcast_ref::<String>().expect("a message");
+    let text = failed.expect_err("a partitioned world cannot converge");
+    let text = text.downcast_ref::<String>().expect("the panic payload is a string");
     assert!(text.contains("(L2)") && text.contains("VATRA_SIM_SEED=1"), "{text}");
 }
 
 #[test]
-fn two_entries_in_one_place_are_seen() {
+fn stray_without_fork_is_detected() {
     let mut world = settled();
     let mut twin = World::new(Setup::new(1, 3));
     twin.run_for(2_000);
@@ -78,30 +78,30 @@ fn two_entries_in_one_place_are_seen() {
     let other = twin.nodes[0].disk.backup();
     let mut backup = world.nodes[0].disk.backup();
     for (&(log, seq), entry) in &other.image.entries {
-        if backup.image.hash(log, seq).is_some_and(|held| held != entry.hash()) {
+        if backup.image.hash(log, seq).is_some_and(|stored| stored != entry.hash()) {
             backup.image.strays.insert((log, seq, entry.hash()), entry.clone());
         }
     }
-    assert!(!backup.image.strays.is_empty(), "the two incarnations wrote the same");
-    world.nodes[0].disk.put_back(backup);
-    assert!(names(&checks::all(&world), "(S5)"), "two entries of one place, and no fork is known");
+    assert!(!backup.image.strays.is_empty(), "the two worlds wrote identical entries");
+    world.nodes[0].disk.restore(backup);
+    assert!(mentions(&checks::all(&world), "(S5)"), "two entries share a sequence number, but no fork is recorded");
 }
 
 #[test]
-fn a_node_that_takes_no_writes_after_a_start_is_seen() {
+fn write_failure_after_restart_is_detected() {
     let mut world = settled();
     world.crash(1, chaos_tests::sim::disk::Keep::Unsynced);
     world.start(1);
     world.nodes[1].disk.fail_writes(Some(vatra_store::ReadOnlyReason::Io));
     world.publish(1, Class::Routine);
     world.run_for(4_000);
-    assert!(!names(&world.violations, "(L4)"), "{:?}", world.violations);
+    assert!(!mentions(&world.violations, "(L4)"), "{:?}", world.violations);
     world.run_for(3_000);
-    assert!(names(&world.violations, "(L4)"), "{:?}", world.violations);
+    assert!(mentions(&world.violations, "(L4)"), "{:?}", world.violations);
 }
 
 #[test]
-fn what_a_healthy_mesh_sends_too_much_is_seen() {
+fn excess_traffic_is_detected() {
     let mut world = World::new(Setup { cost: Cost::Metered, shape: Shape::SATELLITE, ..Setup::new(1, 3) });
     // Until all know who is linked with whom, two may push the same.
     world.run_for(150_000);
@@ -111,48 +111,48 @@ fn what_a_healthy_mesh_sends_too_much_is_seen() {
     assert_eq!(r4_traffic::check(&before, &world.tally), Vec::<String>::new());
     let mut doubled = world.tally.clone();
     doubled.copies += doubled.deliveries;
-    assert!(names(&r4_traffic::check(&before, &doubled), "copies travelled for each delivery (R4)"));
+    assert!(mentions(&r4_traffic::check(&before, &doubled), "copies were transmitted per delivery (R4)"));
     doubled.frame_bytes += 2 * doubled.delivered_bytes;
-    assert!(names(&r4_traffic::check(&before, &doubled), "bytes travelled for each byte"));
+    assert!(mentions(&r4_traffic::check(&before, &doubled), "bytes were transmitted per delivered byte"));
 
     world.run_for(60_000);
     let idle = r4_traffic::metered(&world);
     assert_eq!(idle.len(), 3);
     world.run_for(60_000);
-    let (most, found) = r4_traffic::check_idle(&world, &idle, 60.0);
-    assert!(most.is_some_and(|bits| bits > 0.0) && found.is_empty(), "{most:?} {found:?}");
+    let (peak, violations) = r4_traffic::check_idle(&world, &idle, 60.0);
+    assert!(peak.is_some_and(|bits| bits > 0.0) && violations.is_empty(), "{peak:?} {violations:?}");
     // The same bytes in a second are too many.
-    assert!(names(&r4_traffic::check_idle(&world, &idle, 1.0).1, "on the idle metered link"));
+    assert!(mentions(&r4_traffic::check_idle(&world, &idle, 1.0).1, "on the idle metered link"));
 }
 
 #[test]
-fn every_invariant_that_is_checked_is_told() {
+fn every_checked_invariant_appears_in_reports() {
     for code in checks::CODES {
         assert!(chaos_tests::scenario::verdict::INVARIANTS.iter().any(|one| one.id == *code), "{code}");
     }
 }
 
 #[test]
-fn who_asks_again_and_again_for_nothing_is_seen() {
-    let asks = |times: u32| {
+fn repeated_empty_responses_are_detected() {
+    let run_requests = |times: u32| {
         let mut world = settled();
         let log = world.nodes[0].replica().expect("it runs").own_log();
         for request in 1_000..1_000 + times {
-            let asking = world.watch.asking.entry((0, 1)).or_default();
+            let tracker = world.monitor.requests.entry((0, 1)).or_default();
             let classes = vatra_model::wire::WantClasses::All;
-            asking.sent(&Message::Want(Want { request, log, from: 0, to: 1, classes, budget: 1 }));
+            tracker.on_sent(&Message::Want(Want { request, log, from: 0, to: 1, classes, budget: 1 }));
             // Every other one is answered with something.
             if request % 2 == 0 {
-                asking.got(request);
+                tracker.on_entries(request);
             }
-            asking.answered(request);
+            tracker.on_done(request);
             // Nobody asked for this.
-            asking.answered(request);
+            tracker.on_done(request);
             world.run_for(10);
         }
         world.run_for(1_000);
         world.violations
     };
-    assert_eq!(asks(160), Vec::<String>::new());
-    assert!(names(&asks(300), "for nothing"), "{:?}", asks(300));
+    assert_eq!(run_requests(160), Vec::<String>::new());
+    assert!(mentions(&run_requests(300), "empty responses"), "{:?}", run_requests(300));
 }

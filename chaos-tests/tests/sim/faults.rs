@@ -10,26 +10,26 @@ use vatra_replica::Event;
 const SETTLE_MS: u64 = 10_000;
 
 #[test]
-fn both_sides_of_a_cut_write_on_and_meet_again() {
+fn both_sides_of_partition_accept_writes_and_converge() {
     for seed in seeds(100, 5) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
         world.isolate(&[0]);
         world.run_for(4_000);
         for node in 0..3 {
-            assert!(!world.is_up(0, node) && !world.is_up(node, 0), "seed {seed}: the cut went unnoticed");
+            assert!(!world.is_up(0, node) && !world.is_up(node, 0), "seed {seed}: the partition was not detected");
         }
         world.work_for(60, 50);
-        assert!(!world.has_converged(), "seed {seed}: the cut let something through");
+        assert!(!world.has_converged(), "seed {seed}: entries crossed the partition");
         let local = world.nodes[0].acknowledged.len();
-        assert!(local > 5, "seed {seed}: only {local} were acknowledged while cut off");
+        assert!(local > 5, "seed {seed}: only {local} writes were acknowledged during the partition");
         world.heal_all();
         world.converge(SETTLE_MS);
     }
 }
 
 #[test]
-fn one_way_cuts_and_flapping_lines_heal() {
+fn nodes_converge_after_one_way_cuts_and_flapping_links() {
     for seed in seeds(120, 5) {
         let mut world = World::new(Setup { topology: Topology::Ring, ..Setup::new(seed, 4) });
         world.run_for(1_000);
@@ -47,14 +47,14 @@ fn one_way_cuts_and_flapping_lines_heal() {
 }
 
 #[test]
-fn crashes_while_writing_lose_nothing_acknowledged() {
+fn crashes_during_writes_lose_no_acknowledged_entry() {
     for seed in seeds(140, 8) {
         let mut world = World::new(Setup { sync_us: (2_000, 30_000), ..Setup::new(seed, 3) });
         world.run_for(1_000);
         for round in 0..6 {
             world.work_for(12, 10);
             let victim = (seed as usize + round) % 3;
-            world.crash_by_chance(victim);
+            world.crash_randomly(victim);
             world.work_for(6, 200);
             world.start(victim);
             world.work_for(6, 20);
@@ -65,7 +65,7 @@ fn crashes_while_writing_lose_nothing_acknowledged() {
 }
 
 #[test]
-fn all_nodes_lose_power_at_once() {
+fn nodes_converge_after_simultaneous_power_loss() {
     for seed in seeds(160, 5) {
         let mut world = World::new(Setup { sync_us: (2_000, 30_000), ..Setup::new(seed, 3) });
         world.run_for(1_000);
@@ -84,14 +84,14 @@ fn all_nodes_lose_power_at_once() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_recovers_by_itself() {
+fn full_disk_rejects_writes_and_recovers_automatically() {
     for seed in seeds(180, 5) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
         world.work_for(20, 20);
         world.fill_disk(1, true);
         world.work_for(40, 40);
-        assert!(world.tally.refused > 0, "seed {seed}: a full disk refused nothing");
+        assert!(world.tally.rejection > 0, "seed {seed}: the full disk rejected no write");
         world.run_for(12_000);
         world.fill_disk(1, false);
         world.work_for(10, 40);
@@ -100,7 +100,7 @@ fn a_full_disk_refuses_and_recovers_by_itself() {
 }
 
 #[test]
-fn an_old_copy_of_a_store_opens_a_new_life() {
+fn restored_backup_starts_new_incarnation() {
     for seed in seeds(200, 6) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
@@ -112,12 +112,12 @@ fn an_old_copy_of_a_store_opens_a_new_life() {
         world.run_for(3_000);
         world.work_for(30, 20);
         world.converge(SETTLE_MS);
-        let before = world.nodes[0].replica().expect("it runs").incarnation();
+        let before = world.nodes[0].replica().expect("the node is running").incarnation();
 
         // The copy comes back while nobody can be asked, and people go on writing.
         world.crash(0, Keep::Unsynced);
         world.isolate(&[0]);
-        world.put_back(0, old);
+        world.restore(0, old);
         world.start(0);
         for _ in 0..5 {
             world.publish(0, Class::Priority);
@@ -126,13 +126,13 @@ fn an_old_copy_of_a_store_opens_a_new_life() {
         world.work_for(20, 20);
         world.heal_all();
         world.converge(SETTLE_MS);
-        let after = world.nodes[0].replica().expect("it runs").incarnation();
+        let after = world.nodes[0].replica().expect("the node is running").incarnation();
         assert_ne!(before, after, "seed {seed}");
     }
 }
 
 #[test]
-fn peers_tell_a_store_put_back_without_a_fence() {
+fn peers_reveal_restore_that_fence_misses() {
     // Neither fence nor boot number shows it: the copy is of the present run.
     for seed in seeds(220, 6) {
         let mut world = World::new(Setup::new(seed, 3));
@@ -146,18 +146,21 @@ fn peers_tell_a_store_put_back_without_a_fence() {
         }
         world.converge(SETTLE_MS);
         world.crash(0, Keep::Unsynced);
-        world.put_back(0, old);
+        world.restore(0, old);
         world.start(0);
         world.run_for(3_000);
-        let noticed = world.notes.iter().any(|(node, note)| *node == 0 && matches!(note, Event::NewIncarnation { .. }));
-        assert!(noticed, "seed {seed}: nobody told the node that it had lost entries");
+        let noticed = world
+            .replica_events
+            .iter()
+            .any(|(node, event)| *node == 0 && matches!(event, Event::NewIncarnation { .. }));
+        assert!(noticed, "seed {seed}: the node did not learn from its peers that it had lost entries");
         world.publish(0, Class::Routine);
         world.converge(SETTLE_MS);
     }
 }
 
 #[test]
-fn entries_beyond_a_gap_survive_a_restart() {
+fn entries_beyond_gap_survive_restart() {
     for seed in seeds(240, 5) {
         let mut world = World::new(Setup { views: false, ..Setup::new(seed, 2) });
         world.reshape(0, 1, Shape { rate: Some(40_000), ..Shape::NEAR });
@@ -178,8 +181,8 @@ fn entries_beyond_a_gap_survive_a_restart() {
             let disk = world.nodes[1].disk.durable();
             disk.entries.len() as u64 > disk.logs.values().map(|row| row.head.height).sum::<u64>()
         });
-        assert!(gap.is_some(), "seed {seed}: there never was a gap");
-        world.crash_by_chance(1);
+        assert!(gap.is_some(), "seed {seed}: no gap occurred");
+        world.crash_randomly(1);
         world.run_for(3_000);
         world.start(1);
         world.converge(60_000);
@@ -187,23 +190,24 @@ fn entries_beyond_a_gap_survive_a_restart() {
 }
 
 /// Seeds that failed once.
-const KEPT: &str = include_str!("../../seeds/chance.txt");
+const REGRESSION_SEEDS: &str = include_str!("../../seeds/chance.txt");
 
 #[test]
-fn chance_does_its_worst() {
-    let kept = KEPT.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').next());
-    let mut all: Vec<u64> = kept.map(|seed| seed.parse().expect("a line begins with a seed")).collect();
+fn nodes_converge_after_random_faults() {
+    let regressions =
+        REGRESSION_SEEDS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').next());
+    let mut all: Vec<u64> = regressions.map(|seed| seed.parse().expect("each line starts with a seed")).collect();
     let wanted = seeds(1_000, 12);
     if wanted.len() == 1 {
         all.clear();
     }
     all.extend(wanted);
     for seed in all {
-        worst(seed);
+        run_random_faults(seed);
     }
 }
 
-fn worst(seed: u64) {
+fn run_random_faults(seed: u64) {
     let nodes = 3 + (seed % 4) as usize;
     let topology = [Topology::Full, Topology::Ring, Topology::Line, Topology::Star][(seed / 4 % 4) as usize];
     let shape = if seed.is_multiple_of(2) { Shape::ROUGH } else { Shape::NEAR };
@@ -211,7 +215,7 @@ fn worst(seed: u64) {
     let mut world = World::new(setup);
     world.run_for(500);
     for _ in 0..25 {
-        world.fault_by_chance();
+        world.inject_random_fault();
         world.work_for(6, 150);
     }
     world.end_all_faults();
@@ -220,7 +224,7 @@ fn worst(seed: u64) {
 
 /// An entry that overtook its predecessor reached one node only; then the disk with the predecessor was put back.
 #[test]
-fn entries_beyond_a_gap_that_nobody_can_fill_reach_all() {
+fn entries_beyond_permanent_gap_reach_all_nodes() {
     for seed in seeds(260, 3) {
         let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, 3) });
         world.run_for(2_000);
@@ -239,19 +243,19 @@ fn entries_beyond_a_gap_that_nobody_can_fill_reach_all() {
             world.run_for(5);
         }
         world.publish(0, Class::Flash);
-        let log = world.nodes[0].replica().expect("it runs").own_log();
+        let log = world.nodes[0].replica().expect("the node is running").own_log();
         let gap = world.run_until(10_000, |world| {
             let disk = world.nodes[1].disk.durable();
-            disk.entries.keys().any(|(held, seq)| *held == log && *seq > disk.height(&log))
+            disk.entries.keys().any(|(stored, seq)| *stored == log && *seq > disk.height(&log))
         });
         assert!(gap.is_some(), "seed {seed}: the flash did not overtake");
         world.crash(0, Keep::Nothing);
-        world.put_back(0, old);
+        world.restore(0, old);
         world.start(0);
         world.heal_all();
         world.reshape(0, 1, Shape::NEAR);
         world.converge(60_000);
-        let held = world.nodes[2].disk.durable().entries.keys().filter(|(held, _)| *held == log).count() as u64;
-        assert!(held > world.nodes[2].disk.durable().height(&log), "seed {seed}: the gap was filled after all");
+        let stored = world.nodes[2].disk.durable().entries.keys().filter(|(stored, _)| *stored == log).count() as u64;
+        assert!(stored > world.nodes[2].disk.durable().height(&log), "seed {seed}: the gap was unexpectedly filled");
     }
 }

@@ -32,34 +32,34 @@ fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
     world.isolate(&[2]);
     world.start(0);
     world.run_for(8_000);
-    assert!(world.is_up(0, 1), "seed {seed}: nobody confirms");
+    assert!(world.is_up(0, 1), "seed {seed}: node 1 is not connected to confirm the head");
     publish(&mut world, 0, second);
     world.run_for(2_000);
     world
 }
 
 #[test]
-fn a_store_that_went_back_unseen_forks_and_loses_nothing() {
+fn undetected_rollback_forks_log_without_loss() {
     for seed in seeds(600, 6) {
         let (branch, second) = [(3, 3), (1, 9), (9, 1), (40, 25), (25, 40), (200, 3)][seed as usize % 6];
         let mut world = fork_of_node_0(seed, branch, second);
-        assert_eq!(world.tally.forks, 0, "seed {seed}: nobody can know yet");
-        let old = world.nodes[0].replica().expect("it runs").own_log();
+        assert_eq!(world.tally.forks, 0, "seed {seed}: no node can have detected the fork yet");
+        let old = world.nodes[0].replica().expect("the node is running").own_log();
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
         for node in &world.nodes {
             let fork = node.disk.durable().forks.get(&old);
-            assert!(fork.is_some(), "seed {seed}: a node does not know of the fork");
+            assert!(fork.is_some(), "seed {seed}: a node has not recorded the fork");
         }
-        let replica = world.nodes[0].replica().expect("it runs");
-        assert_ne!(replica.own_log(), old, "seed {seed}: the owner goes on in its forked log");
+        let replica = world.nodes[0].replica().expect("the node is running");
+        assert_ne!(replica.own_log(), old, "seed {seed}: the origin still writes to its forked log");
         world.publish(0, Class::Flash);
         world.converge(SETTLE_MS);
-        assert_eq!(world.tally.refused, 0, "seed {seed}: somebody was muted");
+        assert_eq!(world.tally.rejection, 0, "seed {seed}: a write was rejected");
         // After a restart everything is as it was.
         for node in 0..3 {
-            world.crash_by_chance(node);
+            world.crash_randomly(node);
             world.start(node);
         }
         world.work_for(20, 40);
@@ -68,7 +68,7 @@ fn a_store_that_went_back_unseen_forks_and_loses_nothing() {
 }
 
 #[test]
-fn an_isolated_start_from_an_old_copy_forks_nothing() {
+fn isolated_start_after_rollback_does_not_fork() {
     for seed in seeds(610, 4) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(2_000);
@@ -86,12 +86,12 @@ fn an_isolated_start_from_an_old_copy_forks_nothing() {
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
-        assert_eq!((world.tally.forks, world.tally.refused), (0, 0), "seed {seed}");
+        assert_eq!((world.tally.forks, world.tally.rejection), (0, 0), "seed {seed}");
     }
 }
 
 #[test]
-fn a_fork_spreads_over_a_line_and_to_those_that_come_late() {
+fn fork_proof_reaches_distant_and_late_nodes() {
     for seed in seeds(620, 3) {
         let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, 5) });
         world.run_for(3_000);
@@ -111,12 +111,15 @@ fn a_fork_spreads_over_a_line_and_to_those_that_come_late() {
         world.run_for(8_000);
         publish(&mut world, 2, 7);
         world.run_for(2_000);
-        world.crash_by_chance(4);
+        world.crash_randomly(4);
         world.heal_all();
         world.run_for(8_000);
         world.start(4);
         world.run_for(4_000);
         world.converge(SETTLE_MS);
-        assert!(world.nodes.iter().all(|node| node.disk.durable().forks.len() == 1), "seed {seed}: not all know");
+        assert!(
+            world.nodes.iter().all(|node| node.disk.durable().forks.len() == 1),
+            "seed {seed}: a node has not recorded the fork"
+        );
     }
 }

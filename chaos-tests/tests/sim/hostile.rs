@@ -11,7 +11,7 @@ const NODES: usize = 5;
 const HONEST_MS_MAX: u64 = 3_000;
 
 /// A world in which one member acts, while the others work.
-fn under(seed: u64, acts: &[Act]) -> World {
+fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     let mut world = World::new(Setup::new(seed, NODES));
     world.run_for(1_000);
     world.publish(NODES - 1, Class::Routine);
@@ -24,7 +24,7 @@ fn under(seed: u64, acts: &[Act]) -> World {
     world.heal(0, NODES - 1);
     world.run_for(5_000);
     world.heal_all();
-    world.run_until(10_000, |world| (1..NODES).all(|node| world.is_up(0, node))).expect("they link");
+    world.run_until(10_000, |world| (1..NODES).all(|node| world.is_up(0, node))).expect("the nodes connect");
     world.work_for(10, 100);
     world
 }
@@ -33,19 +33,19 @@ fn honest_entries_reach_all(world: &mut World, name: &str) {
     let seed = world.setup.seed;
     world.publish(0, Class::Flash);
     world.run_for(30);
-    let log = world.nodes[0].replica().expect("it runs").own_log();
+    let log = world.nodes[0].replica().expect("the node is running").own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
     let arrived = |world: &World| (0..NODES - 1).all(|node| world.nodes[node].disk.durable().hash(log, seq).is_some());
-    let took = world.run_until(HONEST_MS_MAX, arrived);
-    assert!(took.is_some(), "seed {seed}, {name}: an honest flash did not reach all honest nodes in time");
-    assert!(world.tally.bites_of(name) > 0, "seed {seed}: {name} never bit, {:?}", world.tally.bites);
+    let elapsed_ms = world.run_until(HONEST_MS_MAX, arrived);
+    assert!(elapsed_ms.is_some(), "seed {seed}, {name}: an honest flash did not reach all honest nodes in time");
+    assert!(world.tally.fault_count(name) > 0, "seed {seed}: {name} never took effect, {:?}", world.tally.fault_counts);
 }
 
 #[test]
-fn acts_that_leave_one_history_change_nothing() {
+fn non_forking_attacks_do_not_affect_convergence() {
     for act in Act::ALL.into_iter().filter(|act| !act.forks()) {
         for seed in seeds(700, 1) {
-            let mut world = under(seed, &[act]);
+            let mut world = world_under_attack(seed, &[act]);
             honest_entries_reach_all(&mut world, act.name());
             world.converge(20_000);
         }
@@ -53,24 +53,24 @@ fn acts_that_leave_one_history_change_nothing() {
 }
 
 #[test]
-fn acts_that_sign_by_hand_reach_all_or_nobody_and_harm_nobody() {
+fn forking_attacks_do_not_affect_honest_logs() {
     for act in Act::ALL.into_iter().filter(|act| act.forks()) {
         for seed in seeds(720, 1) {
-            let mut world = under(seed, &[act]);
+            let mut world = world_under_attack(seed, &[act]);
             honest_entries_reach_all(&mut world, act.name());
             world.settle_honest_logs(20_000);
-            world.expect_honest(act.name());
+            world.assert_honest_invariants(act.name());
         }
     }
 }
 
 #[test]
-fn everything_at_once_harms_nobody() {
+fn combined_attacks_do_not_affect_honest_logs() {
     for seed in seeds(740, 1) {
-        let mut world = under(seed, &Act::ALL);
+        let mut world = world_under_attack(seed, &Act::ALL);
         honest_entries_reach_all(&mut world, Act::Flood.name());
         world.settle_honest_logs(20_000);
-        world.expect_honest("all acts");
-        println!("core bytes at most {}, frames queued at most {}", world.watch.core_bytes_max, world.watch.queued_max);
+        world.assert_honest_invariants("all acts");
+        println!("peak core bytes {}, peak queued frames {}", world.monitor.core_bytes_max, world.monitor.queued_max);
     }
 }

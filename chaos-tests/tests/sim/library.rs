@@ -3,24 +3,24 @@
 use std::fs;
 use std::path::Path;
 
-use chaos_tests::scenario::batch::Order;
+use chaos_tests::scenario::batch::RunRequest;
 use chaos_tests::scenario::format::{Backend, Scenario};
 use chaos_tests::scenario::library::{self, LIBRARY};
 use chaos_tests::scenario::verdict::Verdict;
 use chaos_tests::scenario::{netns, report, simulated};
 
 #[test]
-fn the_library_is_whole_and_every_scenario_says_what_must_bite() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-    let mut files: Vec<String> = fs::read_dir(folder)
-        .expect("there are scenarios")
-        .map(|file| file.expect("it can be listed").path())
+fn library_is_complete_and_scenarios_declare_required_faults() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let mut files: Vec<String> = fs::read_dir(dir)
+        .expect("the scenarios directory is readable")
+        .map(|file| file.expect("the directory entry is readable").path())
         .filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()))
         .collect();
     files.sort();
     let mut own: Vec<&str> = LIBRARY.iter().map(|(name, _)| *name).collect();
     own.sort_unstable();
-    assert_eq!(files, own, "the folder and library.rs name different scenarios");
+    assert_eq!(files, own, "the directory and library.rs list different scenarios");
     assert!(own.len() >= 15);
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text).unwrap_or_else(|error| panic!("{error}"));
@@ -42,8 +42,8 @@ fn the_library_is_whole_and_every_scenario_says_what_must_bite() {
 fn passes(name: &str) {
     let loaded = library::load(name).unwrap_or_else(|error| panic!("{error}"));
     let seed = loaded.scenario.seed;
-    let order = Order { scenario: Some(loaded.scenario), file: Some(name.to_owned()), seed };
-    let outcome = order.run().expect("the harness does not panic");
+    let request = RunRequest { scenario: Some(loaded.scenario), file: Some(name.to_owned()), seed };
+    let outcome = request.run().expect("the harness does not panic");
     assert_eq!(outcome.verdict, Verdict::Pass, "{}", report::text(&outcome, true));
 }
 
@@ -55,7 +55,7 @@ macro_rules! library {
         })+
 
         #[test]
-        fn every_scenario_of_the_library_has_its_test() {
+        fn every_library_scenario_has_test() {
             let simulated = LIBRARY.iter().filter(|(_, text)| !text.contains("backends = [\"netns\"]"));
             let own: Vec<&str> = simulated.map(|(name, _)| *name).collect();
             assert_eq!(own, [$($name),+]);

@@ -6,19 +6,19 @@ use vatra_model::Class;
 
 const SETTLE_MS: u64 = 15_000;
 
-fn bit(world: &World, fault: &str) -> u64 {
-    world.bites().get(fault).copied().unwrap_or(0)
+fn fault_count(world: &World, fault: &str) -> u64 {
+    world.fault_counts().get(fault).copied().unwrap_or(0)
 }
 
 #[test]
-fn a_frozen_process_goes_on_where_it_stopped() {
+fn paused_process_resumes_and_converges() {
     for seed in seeds(500, 4) {
         let mut world = World::new(Setup::new(seed, 4));
         world.run_for(1_000);
         world.work_for(10, 30);
         world.pause(1);
         world.work_for(20, 300);
-        assert!(!world.is_up(0, 1), "seed {seed}: nobody missed the frozen node");
+        assert!(!world.is_up(0, 1), "seed {seed}: the pause was not detected");
         world.resume(1);
         world.work_for(10, 30);
         // A short freeze is not even noticed.
@@ -29,13 +29,13 @@ fn a_frozen_process_goes_on_where_it_stopped() {
         world.resume(2);
         world.run_for(5_000);
         world.converge(SETTLE_MS);
-        assert!(world.tally.connections <= connections + 3, "seed {seed}: a short freeze cost links");
-        assert_eq!(bit(&world, "pauses"), 2, "seed {seed}");
+        assert!(world.tally.connections <= connections + 3, "seed {seed}: a short pause caused reconnections");
+        assert_eq!(fault_count(&world, "pauses"), 2, "seed {seed}");
     }
 }
 
 #[test]
-fn slow_and_failing_disks_refuse_or_wait_and_lose_nothing() {
+fn slow_and_failing_disks_lose_no_acknowledged_write() {
     for seed in seeds(510, 4) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
@@ -47,12 +47,16 @@ fn slow_and_failing_disks_refuse_or_wait_and_lose_nothing() {
         world.run_for(12_000);
         world.work_for(10, 50);
         world.converge(SETTLE_MS);
-        assert!(bit(&world, "slow_syncs") > 0 && bit(&world, "write_errors") > 0, "seed {seed}: {:?}", world.bites());
+        assert!(
+            fault_count(&world, "slow_syncs") > 0 && fault_count(&world, "write_errors") > 0,
+            "seed {seed}: {:?}",
+            world.fault_counts()
+        );
     }
 }
 
 #[test]
-fn a_disk_that_lied_gets_back_what_others_hold() {
+fn lying_disk_recovers_entries_from_peers() {
     for seed in seeds(520, 4) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
@@ -63,8 +67,8 @@ fn a_disk_that_lied_gets_back_what_others_hold() {
             world.run_for(60);
         }
         world.run_for(1_000);
-        world.crash_by_chance(0);
-        assert!(bit(&world, "lied_entries") > 0, "seed {seed}: the lie cost nothing");
+        world.crash_randomly(0);
+        assert!(fault_count(&world, "lied_entries") > 0, "seed {seed}: the lying disk lost no entries");
         world.start(0);
         world.run_for(3_000);
         world.work_for(10, 50);
@@ -73,13 +77,13 @@ fn a_disk_that_lied_gets_back_what_others_hold() {
 }
 
 #[test]
-fn rotten_rows_are_found_and_fetched_again() {
+fn corrupt_rows_are_detected_and_refetched() {
     for seed in seeds(530, 4) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
         world.work_for(60, 20);
         world.converge(SETTLE_MS);
-        let whole = world.nodes[1].disk.durable().entries.len();
+        let entry_count = world.nodes[1].disk.durable().entries.len();
         world.flip_bits(1, 10);
         // Whoever comes back meanwhile is not served from them.
         world.wipe(2);
@@ -88,21 +92,21 @@ fn rotten_rows_are_found_and_fetched_again() {
         world.scrub(1);
         world.work_for(10, 50);
         world.converge(SETTLE_MS);
-        assert!(world.nodes[1].disk.durable().entries.len() >= whole, "seed {seed}: the rows did not come back");
-        let (found, mended) = (bit(&world, "flips_found"), bit(&world, "flips_mended"));
-        assert_eq!((found, mended), (10, 10), "seed {seed}: {:?}", world.bites());
+        assert!(world.nodes[1].disk.durable().entries.len() >= entry_count, "seed {seed}: the rows were not repaired");
+        let (detected, repaired) = (fault_count(&world, "flips_found"), fault_count(&world, "flips_mended"));
+        assert_eq!((detected, repaired), (10, 10), "seed {seed}: {:?}", world.fault_counts());
         // A start finds more, among them rows that it reads itself.
-        world.flip_bits(1, whole / 2);
-        world.crash_by_chance(1);
+        world.flip_bits(1, entry_count / 2);
+        world.crash_randomly(1);
         world.start(1);
         world.work_for(10, 50);
         world.converge(SETTLE_MS);
-        assert!(world.nodes[1].disk.damaged.is_empty(), "seed {seed}");
+        assert!(world.nodes[1].disk.corrupt.is_empty(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_wiped_node_comes_back_from_its_peers() {
+fn wiped_node_recovers_from_peers() {
     for seed in seeds(540, 4) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
@@ -114,12 +118,12 @@ fn a_wiped_node_comes_back_from_its_peers() {
         world.publish(1, Class::Flash);
         world.work_for(10, 50);
         world.converge(SETTLE_MS);
-        assert_eq!(bit(&world, "wipes"), 1, "seed {seed}");
+        assert_eq!(fault_count(&world, "wipes"), 1, "seed {seed}");
     }
 }
 
 #[test]
-fn clocks_jump_drift_and_show_the_time_before_1970() {
+fn nodes_converge_despite_clock_jumps_drift_and_pre_epoch_time() {
     for seed in seeds(550, 4) {
         let mut world = World::new(Setup::new(seed, 4));
         world.run_for(1_000);
@@ -128,16 +132,16 @@ fn clocks_jump_drift_and_show_the_time_before_1970() {
         world.clock_before_1970(2);
         world.work_for(30, 100);
         world.jump_clock(0, -2 * 86_400_000);
-        world.crash_by_chance(0);
+        world.crash_randomly(0);
         world.start(0);
         world.work_for(30, 100);
         world.converge(SETTLE_MS);
-        assert_eq!(bit(&world, "clock_jumps"), 3, "seed {seed}");
+        assert_eq!(fault_count(&world, "clock_jumps"), 3, "seed {seed}");
     }
 }
 
 #[test]
-fn entries_carried_by_hand_arrive_without_a_link() {
+fn bundles_deliver_entries_across_partition() {
     for seed in seeds(560, 3) {
         let mut world = World::new(Setup::new(seed, 4));
         world.partition(&[vec![0, 1], vec![2, 3]]);
@@ -145,7 +149,7 @@ fn entries_carried_by_hand_arrive_without_a_link() {
         world.work_for(40, 30);
         world.run_for(2_000);
         for (from, to) in [(0, 2), (3, 1), (0, 2)] {
-            world.carry(from, to);
+            world.transfer_bundles(from, to);
             world.run_for(3_000);
         }
         // Both halves hold everything though no line between them ever worked.
@@ -155,15 +159,15 @@ fn entries_carried_by_hand_arrive_without_a_link() {
 }
 
 #[test]
-fn every_shape_of_cut_bites_and_heals() {
+fn every_partition_shape_takes_effect_and_heals() {
     type Cut = fn(&mut World);
     let cuts: [(&str, Cut); 9] = [
         ("partition", |world| world.partition(&[vec![0, 1], vec![2, 3, 4]])),
-        ("deaf", |world| world.deafen(1)),
-        ("mute", |world| world.mute(2)),
+        ("deaf", |world| world.cut_inbound(1)),
+        ("mute", |world| world.cut_outbound(2)),
         ("bridge", |world| world.bridge(&[0, 1], &[3, 4])),
-        ("ring", |world| world.line_up(&[4, 2, 0, 3, 1], true)),
-        ("line", |world| world.line_up(&[4, 2, 0, 3, 1], false)),
+        ("ring", |world| world.cut_to_chain(&[4, 2, 0, 3, 1], true)),
+        ("line", |world| world.cut_to_chain(&[4, 2, 0, 3, 1], false)),
         ("star", |world| world.star(3)),
         ("flap", |world| world.flap(0, 1, 400, 8_000)),
         ("swizzle", |world| world.swizzle(600)),
@@ -183,48 +187,48 @@ fn every_shape_of_cut_bites_and_heals() {
             world.heal_all();
             world.run_for(6_000);
             world.converge(SETTLE_MS);
-            assert!(bit(&world, "dropped_by_cut") > 0, "seed {seed}, {name}: the cut held nothing up");
+            assert!(fault_count(&world, "dropped_by_cut") > 0, "seed {seed}, {name}: the cut blocked no frame");
             let goes_unnoticed = name == "flap";
             assert!(
                 goes_unnoticed || world.tally.connections > connections,
-                "seed {seed}, {name}: no link was made again"
+                "seed {seed}, {name}: no connection was re-established"
             );
         }
     }
 }
 
 #[test]
-fn what_is_lost_with_a_process_is_not_held_against_the_lines() {
+fn frames_lost_to_kills_and_cuts_are_counted_separately() {
     for seed in seeds(585, 3) {
         let mut world = World::new(Setup::new(seed, 4));
         world.run_for(1_000);
         for node in 0..4 {
             world.work_for(10, 30);
-            world.crash_by_chance(node);
+            world.crash_randomly(node);
             world.work_for(20, 30);
             world.start(node);
         }
         world.run_for(6_000);
-        let bites = world.bites();
-        assert!(bit(&world, "dropped_by_kill") > 0, "seed {seed}: {bites:?}");
-        assert_eq!(bit(&world, "dropped_by_cut"), 0, "seed {seed}: {bites:?}");
-        let killed = bit(&world, "dropped_by_kill");
+        let counts = world.fault_counts();
+        assert!(fault_count(&world, "dropped_by_kill") > 0, "seed {seed}: {counts:?}");
+        assert_eq!(fault_count(&world, "dropped_by_cut"), 0, "seed {seed}: {counts:?}");
+        let killed = fault_count(&world, "dropped_by_kill");
         world.isolate(&[1]);
         world.work_for(40, 100);
         world.heal_all();
         world.converge(SETTLE_MS);
-        assert!(bit(&world, "dropped_by_cut") > 0, "seed {seed}: {:?}", world.bites());
-        assert_eq!(bit(&world, "dropped_by_kill"), killed, "seed {seed}: {:?}", world.bites());
+        assert!(fault_count(&world, "dropped_by_cut") > 0, "seed {seed}: {:?}", world.fault_counts());
+        assert_eq!(fault_count(&world, "dropped_by_kill"), killed, "seed {seed}: {:?}", world.fault_counts());
     }
 }
 
 #[test]
-fn a_core_meets_again_while_the_rest_stays_broken() {
+fn healed_subset_converges_while_other_faults_persist() {
     for seed in seeds(590, 4) {
         let mut world = World::new(Setup::new(seed, 6));
         world.run_for(1_000);
         for _ in 0..10 {
-            world.fault_by_chance();
+            world.inject_random_fault();
             world.work_for(6, 150);
         }
         let core = world.random_core(4);
@@ -236,20 +240,24 @@ fn a_core_meets_again_while_the_rest_stays_broken() {
 }
 
 #[test]
-fn hostile_lines_cost_time_only() {
+fn nodes_converge_over_corrupting_and_reordering_links() {
     for seed in seeds(600, 4) {
         let mut world = World::new(Setup { shape: Shape::HOSTILE, ..Setup::new(seed, 4) });
         world.run_for(1_000);
         world.work_for(180, 60);
         world.converge(30_000);
         for fault in ["burst_losses", "corrupt_packets", "corrupt_frames", "reordered", "duplicates"] {
-            assert!(bit(&world, fault) > 0, "seed {seed}: {fault} never bit, {:?}", world.bites());
+            assert!(
+                fault_count(&world, fault) > 0,
+                "seed {seed}: {fault} never took effect, {:?}",
+                world.fault_counts()
+            );
         }
     }
 }
 
 #[test]
-fn large_packets_that_vanish_cost_a_few_round_trips() {
+fn nodes_converge_despite_mtu_black_hole() {
     for seed in seeds(610, 3) {
         let mut world = World::new(Setup { views: false, ..Setup::new(seed, 2) });
         world.reshape(0, 1, Shape { mtu: 1_200, ..Shape::NEAR });
@@ -261,6 +269,6 @@ fn large_packets_that_vanish_cost_a_few_round_trips() {
         }
         world.heal_all();
         world.converge(SETTLE_MS);
-        assert!(bit(&world, "black_holes") > 0, "seed {seed}: no frame was too large");
+        assert!(fault_count(&world, "black_holes") > 0, "seed {seed}: no frame was too large");
     }
 }

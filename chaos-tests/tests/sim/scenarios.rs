@@ -45,58 +45,58 @@ keep_broken = []
 "#;
 
 fn sim(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_vatra-chaos")).arg("sim").args(arguments).output().expect("it starts")
+    Command::new(env!("CARGO_BIN_EXE_vatra-chaos")).arg("sim").args(arguments).output().expect("the command starts")
 }
 
-fn out(output: &Output) -> String {
+fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn told(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// A file with the small scenario and something added to it.
 fn file(dir: &Path, name: &str, more: &str) -> PathBuf {
     let path = dir.join(name);
-    fs::write(&path, format!("{SMALL}{more}")).expect("it can be written");
+    fs::write(&path, format!("{SMALL}{more}")).expect("the file is writable");
     path
 }
 
 fn dir() -> tempfile::TempDir {
-    tempfile::tempdir().expect("there is room")
+    tempfile::tempdir().expect("a temporary directory can be created")
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a plain path")
+    path.to_str().expect("the path is UTF-8")
 }
 
 #[test]
-fn exit_codes_tell_what_happened() {
+fn exit_codes_reflect_verdict() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
     let passed = sim(&["run", text(&good)]);
-    assert_eq!(passed.status.code(), Some(0), "{}", out(&passed));
-    assert!(out(&passed).contains("PASS") && !out(&passed).contains("to reproduce"), "{}", out(&passed));
-    assert!(out(&passed).lines().all(|line| line.chars().count() <= 100), "{}", out(&passed));
-    assert!(!out(&passed).contains('\u{1b}'), "colors where there is no terminal");
+    assert_eq!(passed.status.code(), Some(0), "{}", stdout(&passed));
+    assert!(stdout(&passed).contains("PASS") && !stdout(&passed).contains("to reproduce"), "{}", stdout(&passed));
+    assert!(stdout(&passed).lines().all(|line| line.chars().count() <= 100), "{}", stdout(&passed));
+    assert!(!stdout(&passed).contains('\u{1b}'), "the output has colour codes although it is not a terminal");
 
     let safety = file(dir.path(), "safety.toml", "[expect.metric]\nkills = \"== 0\"\n");
     let failed = sim(&["run", text(&safety)]);
-    assert_eq!(failed.status.code(), Some(1), "{}", out(&failed));
+    assert_eq!(failed.status.code(), Some(1), "{}", stdout(&failed));
 
     let late = file(dir.path(), "late.toml", "[expect]\nconverge_after_heal = \"<= 1ms\"\n");
     let failed = sim(&["run", text(&late), "--seed", "42"]);
-    assert_eq!(failed.status.code(), Some(2), "{}", out(&failed));
+    assert_eq!(failed.status.code(), Some(2), "{}", stdout(&failed));
     let line = format!("to reproduce: vatra-chaos sim run {} --seed 42", text(&late));
-    assert_eq!(out(&failed).lines().filter(|found| *found == line).count(), 1, "{}", out(&failed));
+    assert_eq!(stdout(&failed).lines().filter(|candidate| *candidate == line).count(), 1, "{}", stdout(&failed));
 
     let void = file(dir.path(), "void.toml", "[must_bite]\nkills = \">= 100\"\n");
     let nothing = sim(&["run", text(&void)]);
-    assert_eq!(nothing.status.code(), Some(3), "{}", out(&nothing));
-    assert!(out(&nothing).contains("kills 1, wanted >= 100"), "{}", out(&nothing));
+    assert_eq!(nothing.status.code(), Some(3), "{}", stdout(&nothing));
+    assert!(stdout(&nothing).contains("kills 1, wanted >= 100"), "{}", stdout(&nothing));
 
-    for (more, says) in [
+    for (more, expected) in [
         ("[must_bite]\nkils = \">= 1\"\n", "must_bite.kils: \"kils\" is no counter; did you mean \"kills\"?"),
         (
             "[[step]]\nat = \"1s\"\ndo = \"cpu\"\nnode = \"ee\"\nshare = \"5%\"\n",
@@ -106,86 +106,87 @@ fn exit_codes_tell_what_happened() {
         ("[workload2]\nx = 1\n", "workload2: unknown field `workload2`, expected one of `schema`, "),
     ] {
         let bad = file(dir.path(), "bad.toml", more);
-        let refused = sim(&["run", text(&bad)]);
-        assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-        assert!(told(&refused).contains(says), "{}\nshould say {says}", told(&refused));
+        let rejected = sim(&["run", text(&bad)]);
+        assert_eq!(rejected.status.code(), Some(4), "{}", stderr(&rejected));
+        assert!(stderr(&rejected).contains(expected), "{}\nshould contain {expected}", stderr(&rejected));
     }
     let bad = file(dir.path(), "bad.toml", "[[step]]\nat = \"1s\"\ndo = \"leave\"\nnode = \"*\"\n");
-    let refused = sim(&["run", text(&bad)]);
-    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    assert!(told(&refused).contains("step[4].node: all full members would leave"), "{}", told(&refused));
+    let rejected = sim(&["run", text(&bad)]);
+    assert_eq!(rejected.status.code(), Some(4), "{}", stderr(&rejected));
+    assert!(stderr(&rejected).contains("step[4].node: all full members would leave"), "{}", stderr(&rejected));
     for arguments in
         [&["run", "no-such-file.toml"][..], &["seeds", "5..5"], &["seeds", "x..9"], &["fly"], &["explain", "nonsense"]]
     {
-        let refused = sim(arguments);
-        assert_eq!(refused.status.code(), Some(4), "{arguments:?}: {}", told(&refused));
+        let rejected = sim(arguments);
+        assert_eq!(rejected.status.code(), Some(4), "{arguments:?}: {}", stderr(&rejected));
     }
     assert_eq!(sim(&["--help"]).status.code(), Some(0));
 }
 
 #[test]
-fn a_backend_that_the_file_does_not_name_refuses_it() {
+fn unlisted_backend_rejects_scenario() {
     let dir = dir();
     let path = dir.path().join("other.toml");
-    fs::write(&path, SMALL.replace("seed = 7", "backends = [\"netns\"]")).expect("it can be written");
-    let refused = sim(&["run", text(&path)]);
-    assert_eq!(refused.status.code(), Some(4));
-    assert!(told(&refused).contains("does not name \"sim\""), "{}", told(&refused));
+    fs::write(&path, SMALL.replace("seed = 7", "backends = [\"netns\"]")).expect("the file is writable");
+    let rejected = sim(&["run", text(&path)]);
+    assert_eq!(rejected.status.code(), Some(4));
+    assert!(stderr(&rejected).contains("does not name \"sim\""), "{}", stderr(&rejected));
 }
 
 /// The lines of JSON of a command.
 fn lines(output: &Output) -> Vec<Value> {
-    out(output).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    stdout(output).lines().map(|line| serde_json::from_str(line).expect("the line is valid JSON")).collect()
 }
 
 #[test]
-fn seeds_are_half_open_and_tell_a_line_each_that_repeats() {
+fn seed_range_is_half_open_and_reproducible() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
     let runs: Vec<Output> =
         (0..2).map(|_| sim(&["seeds", "3..6", "--scenario", text(&good), "--json", "--jobs", "2"])).collect();
     for run in &runs {
-        assert_eq!(run.status.code(), Some(0), "{}{}", out(run), told(run));
+        assert_eq!(run.status.code(), Some(0), "{}{}", stdout(run), stderr(run));
     }
     let (first, second) = (lines(&runs[0]), lines(&runs[1]));
     let seeds: Vec<u64> = first.iter().filter_map(|line| line["seed"].as_u64()).collect();
     assert_eq!(seeds, [3, 4, 5]);
     for (a, b) in first.iter().zip(&second) {
         assert_eq!(a["verdict"], "pass");
-        assert_eq!(a["history_hash"], b["history_hash"], "a seed went two ways");
+        assert_eq!(a["history_hash"], b["history_hash"], "one seed produced two different histories");
         assert!(a["simulated_s"].as_f64().is_some_and(|seconds| seconds >= 8.0));
         assert!(a["wall_s"].is_f64() && a["violations"].as_array().is_some_and(Vec::is_empty));
     }
-    assert_ne!(first[0]["history_hash"], first[1]["history_hash"], "two seeds went the same way");
+    assert_ne!(first[0]["history_hash"], first[1]["history_hash"], "two seeds produced the same history");
 }
 
 #[test]
-fn seeds_draw_their_own_scenarios_that_replay() {
-    let drawn = sim(&["seeds", "0..2", "--json"]);
-    assert_eq!(drawn.status.code(), Some(0), "{}{}", out(&drawn), told(&drawn));
+fn randomly_generated_scenarios_replay() {
+    let generated = sim(&["seeds", "0..2", "--json"]);
+    assert_eq!(generated.status.code(), Some(0), "{}{}", stdout(&generated), stderr(&generated));
     let replayed = sim(&["replay", "1", "--json"]);
-    assert_eq!(lines(&replayed)[0]["history_hash"], lines(&drawn)[1]["history_hash"]);
+    assert_eq!(lines(&replayed)[0]["history_hash"], lines(&generated)[1]["history_hash"]);
     // What a seed draws is a file that runs the same.
     let dir = dir();
     let path = dir.path().join("drawn.toml");
-    fs::write(&path, out(&sim(&["replay", "1", "--print"]))).expect("it can be written");
+    fs::write(&path, stdout(&sim(&["replay", "1", "--print"]))).expect("the file is writable");
     let run = sim(&["run", text(&path), "--json"]);
-    assert_eq!(lines(&run)[0]["history_hash"], lines(&drawn)[1]["history_hash"], "{}", told(&run));
+    assert_eq!(lines(&run)[0]["history_hash"], lines(&generated)[1]["history_hash"], "{}", stderr(&run));
 }
 
 #[test]
-fn the_largest_seeds_replay_from_what_is_printed() {
+fn largest_seeds_round_trip_through_printed_scenario() {
     let dir = dir();
     for seed in [1 << 63, u64::MAX] {
         let path = dir.path().join("large.toml");
-        fs::write(&path, out(&sim(&["replay", &seed.to_string(), "--print"]))).expect("it can be written");
-        let scenario = Scenario::read("large", &fs::read_to_string(&path).expect("a file")).expect("it reads");
+        fs::write(&path, stdout(&sim(&["replay", &seed.to_string(), "--print"]))).expect("the file is writable");
+        let scenario = Scenario::read("large", &fs::read_to_string(&path).expect("the file is readable"))
+            .expect("the scenario is valid");
         assert_eq!(scenario.seed, seed);
     }
 }
 
 #[test]
-fn the_last_full_member_stays() {
+fn last_full_member_cannot_leave() {
     let dir = dir();
     let leave = |node: &str| format!("[[step]]\nat = \"4s\"\ndo = \"leave\"\nnode = \"{node}\"\n");
     let path = file(dir.path(), "leave.toml", &["ee", "lv", "lt"].map(leave).concat());
@@ -194,7 +195,7 @@ fn the_last_full_member_stays() {
 }
 
 #[test]
-fn a_step_waits_for_the_proof_of_a_fork() {
+fn conditional_step_waits_for_fork_proof() {
     let dir = dir();
     let path = dir.path().join("forked.toml");
     // Nobody owes anything to who is revoked.
@@ -203,92 +204,98 @@ fn a_step_waits_for_the_proof_of_a_fork() {
     let steps = "[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"pl\"\nact = \"equivocate\"\n\n\
                  [[step]]\nwhen = \"lv.fork_proofs >= 1\"\ndo = \"revoke\"\nkey = \"pl\"\n\n\
                  [must_bite]\nrevoked = \"== 1\"\nfork_proofs = \">= 3\"\n";
-    fs::write(&path, format!("{forked}{steps}")).expect("it can be written");
+    fs::write(&path, format!("{forked}{steps}")).expect("the file is writable");
     let run = sim(&["run", text(&path)]);
-    assert_eq!(run.status.code(), Some(0), "{}{}", out(&run), told(&run));
+    assert_eq!(run.status.code(), Some(0), "{}{}", stdout(&run), stderr(&run));
 }
 
 #[test]
-fn the_time_to_settle_is_a_limit_to_the_millisecond() {
+fn settle_timeout_has_millisecond_precision() {
     let dir = dir();
     let path = dir.path().join("settle.toml");
-    fs::write(&path, SMALL.replace("settle = \"5s\"", "settle = \"1ms\"")).expect("it can be written");
+    fs::write(&path, SMALL.replace("settle = \"5s\"", "settle = \"1ms\"")).expect("the file is writable");
     let run = sim(&["run", text(&path)]);
-    assert_eq!(run.status.code(), Some(2), "{}", out(&run));
-    assert!(out(&run).contains("do not agree after 1ms"), "{}", out(&run));
+    assert_eq!(run.status.code(), Some(2), "{}", stdout(&run));
+    assert!(stdout(&run).contains("do not agree after 1ms"), "{}", stdout(&run));
 }
 
 #[test]
-fn a_report_replays_and_shrinks_to_what_fails() {
+fn report_replays_and_shrinks_to_minimal_failure() {
     let dir = dir();
     // Fails with the one kill, whatever else happens.
     let failing = file(dir.path(), "failing.toml", "[expect.metric]\nkills = \"== 0\"\n");
     let report = dir.path().join("report.json");
     let failed = sim(&["run", text(&failing), "--seed", "9", "--report", text(&report)]);
     assert_eq!(failed.status.code(), Some(1));
-    let told_report: Value = serde_json::from_slice(&fs::read(&report).expect("a report")).expect("JSON");
-    assert_eq!((&told_report["verdict"], &told_report["exit_code"]), (&Value::from("fail"), &Value::from(1)));
+    let report_json: Value =
+        serde_json::from_slice(&fs::read(&report).expect("the report is readable")).expect("the report is valid JSON");
+    assert_eq!((&report_json["verdict"], &report_json["exit_code"]), (&Value::from("fail"), &Value::from(1)));
     assert_eq!(sim(&["replay", text(&report)]).status.code(), Some(1));
 
     let smallest = dir.path().join("smallest.toml");
     let shrunk = sim(&["shrink", text(&report), "--seconds", "60", "--out", text(&smallest)]);
-    assert_eq!(shrunk.status.code(), Some(1), "{}", told(&shrunk));
-    let scenario = Scenario::read("smallest", &fs::read_to_string(&smallest).expect("a file")).expect("it reads");
+    assert_eq!(shrunk.status.code(), Some(1), "{}", stderr(&shrunk));
+    let scenario = Scenario::read("smallest", &fs::read_to_string(&smallest).expect("the file is readable"))
+        .expect("the scenario is valid");
     assert_eq!(scenario.steps.len(), 1, "{scenario}");
-    assert!(scenario.everybody().count() < 3, "{scenario}");
-    assert!(told(&shrunk).contains("# to reproduce: vatra-chaos sim run"), "{}", told(&shrunk));
+    assert!(scenario.node_names().count() < 3, "{scenario}");
+    assert!(stderr(&shrunk).contains("# to reproduce: vatra-chaos sim run"), "{}", stderr(&shrunk));
     assert_eq!(sim(&["run", text(&smallest)]).status.code(), Some(1));
 
     let good = file(dir.path(), "good.toml", "");
     let nothing = sim(&["shrink", text(&good)]);
     assert_eq!(nothing.status.code(), Some(4));
-    assert!(told(&nothing).contains("does not fail"), "{}", told(&nothing));
+    assert!(stderr(&nothing).contains("does not fail"), "{}", stderr(&nothing));
 }
 
 #[test]
-fn histories_part_where_runs_do_and_entries_have_ways() {
+fn diff_finds_divergence_and_why_traces_entries() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
     let history = dir.path().join("history");
     assert_eq!(sim(&["run", text(&good), "--history", text(&history)]).status.code(), Some(0));
     let same = sim(&["diff", text(&history), &format!("{}@7", text(&good))]);
-    assert_eq!(same.status.code(), Some(0), "{}", out(&same));
-    assert!(out(&same).starts_with("the same: "), "{}", out(&same));
+    assert_eq!(same.status.code(), Some(0), "{}", stdout(&same));
+    assert!(stdout(&same).starts_with("the same: "), "{}", stdout(&same));
     let other = sim(&["diff", "7", "8", "--scenario", text(&good)]);
     assert_eq!(other.status.code(), Some(1));
-    assert!(out(&other).contains("then they part") && out(&other).contains("\nB   "), "{}", out(&other));
+    assert!(stdout(&other).contains("then they part") && stdout(&other).contains("\nB   "), "{}", stdout(&other));
 
     // The first entry that became durable anywhere, by the beginning of its hash.
-    let events = fs::read_to_string(&history).expect("a history");
-    let durable = events.lines().find_map(|line| line.split(" durable ").nth(1)).expect("something was written");
+    let events = fs::read_to_string(&history).expect("the history is readable");
+    let durable = events.lines().find_map(|line| line.split(" durable ").nth(1)).expect("an entry was written");
     let why = sim(&["why", durable, "--run", text(&good)]);
-    assert_eq!(why.status.code(), Some(0), "{}", told(&why));
-    let ways = out(&why);
+    assert_eq!(why.status.code(), Some(0), "{}", stderr(&why));
+    let paths = stdout(&why);
     assert!(
-        ways.contains("written here")
-            && ways.contains("by ee at") | ways.contains("by lv at") | ways.contains("by lt at"),
-        "{ways}"
+        paths.contains("written here")
+            && paths.contains("by ee at") | paths.contains("by lv at") | paths.contains("by lt at"),
+        "{paths}"
     );
-    assert_eq!(ways.matches("durable at").count(), 3, "{ways}");
+    assert_eq!(paths.matches("durable at").count(), 3, "{paths}");
     // The place of the first line, as evidence shows it, and its whole log.
-    let place = ways.lines().next().and_then(|line| line.split(" at ").nth(1)?.split(", ").next()).expect("a place");
-    let (log, number) = place.split_once('/').expect("a log and a number");
-    for same in [place, &format!("{log} {number}"), &format!("{}/{number}", &log[..8])] {
-        assert_eq!(out(&sim(&["why", same, "--run", text(&good)])), ways, "{same}");
+    let entry_ref = paths
+        .lines()
+        .next()
+        .and_then(|line| line.split(" at ").nth(1)?.split(", ").next())
+        .expect("the first line names an entry");
+    let (log, number) = entry_ref.split_once('/').expect("the entry has the form log/seq");
+    for same in [entry_ref, &format!("{log} {number}"), &format!("{}/{number}", &log[..8])] {
+        assert_eq!(stdout(&sim(&["why", same, "--run", text(&good)])), paths, "{same}");
     }
-    let whole = out(&sim(&["why", log, "--run", text(&good)]));
-    assert!(whole.contains(&ways) && whole.contains("entries more"), "{whole}");
+    let whole = stdout(&sim(&["why", log, "--run", text(&good)]));
+    assert!(whole.contains(&paths) && whole.contains("entries more"), "{whole}");
     let apart = "[[step]]\nat = \"4s\"\ndo = \"check\"\nwithin = \"100ms\"\n";
     let failing = file(dir.path(), "apart.toml", apart);
-    let failed = out(&sim(&["run", text(&failing)])).split_whitespace().collect::<Vec<_>>().join(" ");
+    let failed = stdout(&sim(&["run", text(&failing)])).split_whitespace().collect::<Vec<_>>().join(" ");
     let evidence = failed.split(" has no ").nth(1).and_then(|rest| rest.split(' ').next());
-    let evidence = evidence.filter(|place| place.contains('/')).unwrap_or_else(|| panic!("{failed}"));
+    let evidence = evidence.filter(|entry_ref| entry_ref.contains('/')).unwrap_or_else(|| panic!("{failed}"));
     assert_eq!(sim(&["why", evidence, "--run", text(&failing)]).status.code(), Some(0), "{evidence}");
     assert_eq!(sim(&["why", "ffffffffffffffffffff", "--run", text(&good)]).status.code(), Some(4));
 }
 
 #[test]
-fn a_reader_that_leaves_ends_a_command_without_a_word() {
+fn closed_pipe_ends_command_quietly() {
     let dir = dir();
     let good = text(&file(dir.path(), "good.toml", "")).to_owned();
     let failing = text(&file(dir.path(), "failing.toml", "[expect.metric]\nkills = \"== 0\"\n")).to_owned();
@@ -306,66 +313,66 @@ fn a_reader_that_leaves_ends_a_command_without_a_word() {
         &["why", "0", "--run", &good],
     ] {
         // The reading end is closed before anything is printed.
-        let (reader, writer) = std::io::pipe().expect("there is room for a pipe");
+        let (reader, writer) = std::io::pipe().expect("a pipe can be created");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
-        let output = command.arg("sim").args(arguments).stdout(writer).output().expect("it starts");
-        assert_eq!(output.status.code(), Some(141), "{arguments:?}: {}", told(&output));
-        assert!(!told(&output).contains("panicked") && !told(&output).contains("error"), "{}", told(&output));
+        let output = command.arg("sim").args(arguments).stdout(writer).output().expect("the command starts");
+        assert_eq!(output.status.code(), Some(141), "{arguments:?}: {}", stderr(&output));
+        assert!(!stderr(&output).contains("panicked") && !stderr(&output).contains("error"), "{}", stderr(&output));
     }
     // Nobody hears the summary.
-    let (reader, writer) = std::io::pipe().expect("there is room for a pipe");
+    let (reader, writer) = std::io::pipe().expect("a pipe can be created");
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
     let command = command.arg("sim").args(many).arg("--json").stderr(writer);
-    assert_eq!(command.output().expect("it starts").status.code(), Some(0));
+    assert_eq!(command.output().expect("the command starts").status.code(), Some(0));
 }
 
 #[test]
-fn what_a_healthy_mesh_sends_is_in_every_report() {
+fn report_includes_traffic_amplification() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
     let run = &lines(&sim(&["run", text(&good), "--json"]))[0];
     assert_eq!((&run["invariants"]["R4"], &run["invariants"]["R2"]), (&"pass".into(), &"not tested".into()), "{run}");
     assert!(run["traffic"]["spread"]["deliveries"].as_u64().is_some_and(|count| count >= 48), "{run}");
-    let told = out(&sim(&["run", text(&good)]));
-    assert!(told.contains("R4   pass") && told.contains("  healthy      1."), "{told}");
-    assert!(out(&sim(&["explain", "R4"])).contains("copies and bytes"), "{told}");
+    let report = stdout(&sim(&["run", text(&good)]));
+    assert!(report.contains("R4   pass") && report.contains("  healthy      1."), "{report}");
+    assert!(stdout(&sim(&["explain", "R4"])).contains("copies and bytes"), "{report}");
 
     // What hostile members send counts for nothing.
     let path = dir.path().join("hostile.toml");
     let hostile = SMALL.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
-    fs::write(&path, hostile).expect("it can be written");
+    fs::write(&path, hostile).expect("the file is writable");
     let run = &lines(&sim(&["run", text(&path), "--json"]))[0];
     assert_eq!(run["invariants"]["R4"], "not tested", "{run}");
     assert_eq!(run["untested"]["R4"], "a member was hostile", "{run}");
 }
 
 #[test]
-fn everything_known_is_listed_and_explained() {
-    let listed = out(&sim(&["list"]));
+fn list_and_explain_cover_all_names() {
+    let listed = stdout(&sim(&["list"]));
     assert_eq!(listed.lines().count(), LIBRARY.len());
     assert!(listed.contains("cable-cut"));
-    let words = out(&sim(&["explain"]));
+    let words = stdout(&sim(&["explain"]));
     for line in words.lines() {
-        let (_, names) = line.split_once(": ").expect("a title and its words");
+        let (_, names) = line.split_once(": ").expect("the line has a title and a list of names");
         for word in names.split(", ") {
             let explained = sim(&["explain", word]);
             assert_eq!(explained.status.code(), Some(0), "{word}");
-            assert!(out(&explained).len() > word.len() + 10, "{word}");
+            assert!(stdout(&explained).len() > word.len() + 10, "{word}");
         }
     }
-    let refused =
+    let unsupported =
         "verbs that the simulator refuses: cpu, memory, fds, truncate, subscriber, webhook, replace_root, upgrade\n";
-    assert!(words.contains(refused), "{words}");
-    for (verb, says) in [
+    assert!(words.contains(unsupported), "{words}");
+    for (verb, expected) in [
         ("cpu", "refuses it: it has no processes. Backends that can: netns.\n"),
         ("disk", "refuses fault = \"flip\": "),
         ("import", "refuses damage = \"flipped\": its bundles are no files."),
     ] {
-        let explained = out(&sim(&["explain", verb]));
-        assert!(explained.contains(says), "{explained}");
+        let explained = stdout(&sim(&["explain", verb]));
+        assert!(explained.contains(expected), "{explained}");
     }
-    assert!(!out(&sim(&["explain", "kill"])).contains("refuses"));
-    assert!(out(&sim(&["explain", "cable-cut"])).contains("partition groups=[[ee, lv], [*]] for 40s"));
+    assert!(!stdout(&sim(&["explain", "kill"])).contains("refuses"));
+    assert!(stdout(&sim(&["explain", "cable-cut"])).contains("partition groups=[[ee, lv], [*]] for 40s"));
 }

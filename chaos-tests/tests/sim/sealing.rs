@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
-use chaos_tests::sim::rng::Chance;
+use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
 use vatra_model::change::{LogOpen, LogSealing};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
@@ -18,7 +18,7 @@ use vatra_model::{
     RecordId, Secret, SectionId, Seq, Value, record_id,
 };
 use vatra_node::core::local::LocalOp;
-use vatra_node::core::{NodeCore, Readdress};
+use vatra_node::core::{NodeCore, ReaddressParams};
 use vatra_replica::Input;
 use vatra_seal::{LogKey, Readers, SealedLog};
 
@@ -29,11 +29,13 @@ fn line(seed: u64, nodes: usize) -> World {
 }
 
 fn core(world: &World, node: usize) -> &NodeCore {
-    world.nodes[node].core.as_ref().expect("it runs")
+    world.nodes[node].core.as_ref().expect("the node is running")
 }
 
 fn audience(world: &World, nodes: &[usize]) -> Audience {
-    Vec::from_iter(nodes.iter().map(|node| world.nodes[*node].site.member)).try_into().expect("some members")
+    Vec::from_iter(nodes.iter().map(|node| world.nodes[*node].site.member))
+        .try_into()
+        .expect("the audience is not empty")
 }
 
 /// An alert of the first of these nodes for all of them.
@@ -46,7 +48,7 @@ fn create(world: &World, nodes: &[usize], number: u64) -> Create {
         Tlp::Amber,
     );
     let draft = AlertDraft { audience: Some(audience(world, nodes).codes()), ..draft };
-    draft.into_create(world.nodes[nodes[0]].site.member, u128::from(number).to_le_bytes()).expect("a good draft")
+    draft.into_create(world.nodes[nodes[0]].site.member, u128::from(number).to_le_bytes()).expect("the draft is valid")
 }
 
 fn publish(world: &mut World, nodes: &[usize], number: u64) -> RecordId {
@@ -56,24 +58,26 @@ fn publish(world: &mut World, nodes: &[usize], number: u64) -> RecordId {
     record
 }
 
-fn answer(record: RecordId, note: u64) -> LocalOp {
-    let draft = ResponseDraft::from_json(format!(r#"{{"note":"secret {note}"}}"#).as_bytes()).expect("a good answer");
+fn respond(record: RecordId, note: u64) -> LocalOp {
+    let draft =
+        ResponseDraft::from_json(format!(r#"{{"note":"secret {note}"}}"#).as_bytes()).expect("the response is valid");
     LocalOp::Respond { record, draft: Box::new(draft) }
 }
 
 fn retitle(record: RecordId, title: u64) -> LocalOp {
-    let patch = AlertPatch::from_json(format!(r#"{{"title":"secret {title}"}}"#).as_bytes()).expect("a good patch");
+    let patch =
+        AlertPatch::from_json(format!(r#"{{"title":"secret {title}"}}"#).as_bytes()).expect("the patch is valid");
     LocalOp::PatchAlert { record, patch: Box::new(patch) }
 }
 
-fn shown(world: &World, node: usize) -> BTreeMap<RecordId, View> {
-    s9_sealed::shown(core(world, node).views()).expect("a store in memory")
+fn sealed_records(world: &World, node: usize) -> BTreeMap<RecordId, View> {
+    s9_sealed::sealed_records(core(world, node).views()).expect("an in-memory store is readable")
 }
 
 fn settle(world: &mut World) {
     world.converge(120_000);
     world.run_for(1_000);
-    world.expect_clean();
+    world.assert_invariants();
 }
 
 fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
@@ -83,64 +87,65 @@ fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
 }
 
 /// Gives a node an entry as a file would.
-fn hand_over(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<CheckedEntry>) {
-    let logs = vec![core(world, node).replica().trust().check_log(log).expect("a member's log")];
+fn import_entry(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<CheckedEntry>) {
+    let logs = vec![core(world, node).replica().trust().check_log(log).expect("the log belongs to a member")];
     world.ledger.entry((entry.header().log, entry.header().seq.0)).or_default().insert(entry.hash());
     world.feed(node, Input::Entries { peer: None, request: None, logs, entries: vec![entry] });
     world.run_for(20);
 }
 
 #[test]
-fn readers_agree_and_others_see_nothing_whatever_fails() {
+fn only_audience_reads_sealed_records_under_random_faults() {
     for seed in seeds(1, 12) {
-        let (mut world, mut chance) = (line(seed, 4), Chance::new(seed, "sealed work"));
+        let (mut world, mut rng) = (line(seed, 4), SimRng::new(seed, "sealed work"));
         let mut records = vec![(publish(&mut world, &[0, 3], 0), [0, 3])];
         settle(&mut world);
         for step in 1..120 {
-            let pair = [0; 2].map(|_| chance.below(4) as usize);
-            let (record, [owner, reader]) = *chance.pick(&records).expect("there is one");
-            let order = Readdress { audience: Some(audience(&world, &[owner, pair[0]])), tlp: None, reason: None };
-            match chance.below(10) {
+            let pair = [0; 2].map(|_| rng.below(4) as usize);
+            let (record, [owner, reader]) = *rng.pick(&records).expect("the list of records is not empty");
+            let order =
+                ReaddressParams { audience: Some(audience(&world, &[owner, pair[0]])), tlp: None, reason: None };
+            match rng.below(10) {
                 0..3 => records.push((publish(&mut world, &pair, step), pair)),
-                3..5 => world.publish_op(reader, answer(record, step)),
+                3..5 => world.publish_op(reader, respond(record, step)),
                 5 => world.publish_op(owner, retitle(record, step)),
-                6 => world.publish_op(owner, LocalOp::Readdress { record, order }),
+                6 => world.publish_op(owner, LocalOp::Readdress { record, request: order }),
                 7 => world.work_anywhere(),
-                _ => world.fault_by_chance(),
+                _ => world.inject_random_fault(),
             }
-            world.run_for(chance.below(300));
+            world.run_for(rng.below(300));
         }
         world.end_all_faults();
         settle(&mut world);
-        let all: BTreeMap<RecordId, View> = (0..4).flat_map(|node| shown(&world, node)).collect();
+        let all: BTreeMap<RecordId, View> = (0..4).flat_map(|node| sealed_records(&world, node)).collect();
         assert!(all.len() > 5, "seed {seed}");
         for node in 0..4 {
             let mut wanted = all.clone();
             wanted.retain(|_, view| {
                 view.audience().is_some_and(|audience| audience.contains(world.nodes[node].site.member))
             });
-            assert_eq!(shown(&world, node), wanted, "seed {seed}, node {node}");
+            assert_eq!(sealed_records(&world, node), wanted, "seed {seed}, node {node}");
         }
     }
 }
 
 #[test]
-fn entries_charter_and_key_may_come_in_any_order() {
+fn entries_charter_and_key_apply_in_any_order() {
     let mut source = line(1, 3);
     let new_key = source.federation.rekey(2);
     source.install_charter(0);
     let record = publish(&mut source, &[0, 1, 2], 0);
     settle(&mut source);
     source.publish_op(0, retitle(record, 1));
-    source.publish_op(1, answer(record, 2));
+    source.publish_op(1, respond(record, 2));
     settle(&mut source);
     let disk = source.nodes[0].disk.durable();
-    let (own, answered): (Vec<_>, Vec<_>) = disk
+    let (own, responses): (Vec<_>, Vec<_>) = disk
         .all()
         .into_iter()
         .partition(|entry| disk.origin(&entry.header().log).is_some_and(|(_, key)| key == source.nodes[0].key()));
-    assert_eq!((own.len(), answered.len()), (3, 2));
-    let wanted = shown(&source, 0);
+    assert_eq!((own.len(), responses.len()), (3, 2));
+    let wanted = sealed_records(&source, 0);
     for number in 0..720 {
         let mut world = World::with_sites(
             Setup::new(1, 1),
@@ -151,7 +156,7 @@ fn entries_charter_and_key_may_come_in_any_order() {
         while let count @ 1.. = steps.len() {
             let entries = match steps.remove(digits % count) {
                 step @ 0..3 => &own[step..=step],
-                3 => &answered[..],
+                3 => &responses[..],
                 4 => {
                     world.feed(0, Input::Charter { bytes: source.federation.charter().encode() });
                     &[]
@@ -162,17 +167,17 @@ fn entries_charter_and_key_may_come_in_any_order() {
                 }
             };
             for entry in entries {
-                hand_over(&mut world, 0, disk.logs[&entry.header().log].descriptor.clone(), entry.clone());
+                import_entry(&mut world, 0, disk.logs[&entry.header().log].descriptor.clone(), entry.clone());
             }
             digits /= count;
         }
         world.run_for(100);
-        assert_eq!(shown(&world, 0), wanted, "order {number}");
+        assert_eq!(sealed_records(&world, 0), wanted, "order {number}");
     }
 }
 
 #[test]
-fn a_writer_that_was_cut_off_seals_to_the_new_key_once_it_has_heard() {
+fn partitioned_writer_seals_to_new_key_after_learning_it() {
     let mut world = line(2, 3);
     world.isolate(&[0]);
     let (old_key, new_key) = (world.nodes[2].site.sealing[0], world.federation.rekey(2));
@@ -183,14 +188,14 @@ fn a_writer_that_was_cut_off_seals_to_the_new_key_once_it_has_heard() {
     settle(&mut world);
     let after = publish(&mut world, &[0, 2], 1);
     settle(&mut world);
-    assert!(shown(&world, 2).keys().eq([&before]), "that is all that a thief of the old key gets");
+    assert!(sealed_records(&world, 2).keys().eq([&before]), "the old key must decrypt only the earlier record");
     restart_with(&mut world, 2, vec![old_key, new_key]);
     settle(&mut world);
-    assert!(shown(&world, 2).contains_key(&after) && shown(&world, 2) == shown(&world, 0));
+    assert!(sealed_records(&world, 2).contains_key(&after) && sealed_records(&world, 2) == sealed_records(&world, 0));
 }
 
 #[test]
-fn what_came_while_an_old_key_was_away_counts_once_it_is_back() {
+fn changes_received_without_old_key_apply_once_key_returns() {
     let mut world = line(5, 2);
     let record = publish(&mut world, &[0, 1], 0);
     let (old_key, new_key) = (world.nodes[1].site.sealing[0], world.federation.rekey(1));
@@ -201,11 +206,11 @@ fn what_came_while_an_old_key_was_away_counts_once_it_is_back() {
     world.run_for(20_000);
     restart_with(&mut world, 1, vec![old_key, new_key]);
     settle(&mut world);
-    assert_eq!(shown(&world, 1), shown(&world, 0));
+    assert_eq!(sealed_records(&world, 1), sealed_records(&world, 0));
 }
 
 #[test]
-fn both_branches_of_a_sealed_log_that_a_rolled_back_machine_forked_are_read() {
+fn both_branches_of_forked_sealed_log_are_decrypted() {
     let mut world = line(3, 2);
     let (log, descriptor) = forged_log(&world, &[0, 1], 1);
     let seal = |number| log.seal(&mut Packer::new(), &Change::Create(create(&world, &[0, 1], number)).encode());
@@ -213,20 +218,20 @@ fn both_branches_of_a_sealed_log_that_a_rolled_back_machine_forked_are_read() {
         [seal(1), seal(2)].map(|change| signed(&world, 0, &log, [opening(&descriptor, log.sealing()), change]));
     world.nodes[0].may_fork = true;
     for entry in branches.concat() {
-        hand_over(&mut world, 1, descriptor.clone(), entry);
+        import_entry(&mut world, 1, descriptor.clone(), entry);
     }
     settle(&mut world);
     let keys = world.nodes[1].site.sealing.clone();
     restart_with(&mut world, 1, keys);
     settle(&mut world);
-    assert_eq!((shown(&world, 1).len(), shown(&world, 1)), (2, shown(&world, 0)));
+    assert_eq!((sealed_records(&world, 1).len(), sealed_records(&world, 1)), (2, sealed_records(&world, 0)));
 }
 
 /// A log that the first of these nodes writes by hand.
 fn forged_log(world: &World, nodes: &[usize], number: u64) -> (SealedLog, LogDescriptor) {
     let certificate = &world.nodes[nodes[0]].site.certificate;
-    let (key, incarnation) = (LogKey::draw(&[9; 32], number), Incarnation(number));
-    let readers = Readers::of(&audience(world, nodes), world.federation.charter(), &[]);
+    let (key, incarnation) = (LogKey::derive(&[9; 32], number), Incarnation(number));
+    let readers = Readers::from_charter(&audience(world, nodes), world.federation.charter(), &[]);
     let audience = key.audience_id(&readers);
     let log = SealedLog::new(key, Realm::OPS, certificate.certificate().log(incarnation, &audience), readers);
     (log, LogDescriptor { certificate: certificate.encode().into(), incarnation, audience, realm: Realm::OPS })
@@ -255,7 +260,7 @@ fn signed(
             class: Class::Routine,
             expires_hours: 0,
         };
-        let entry = Entry::sign(&draft, vec![change], &secret).expect("it is small");
+        let entry = Entry::sign(&draft, vec![change], &secret).expect("the change is within the size limit");
         prev = entry.hash();
         Arc::new(entry)
     };
@@ -263,11 +268,11 @@ fn signed(
 }
 
 #[test]
-fn what_a_cheating_member_seals_is_set_aside_by_all_readers_alike() {
+fn all_readers_quarantine_invalid_sealed_changes_identically() {
     let mut world = line(4, 3);
     let record = publish(&mut world, &[0, 2], 0);
     settle(&mut world);
-    let before = shown(&world, 0)[&record].clone();
+    let before = sealed_records(&world, 0)[&record].clone();
     let entries = world.nodes[1].disk.durable().all();
     let foreign: Vec<Vec<u8>> =
         entries.iter().flat_map(|entry| entry.changes()).filter_map(|(.., bytes)| bytes.map(<[u8]>::to_vec)).collect();
@@ -297,7 +302,7 @@ fn what_a_cheating_member_seals_is_set_aside_by_all_readers_alike() {
     ];
     for (log, descriptor, changes) in acts {
         for entry in signed(&world, 1, log, changes) {
-            hand_over(&mut world, 0, descriptor.clone(), entry);
+            import_entry(&mut world, 0, descriptor.clone(), entry);
         }
     }
     settle(&mut world);
@@ -307,9 +312,9 @@ fn what_a_cheating_member_seals_is_set_aside_by_all_readers_alike() {
         reasons.sort_unstable();
         assert_eq!(reasons, ["other_audience", "sealed_otherwise", "unreadable", "unreadable"]);
         assert_eq!(
-            (shown(&world, reader).len(), &shown(&world, reader)[&record]),
+            (sealed_records(&world, reader).len(), &sealed_records(&world, reader)[&record]),
             (2, &before),
-            "its one good alert counts"
+            "only the attacker's valid alert takes effect"
         );
     }
 }

@@ -13,11 +13,11 @@ use vatra_replica::{Event, Input, Reject};
 const SETTLE_MS: u64 = 10_000;
 
 fn epoch_of(world: &World, node: usize) -> u64 {
-    world.nodes[node].replica().expect("it runs").trust().charter().current().epoch
+    world.nodes[node].replica().expect("the node is running").trust().charter().current().epoch
 }
 
 #[test]
-fn a_newer_charter_spreads_to_all_and_survives_restarts() {
+fn newer_charter_propagates_and_survives_restart() {
     for seed in seeds(400, 3) {
         let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, 4) });
         world.run_for(2_000);
@@ -26,7 +26,7 @@ fn a_newer_charter_spreads_to_all_and_survives_restarts() {
         world.run_for(3_000);
         let epochs: BTreeSet<u64> = (0..4).map(|node| epoch_of(&world, node)).collect();
         assert_eq!(epochs, BTreeSet::from([2]), "seed {seed}");
-        world.crash_by_chance(3);
+        world.crash_randomly(3);
         world.start(3);
         assert_eq!(epoch_of(&world, 3), 2, "seed {seed}: the charter was not durable");
 
@@ -46,7 +46,7 @@ fn a_newer_charter_spreads_to_all_and_survives_restarts() {
 }
 
 #[test]
-fn a_revoked_node_is_cut_off_and_keeps_its_past() {
+fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
     for seed in seeds(410, 3) {
         let mut world = World::new(Setup::new(seed, 4));
         world.run_for(2_000);
@@ -54,7 +54,7 @@ fn a_revoked_node_is_cut_off_and_keeps_its_past() {
         world.publish(3, Class::Routine);
         world.converge(SETTLE_MS);
         let revoked = world.nodes[3].key();
-        let log = world.nodes[3].replica().expect("it runs").own_log();
+        let log = world.nodes[3].replica().expect("the node is running").own_log();
         let head = world.nodes[0].disk.durable().logs[&log].head;
         world.federation.next_epoch(|epoch| {
             epoch.revocations = vec![Revocation {
@@ -67,18 +67,25 @@ fn a_revoked_node_is_cut_off_and_keeps_its_past() {
         world.install_charter(0);
         world.run_for(4_000);
         for peer in 0..3 {
-            assert!(!world.is_up(peer, 3), "seed {seed}: node {peer} is linked with a revoked node");
+            assert!(!world.is_up(peer, 3), "seed {seed}: node {peer} is connected to a revoked node");
         }
-        let refused = world.tally.refused;
+        let rejected_before = world.tally.rejection;
         world.install_charter(3);
         world.publish(3, Class::Flash);
         world.run_for(100);
-        assert!(world.tally.refused > refused, "seed {seed}: a node that knows of its revocation publishes");
-        world.crash_by_chance(3);
+        assert!(
+            world.tally.rejection > rejected_before,
+            "seed {seed}: a node accepted a write although it knows that it is revoked"
+        );
+        world.crash_randomly(3);
         world.work_for(20, 30);
         world.run_for(5_000);
         for node in 0..3 {
-            assert_eq!(world.nodes[node].disk.durable().height(&log), head.height, "seed {seed}: its past is gone");
+            assert_eq!(
+                world.nodes[node].disk.durable().height(&log),
+                head.height,
+                "seed {seed}: the entries before the revocation were lost"
+            );
         }
         world.converge(SETTLE_MS);
     }
@@ -87,9 +94,9 @@ fn a_revoked_node_is_cut_off_and_keeps_its_past() {
 /// T15: three nodes get a revocation, an entry before the end and one after it in every order, each in an order of its
 /// own, by hand; then they meet. The federation revokes the key, or its member alone.
 #[test]
-fn a_revocation_comes_to_the_same_in_every_order() {
+fn revocation_converges_in_every_arrival_order() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-    let (mut past, mut shown) = (0, BTreeSet::new());
+    let (mut past, mut visible_counts) = (0, BTreeSet::new());
     for number in 0..2 * orders.len().pow(3) {
         let of_node = [number % 6, number / 6 % 6, number / 36 % 6].map(|order| orders[order]);
         let is_by_member = number >= orders.len().pow(3);
@@ -102,16 +109,16 @@ fn a_revocation_comes_to_the_same_in_every_order() {
         world.run_for(100);
         world.publish(3, Class::Flash);
         world.run_for(100);
-        let log = world.nodes[3].replica().expect("it runs").own_log();
+        let log = world.nodes[3].replica().expect("the node is running").own_log();
         let disk = world.nodes[3].disk.durable();
         let entries: Vec<_> = disk.entries.values().cloned().collect();
-        let [before, after] = entries.last_chunk().expect("it wrote two").clone();
+        let [before, after] = entries.last_chunk().expect("the node wrote two entries").clone();
         let opening = entries[..entries.len() - 2].to_vec();
         let descriptor = disk.logs[&log].descriptor.clone();
         let (key, last_valid) = (world.nodes[3].key(), vec![(log, before.header().seq, before.hash())]);
-        world.crash_by_chance(3);
+        world.crash_randomly(3);
         if is_by_member {
-            world.federation.revoke_alone(3, last_valid);
+            world.federation.revoke_own_key(3, last_valid);
         } else {
             let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
             world.federation.next_epoch(|epoch| epoch.revocations = vec![revocation]);
@@ -126,8 +133,8 @@ fn a_revocation_comes_to_the_same_in_every_order() {
                     1 => [&opening[..], std::slice::from_ref(&before)].concat(),
                     _ => vec![after.clone()],
                 };
-                let trust = world.nodes[node].replica().expect("it runs").trust();
-                let logs = vec![trust.check_log(descriptor.clone()).expect("a member's")];
+                let trust = world.nodes[node].replica().expect("the node is running").trust();
+                let logs = vec![trust.check_log(descriptor.clone()).expect("the log belongs to a member")];
                 world.feed(node, Input::Entries { peer: None, request: None, logs, entries });
                 world.run_for(20);
             }
@@ -137,19 +144,19 @@ fn a_revocation_comes_to_the_same_in_every_order() {
         world.converge(SETTLE_MS);
         for node in 0..3 {
             assert_eq!(world.nodes[node].disk.durable().height(&log), before.header().seq.0 + 1, "{of_node:?}");
-            shown.insert(world.nodes[node].views.shown().count());
+            visible_counts.insert(world.nodes[node].oracle.visible().count());
         }
     }
-    assert!(past > 200, "an entry past the end was stored before the revocation came: {past}");
-    assert_eq!(shown, BTreeSet::from([1]), "what it wrote in time is shown, and nothing else");
+    assert!(past > 200, "only {past} entries past the end were stored before the revocation arrived");
+    assert_eq!(visible_counts, BTreeSet::from([1]), "exactly the alert written before the revocation must be visible");
 }
 
 #[test]
-fn a_member_that_joins_is_believed_wherever_its_entries_come_first() {
+fn new_member_entries_are_accepted_in_any_arrival_order() {
     for seed in seeds(420, 4) {
         // Nodes 0..3 start under a charter that does not name the last member; node 3 is that member's.
         let full = Federation::new("simulated", seed, 4);
-        let mut federation = Federation::founded("simulated", seed, 4, 3);
+        let mut federation = Federation::with_founders("simulated", seed, 4, 3);
         let mut sites: Vec<Site> = federation.sites().to_vec();
         federation.next_epoch(|epoch| epoch.members = full.charter().current().members.clone());
         sites[3].charter = federation.charter().clone();
@@ -167,7 +174,7 @@ fn a_member_that_joins_is_believed_wherever_its_entries_come_first() {
 }
 
 #[test]
-fn a_node_of_another_federation_is_refused() {
+fn foreign_federation_node_is_rejected() {
     for seed in seeds(430, 3) {
         let federation = Federation::new("simulated", seed, 3);
         let other = Federation::new("foreign", seed, 2);
@@ -180,26 +187,26 @@ fn a_node_of_another_federation_is_refused() {
         world.work_for(10, 100);
         world.run_for(5_000);
         for node in 0..3 {
-            assert!(!world.is_up(node, 3), "seed {seed}: node {node} is linked with a stranger");
+            assert!(!world.is_up(node, 3), "seed {seed}: node {node} is connected to a foreign node");
         }
-        let own = world.nodes[3].replica().expect("it runs").own_log();
+        let own = world.nodes[3].replica().expect("the node is running").own_log();
         for (index, node) in world.nodes.iter().enumerate() {
             let foreign = node.disk.durable().entries.keys().filter(|(log, _)| (*log == own) != (index == 3)).count();
-            assert_eq!(foreign, 0, "seed {seed}: node {index} holds entries of another federation");
+            assert_eq!(foreign, 0, "seed {seed}: node {index} stores entries of another federation");
         }
-        world.expect_clean();
+        world.assert_invariants();
     }
 }
 
 #[test]
-fn bad_manners_do_not_kill_a_node() {
+fn node_survives_protocol_violations() {
     for seed in seeds(440, 3) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(2_000);
         world.work_for(10, 20);
         world.converge(SETTLE_MS);
-        let (peer, stranger) = (world.nodes[1].key(), vatra_model::NodeKey([7; 32]));
-        let log = world.nodes[0].replica().expect("it runs").own_log();
+        let (peer, unknown_peer) = (world.nodes[1].key(), vatra_model::NodeKey([7; 32]));
+        let log = world.nodes[0].replica().expect("the node is running").own_log();
         let hello = |version: u16, certificate: &SignedCertificate| Hello {
             version,
             version_min: version,
@@ -243,24 +250,25 @@ fn bad_manners_do_not_kill_a_node() {
             }),
         ];
         for message in messages {
-            for from in [peer, stranger] {
+            for from in [peer, unknown_peer] {
                 world.feed(0, Input::Message { peer: from, message: Box::new(message.clone()) });
                 world.feed(0, Input::Shed { peer: from });
                 world.feed(0, Input::RoundTrip { peer: from, rtt_ms: u32::MAX });
             }
             world.run_for(100);
         }
-        world.feed(0, Input::LinkDown { peer: stranger });
+        world.feed(0, Input::LinkDown { peer: unknown_peer });
         world.feed(0, Input::Persisted { batch: 999 });
-        let refused = world.notes.iter().filter(|(node, note)| *node == 0 && matches!(note, Event::Rejected { .. }));
-        assert!(refused.count() >= 4, "seed {seed}: {:?}", world.notes);
+        let rejections =
+            world.replica_events.iter().filter(|(node, event)| *node == 0 && matches!(event, Event::Rejected { .. }));
+        assert!(rejections.count() >= 4, "seed {seed}: {:?}", world.replica_events);
         world.work_for(20, 50);
         world.converge(30_000);
     }
 }
 
 #[test]
-fn a_hello_of_another_version_closes_the_link() {
+fn incompatible_protocol_version_closes_link() {
     let mut world = World::new(Setup::new(450, 2));
     world.run_for(2_000);
     let peer = world.nodes[1].key();
@@ -278,14 +286,14 @@ fn a_hello_of_another_version_closes_the_link() {
     };
     world.feed(0, Input::LinkUp { peer, cost: vatra_replica::Cost::Wan });
     world.feed(0, Input::Message { peer, message: Box::new(Message::Hello(hello)) });
-    assert!(!world.is_up(0, 1), "the link stands");
+    assert!(!world.is_up(0, 1), "the connection is still up");
     world.run_for(40_000);
     world.work_for(5, 50);
     world.converge(SETTLE_MS);
 }
 
 #[test]
-fn an_observer_reads_and_does_not_write() {
+fn observer_reads_but_cannot_write() {
     for seed in seeds(460, 2) {
         let mut federation = Federation::new("simulated", seed, 3);
         federation.next_epoch(|epoch| epoch.members[2].role = MemberRole::Observer);
@@ -297,13 +305,17 @@ fn an_observer_reads_and_does_not_write() {
         world.publish(0, Class::Flash);
         world.publish(2, Class::Flash);
         world.converge(SETTLE_MS);
-        assert_eq!((world.tally.refused, world.tally.acknowledged), (1, 1), "seed {seed}");
-        assert_eq!(world.nodes[2].views.shown().count(), 1, "seed {seed}: the observer sees nothing");
+        assert_eq!((world.tally.rejection, world.tally.acknowledged), (1, 1), "seed {seed}");
+        assert_eq!(
+            world.nodes[2].oracle.visible().count(),
+            1,
+            "seed {seed}: the observer does not show exactly one alert"
+        );
     }
 }
 
 #[test]
-fn duplicates_and_disorder_are_harmless() {
+fn duplicated_and_reordered_entries_converge() {
     for seed in seeds(470, 3) {
         let mut world = World::new(Setup::new(seed, 2));
         world.run_for(2_000);
@@ -316,29 +328,31 @@ fn duplicates_and_disorder_are_harmless() {
         // The entries of the one world come to the other in any order, one by one, some of them twice.
         let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
         entries.extend(entries.clone().into_iter().step_by(3));
-        let mut chance = chaos_tests::sim::rng::Chance::new(seed, "disorder");
-        chance.shuffle(&mut entries);
+        let mut rng = chaos_tests::sim::rng::SimRng::new(seed, "disorder");
+        rng.shuffle(&mut entries);
         let descriptors: Vec<_> =
             world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();
-        for (place, signed) in &world.ledger {
-            fresh.ledger.entry(*place).or_default().extend(signed);
+        for (slot, signed) in &world.ledger {
+            fresh.ledger.entry(*slot).or_default().extend(signed);
         }
         for entry in &entries {
-            let trust = fresh.nodes[1].replica().expect("it runs").trust();
-            let logs =
-                descriptors.iter().map(|known| trust.check_log(known.clone()).expect("they are members")).collect();
+            let trust = fresh.nodes[1].replica().expect("the node is running").trust();
+            let logs = descriptors
+                .iter()
+                .map(|descriptor| trust.check_log(descriptor.clone()).expect("the logs belong to members"))
+                .collect();
             let entries = vec![entry.clone()];
             fresh.feed(1, Input::Entries { peer: None, request: None, logs, entries });
             fresh.run_for(7);
         }
         assert_eq!(fresh.nodes[1].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");
-        assert_eq!(fresh.nodes[1].views.digest(), world.nodes[0].views.digest(), "seed {seed}");
+        assert_eq!(fresh.nodes[1].oracle.digest(), world.nodes[0].oracle.digest(), "seed {seed}");
         // What came by file is passed on when there is a link again.
         fresh.heal_all();
         fresh.converge(SETTLE_MS);
         assert_eq!(fresh.nodes[0].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");
-        let refused = fresh.notes.iter().find(|(_, note)| {
-            matches!(note, Event::Forked { .. } | Event::Rejected { reject: Reject::NotEntitled { .. }, .. })
+        let refused = fresh.replica_events.iter().find(|(_, event)| {
+            matches!(event, Event::Forked { .. } | Event::Rejected { reject: Reject::NotEntitled { .. }, .. })
         });
         assert_eq!(refused, None, "seed {seed}");
     }

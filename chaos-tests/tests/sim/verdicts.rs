@@ -7,7 +7,7 @@ use chaos_tests::scenario::format::selector::Nodes;
 use chaos_tests::scenario::format::verbs::Action;
 use chaos_tests::scenario::library::LIBRARY;
 use chaos_tests::scenario::plan::Plan;
-use chaos_tests::scenario::verdict::{INVARIANTS, Outcome, Standing, Verdict};
+use chaos_tests::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 use chaos_tests::scenario::{report, simulated};
 
 /// Five members, of whom the harness breaks two in the phase after the steps.
@@ -41,11 +41,11 @@ fn run(scenario: &Scenario) -> Outcome {
 }
 
 /// What was counted of what must bite.
-fn bites(more: &str, counters: &[&str]) -> Vec<u64> {
+fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
     let wanted: String = counters.iter().map(|counter| format!("{counter} = \">= 0\"\n")).collect();
     let outcome = run(&scenario(&format!("{more}[must_bite]\n{wanted}")));
     assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
-    outcome.bites.iter().map(|bite| bite.was).collect()
+    outcome.effects.iter().map(|required| required.was).collect()
 }
 
 fn step(at: &str, text: &str) -> String {
@@ -53,44 +53,48 @@ fn step(at: &str, text: &str) -> String {
 }
 
 #[test]
-fn what_the_harness_breaks_bites_nobody() {
+fn harness_faults_are_not_counted() {
     let counters = ["dropped_by_cut", "dropped_by_kill", "cuts", "kills", "restarts"];
-    assert_eq!(bites("", &counters), [0; 5]);
+    assert_eq!(fault_counts("", &counters), [0; 5]);
     let cut = step("3s", "do = \"isolate\"\nnode = \"c\"\nfor = \"4s\"");
-    let cut = bites(&cut, &counters);
+    let cut = fault_counts(&cut, &counters);
     assert!(cut[0] > 0 && cut[2] == 8, "{cut:?}");
     let kill = step("3s", "do = \"kill\"\nnode = \"c\"\nrestart_after = \"1s\"");
-    let kill = bites(&kill, &counters);
+    let kill = fault_counts(&kill, &counters);
     assert!(kill[0] == 0 && kill[1] > 0 && kill[2..] == [0, 1, 1], "{kill:?}");
 }
 
 #[test]
-fn a_cable_that_is_not_cut_makes_a_cable_cut_void() {
-    let (_, text) = LIBRARY.iter().find(|(name, _)| *name == "cable-cut").expect("it is in the library");
+fn cable_cut_without_partition_is_void() {
+    let (_, text) = LIBRARY.iter().find(|(name, _)| *name == "cable-cut").expect("the scenario is in the library");
     let mut whole = Scenario::read("cable-cut", text).unwrap_or_else(|error| panic!("{error}"));
     whole.steps.retain(|step| !matches!(step.action, Action::Partition { .. }));
     let outcome = run(&whole);
-    assert_eq!(outcome.verdict, Verdict::Void, "{:?}", outcome.bites);
-    assert_eq!((outcome.bites[0].was, outcome.bites[1].holds), (0, true), "{:?}", outcome.bites);
+    assert_eq!(outcome.verdict, Verdict::Void, "{:?}", outcome.effects);
+    assert_eq!((outcome.effects[0].was, outcome.effects[1].holds), (0, true), "{:?}", outcome.effects);
 }
 
 #[test]
-fn an_import_counts_where_a_running_node_took_something_in() {
+fn import_counts_only_if_running_node_ingests_entries() {
     let counters = ["imports", "imports_again"];
     let isolate = step("1s", "do = \"isolate\"\nnode = \"c\"\nfor = \"14s\"");
     let pack = step("8s", "do = \"bundle\"\nnode = \"d\"");
     let read = |at: &str, node: &str, more: &str| step(at, &format!("do = \"import\"\nnode = \"{node}\"\n{more}"));
     let carried = format!("{isolate}{pack}{}{}", read("9s", "c", "times = 3"), read("10s", "c", ""));
-    assert_eq!(bites(&carried, &counters), [1, 3], "three times the same, and once more later");
-    assert_eq!(bites(&format!("{pack}{}", read("9s", "d", "")), &counters), [0, 1], "its own exporter knows it all");
+    assert_eq!(fault_counts(&carried, &counters), [1, 3], "only the first of four identical imports adds entries");
+    assert_eq!(
+        fault_counts(&format!("{pack}{}", read("9s", "d", "")), &counters),
+        [0, 1],
+        "the exporter already has all entries"
+    );
     let kill = step("8500ms", "do = \"kill\"\nnode = \"c\"");
     let dead = format!("{isolate}{pack}{kill}{}", read("9s", "c", ""));
-    assert_eq!(bites(&dead, &counters), [0, 0], "nobody reads at a node that is down");
+    assert_eq!(fault_counts(&dead, &counters), [0, 0], "a stopped node imports nothing");
 }
 
 #[test]
-fn a_step_that_changes_nothing_is_not_counted() {
-    let one = |text: &str, counter: &str| bites(&step("5s", text), &[counter])[0];
+fn no_op_step_is_not_counted() {
+    let one = |text: &str, counter: &str| fault_counts(&step("5s", text), &[counter])[0];
     for (text, counter, count) in [
         ("do = \"clock\"\nnode = \"c\"\noffset = \"0s\"", "clock_changes", 0),
         ("do = \"clock\"\nnode = \"c\"\noffset = \"+1h\"", "clock_changes", 1),
@@ -102,41 +106,49 @@ fn a_step_that_changes_nothing_is_not_counted() {
         assert_eq!(one(text, counter), count, "{text}");
     }
     let wipe = |at: &str| step(at, "do = \"wipe_disk\"\nnode = \"c\"");
-    assert_eq!(bites(&format!("{}{}", wipe("5s"), wipe("6s")), &["wiped_disks"]), [1], "it was empty");
+    assert_eq!(
+        fault_counts(&format!("{}{}", wipe("5s"), wipe("6s")), &["wiped_disks"]),
+        [1],
+        "the disk was already empty"
+    );
     let isolate = |at: &str| step(at, "do = \"isolate\"\nnode = \"c\"\nfor = \"5s\"");
-    assert_eq!(bites(&format!("{}{}", isolate("5s"), isolate("6s")), &["cuts"]), [8], "its lines were cut already");
+    assert_eq!(
+        fault_counts(&format!("{}{}", isolate("5s"), isolate("6s")), &["cuts"]),
+        [8],
+        "the links were already cut"
+    );
     let lie = |at: &str| step(at, "do = \"disk\"\nnode = \"c\"\nfault = \"lie\"");
-    assert_eq!(bites(&format!("{}{}", lie("5s"), lie("6s")), &["lies"]), [1], "it lied already");
+    assert_eq!(fault_counts(&format!("{}{}", lie("5s"), lie("6s")), &["lies"]), [1], "the disk was already lying");
 }
 
 #[test]
-fn a_hostile_member_counts_once_it_can_act() {
+fn hostile_member_counts_only_once_able_to_act() {
     let counters = ["hostile_acts", "malformed"];
     let act = step("6s", "do = \"byz\"\nnode = \"e\"\nact = \"malformed\"");
-    let acts = bites(&act, &counters);
+    let acts = fault_counts(&act, &counters);
     assert!(acts[0] == 1 && acts[1] > 5, "{acts:?}");
     let kill = step("5s", "do = \"kill\"\nnode = \"e\"");
-    assert_eq!(bites(&format!("{kill}{act}"), &counters), [0, 0], "it is down");
+    assert_eq!(fault_counts(&format!("{kill}{act}"), &counters), [0, 0], "the node is down");
     let revoke = step("5s", "do = \"revoke\"\nkey = \"e\"");
-    assert_eq!(bites(&format!("{revoke}{act}"), &counters), [0, 0], "it stopped when it lost its key");
+    assert_eq!(fault_counts(&format!("{revoke}{act}"), &counters), [0, 0], "the node stopped when its key was revoked");
     let start = step("8s", "do = \"start\"\nnode = \"e\"");
-    let late = bites(&format!("{kill}{act}{start}"), &counters);
-    assert!(late[0] == 1 && late[1] > 5, "it acts when it is started: {late:?}");
+    let late = fault_counts(&format!("{kill}{act}{start}"), &counters);
+    assert!(late[0] == 1 && late[1] > 5, "the node attacks once it is started: {late:?}");
     // A thief goes on, and nobody is linked with it any more.
     let early = step("4s", "do = \"byz\"\nnode = \"e\"\nact = \"write_on\"");
     let thief = format!("{early}{revoke}{}", act.replace("6s", "11s"));
-    assert_eq!(bites(&thief, &counters), [1, 0]);
+    assert_eq!(fault_counts(&thief, &counters), [1, 0]);
 }
 
 #[test]
-fn what_nothing_tried_is_not_tested() {
+fn unexercised_invariants_are_reported_as_not_tested() {
     let untested = |more: &str| {
         let text = format!("{FIVE}{more}").replace("[\"a\", \"b\"]", "[]");
         let scenario = Scenario::read("five", &text).unwrap_or_else(|error| panic!("{error}"));
         let outcome = run(&scenario);
         assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
         for invariant in INVARIANTS.iter().filter(|invariant| outcome.untested.contains_key(invariant.id)) {
-            assert_eq!(outcome.standing(invariant), Standing::NotTested);
+            assert_eq!(outcome.status(invariant), InvariantStatus::NotTested);
         }
         outcome.untested
     };
@@ -171,19 +183,19 @@ fn what_nothing_tried_is_not_tested() {
 }
 
 #[test]
-fn a_report_says_where_everybody_is() {
+fn report_lists_role_of_every_node() {
     let mut scenario = scenario(&step("5s", "do = \"leave\"\nnode = \"d\""));
     scenario.mesh.nodes.push("f".to_owned());
     scenario.core.keep_broken = Some(Nodes::Named(vec!["c".to_owned()]));
     let links = ["a<->b", "a<->c", "a<->d", "a<->e"];
-    scenario.mesh.links = Some(links.map(|link| link.parse().expect("a link")).to_vec());
+    scenario.mesh.links = Some(links.map(|link| link.parse().expect("the link is valid")).to_vec());
     let text = report::text(&run(&scenario), false);
     let line = "  healed       a, b; kept broken: c; hostile: e; no members: d; unlinked: f\n";
     assert!(text.contains(line), "{text}");
 }
 
 #[test]
-fn a_core_is_left_whoever_is_drawn_to_stay_broken() {
+fn random_fault_selection_leaves_connected_core() {
     let mut scenario = scenario("");
     scenario.core.keep_broken = None;
     scenario.mesh.topology = Topology::Line;
@@ -191,7 +203,7 @@ fn a_core_is_left_whoever_is_drawn_to_stay_broken() {
     scenario.mesh.nodes.push("f".to_owned());
     // Only e and f are linked with each other without a hostile node between them.
     for seed in 0..50 {
-        let drawn = Plan::new(&scenario, seed).fixed(&scenario, seed).to_string();
-        Scenario::read("drawn", &drawn).unwrap_or_else(|error| panic!("seed {seed}: {error}\n{drawn}"));
+        let generated = Plan::new(&scenario, seed).fixed(&scenario, seed).to_string();
+        Scenario::read("drawn", &generated).unwrap_or_else(|error| panic!("seed {seed}: {error}\n{generated}"));
     }
 }

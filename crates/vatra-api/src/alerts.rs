@@ -13,15 +13,15 @@ use vatra_model::{RecordId, RecordKind};
 use vatra_stream::FILTER_KEYS;
 
 use crate::api::{Api, Call, json_response, to_json_response};
-use crate::audiences::refuse_patch;
+use crate::audiences::patch_problem;
 use crate::auth::Caller;
-use crate::error::{Refusal, RefusalKind};
-use crate::limits::{PAGE_BYTES_MAX, PAGE_PIECE_BYTES, REASON_CHARS_MAX};
-use crate::pages::{self, Piece, ReadPiece};
+use crate::error::{ServiceError, ServiceErrorKind};
+use crate::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES, REASON_CHARS_MAX};
+use crate::pages::{self, Chunk, ReadChunk};
 use crate::problem::Problem;
 use crate::service::{
-    Closing, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, Known, ListQuery, NewAlert, Page, Receipt, Service,
-    ViewJson, idempotent_nonce,
+    CloseAction, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, ListQuery, NewAlert, OnExisting, Page, Receipt,
+    Service, ViewJson, idempotent_nonce,
 };
 
 /// Versions that one `If-Match` may name.
@@ -38,9 +38,9 @@ pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     }
     let receipt = call
         .service()
-        .create_alert(&call.caller, NewAlert { draft, nonce, known: Known::Keep }, IfMatch::default())
+        .create_alert(&call.caller, NewAlert { draft, nonce, on_existing: OnExisting::Keep }, IfMatch::default())
         .await?;
-    Ok(created(&receipt, "/api/v1/alerts"))
+    Ok(create_response(&receipt, "/api/v1/alerts"))
 }
 
 /// Publishes an alert under the caller's own id for it, or brings the one that has it up to date.
@@ -49,16 +49,16 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
     let if_match = if_match(call.request.headers())?;
     let external_id = call.path_parameter("id").to_owned();
     let mut draft = AlertDraft::from_json(&call.json_body().await?)?;
-    if draft.external_id.as_ref().is_some_and(|named| *named != external_id) {
-        return Err(Problem::field("external_id", "external_id is not the one in the address"));
+    if draft.external_id.as_ref().is_some_and(|body_id| *body_id != external_id) {
+        return Err(Problem::field("external_id", "external_id in the body does not match the id in the path"));
     }
     draft.external_id = Some(external_id);
     draft.check()?;
     let receipt = call
         .service()
-        .create_alert(&call.caller, NewAlert { draft, nonce: None, known: Known::Update }, if_match)
+        .create_alert(&call.caller, NewAlert { draft, nonce: None, on_existing: OnExisting::Update }, if_match)
         .await?;
-    Ok(created(&receipt, "/api/v1/alerts"))
+    Ok(create_response(&receipt, "/api/v1/alerts"))
 }
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
@@ -68,10 +68,10 @@ pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem>
 
 pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     let view = call.service().alert(id).await?;
     let view = view.filter(|view| view.summary.tlp <= call.caller.clearance());
-    let mut view = view.ok_or_else(|| Problem::not_found(format!("no alert {id} is held here")))?;
+    let mut view = view.ok_or_else(|| Problem::not_found(format!("alert {id} not found on this node")))?;
     if view.summary.has_conflicts {
         let writers = call.service().conflict_writers(id, call.caller.clearance()).await?;
         view.json = with_field(view.json.to_vec(), "conflict_writers", &writers).into();
@@ -79,22 +79,22 @@ pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem>
     if let Some(claim) = call.service().claim_of(id) {
         view.json = with_field(view.json.to_vec(), "claim", &claim).into();
     }
-    Ok(one_view(&view))
+    Ok(view_response(&view))
 }
 
 pub(crate) async fn update<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     let if_match = if_match(call.request.headers())?;
-    let patch = AlertPatch::from_json(&call.json_body().await?).map_err(refuse_patch)?;
+    let patch = AlertPatch::from_json(&call.json_body().await?).map_err(patch_problem)?;
     let service = call.service();
     let outcome = service.update_alert(&call.caller, id, patch, if_match.clone()).await;
-    answer_change(&if_match, outcome, || service.alert(id)).await
+    update_response(&if_match, outcome, || service.alert(id)).await
 }
 
 pub(crate) async fn respond<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     let response = ResponseDraft::from_json(&call.json_body().await?)?;
     let receipt = call.service().respond(&call.caller, id, response).await?;
     Ok(to_json_response(StatusCode::OK, &receipt))
@@ -110,28 +110,28 @@ pub(crate) struct ClosingBody {
     reason: Option<String>,
 }
 
-pub(crate) async fn close<S: Service>(mut call: Call<S>, closing: Closing) -> Result<Response, Problem> {
+pub(crate) async fn close<S: Service>(mut call: Call<S>, closing: CloseAction) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     let body = call.optional_json_body().await?;
-    let body = if body.is_empty() { ClosingBody::default() } else { json::read(&body, &[])? };
+    let body = if body.is_empty() { ClosingBody::default() } else { json::parse(&body, &[])? };
     if let Some(reason) = &body.reason {
         check_reason(reason)?;
     }
     let if_match = if_match(call.request.headers())?;
     let service = call.service();
     let outcome = service.close_alert(&call.caller, id, closing, body.reason, if_match.clone()).await;
-    answer_change(&if_match, outcome, || service.alert(id)).await
+    update_response(&if_match, outcome, || service.alert(id)).await
 }
 
 /// The answer to a change. A caller that minds versions gets the new one, or sees what is there instead.
-pub(crate) async fn answer_change<F>(
+pub(crate) async fn update_response<F>(
     if_match: &IfMatch,
-    outcome: Result<Receipt, Refusal>,
+    outcome: Result<Receipt, ServiceError>,
     read: impl FnOnce() -> F,
 ) -> Result<Response, Problem>
 where
-    F: Future<Output = Result<Option<ViewJson>, Refusal>>,
+    F: Future<Output = Result<Option<ViewJson>, ServiceError>>,
 {
     match outcome {
         Ok(receipt) => {
@@ -143,20 +143,20 @@ where
             }
             Ok(response)
         }
-        Err(refusal) if refusal.kind == RefusalKind::Stale => {
+        Err(error) if error.kind == ServiceErrorKind::Stale => {
             let current = read().await?;
-            let problem = Problem::from(refusal);
+            let problem = Problem::from(error);
             Err(match current {
                 Some(view) => problem.with_current(&view.json, &view.version),
                 None => problem,
             })
         }
-        Err(refusal) => Err(refusal.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// One view with its version.
-pub(crate) fn one_view(view: &ViewJson) -> Response {
+pub(crate) fn view_response(view: &ViewJson) -> Response {
     let mut response = json_response(StatusCode::OK, view.json.to_vec());
     response.headers_mut().extend(etag(&view.version));
     response
@@ -179,7 +179,7 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<IfMatch, Problem> {
             let version = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
             let version = version.filter(|_| versions.len() < VERSIONS_MAX);
             let version = version.ok_or_else(|| {
-                let detail = format!("If-Match is * or up to {VERSIONS_MAX} versions as ETag gives them, in quotes");
+                let detail = format!("If-Match must be * or a list of up to {VERSIONS_MAX} quoted ETag values");
                 Problem::parameter("If-Match", detail)
             })?;
             versions.push(version.to_owned());
@@ -189,35 +189,36 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<IfMatch, Problem> {
 }
 
 pub(crate) async fn history<S: Service>(call: Call<S>) -> Result<Response, Problem> {
-    let id = call.record()?;
+    let id = call.record_id()?;
     let store = call.api.shared.hub.store_id();
     let mut parameters = call.parameters()?;
     let query = HistoryQuery {
         limit: parameters.take_limit()?,
         after: parameters.take_page_cursor(store)?,
-        bytes_max: PAGE_PIECE_BYTES,
+        bytes_max: PAGE_CHUNK_BYTES,
         clearance: call.caller.clearance(),
     };
     parameters.finish(&["limit", "cursor"])?;
     check_readable(&call.api, &call.caller, id).await?;
     let first = read_history(&call.api, id, query).await?;
     let api = call.api.clone();
-    let read: ReadPiece = Box::new(move |after, limit| {
+    let read: ReadChunk = Box::new(move |after, limit| {
         let (api, query) = (api.clone(), HistoryQuery { after: Some(after), limit, ..query });
         async move { read_history(&api, id, query).await }.boxed()
     });
-    pages::answer((&call.api, &call.caller), "{", query.limit, first, read)
+    pages::page_response((&call.api, &call.caller), "{", query.limit, first, read)
 }
 
-async fn read_history<S: Service>(api: &Api<S>, id: RecordId, query: HistoryQuery) -> Result<Piece, Problem> {
+async fn read_history<S: Service>(api: &Api<S>, id: RecordId, query: HistoryQuery) -> Result<Chunk, Problem> {
     let page = api.shared.service.history(id, query).await?;
-    let write = |item| serde_json::to_vec(item).expect("a history has text keys and memory does not fail").into();
+    let write =
+        |item| serde_json::to_vec(item).expect("history items have string keys, so serialisation cannot fail").into();
     Ok(Page { items: page.items.iter().map(write).collect(), next: page.next, total: page.total })
 }
 
 pub(crate) async fn reach<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     check_readable(&call.api, &call.caller, id).await?;
     Ok(to_json_response(StatusCode::OK, &call.service().reach(id).await?))
 }
@@ -227,7 +228,7 @@ pub(crate) async fn check_readable<S: Service>(api: &Api<S>, caller: &Caller, id
     let view = api.shared.service.alert(id).await?;
     match view.filter(|view| view.summary.tlp <= caller.clearance()) {
         Some(_) => Ok(()),
-        None => Err(Problem::not_found(format!("no alert {id} is held here"))),
+        None => Err(Problem::not_found(format!("alert {id} not found on this node"))),
     }
 }
 
@@ -243,11 +244,11 @@ impl<S: Service> Call<S> {
             id: parameters.take_id("id")?,
             clearance: self.caller.clearance(),
             is_grouped: parameters.take_flag("grouped")?,
-            bytes_max: PAGE_PIECE_BYTES,
+            bytes_max: PAGE_CHUNK_BYTES,
             wants_total: true,
         };
         // Finding groups takes a look at the whole list, which should not be needed for each piece.
-        let bytes_max = if query.is_grouped { PAGE_BYTES_MAX } else { PAGE_PIECE_BYTES };
+        let bytes_max = if query.is_grouped { PAGE_BYTES_MAX } else { PAGE_CHUNK_BYTES };
         let query = ListQuery { bytes_max, ..query };
         let known: Vec<&str> = ["limit", "cursor", "since", "grouped", "id"].into_iter().chain(FILTER_KEYS).collect();
         parameters.finish(&known)?;
@@ -270,14 +271,15 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
     match (key, values.next()) {
         (Some(key), None) if (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) => Ok(Some(key)),
         _ => {
-            let detail = format!("one {NAME} of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters is expected");
+            let detail =
+                format!("expected one {NAME} header of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters");
             Err(Problem::parameter(NAME, detail).with_limit(IDEMPOTENCY_KEY_BYTES_MAX as u64))
         }
     }
 }
 
 /// The answer to a create: 201 when it is new, 200 when it was there.
-pub(crate) fn created(receipt: &Receipt, collection: &str) -> Response {
+pub(crate) fn create_response(receipt: &Receipt, collection: &str) -> Response {
     let status = if receipt.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = to_json_response(status, receipt);
     let location = format!("{collection}/{}", receipt.id);
@@ -291,7 +293,7 @@ pub(crate) fn created(receipt: &Receipt, collection: &str) -> Response {
 pub(crate) fn check_reason(reason: &str) -> Result<(), Problem> {
     let chars = reason.chars().count();
     if reason.trim().is_empty() || chars > REASON_CHARS_MAX || reason.chars().any(char::is_control) {
-        let detail = format!("reason is one line of 1 to {REASON_CHARS_MAX} characters, not {chars}");
+        let detail = format!("reason must be one line of 1 to {REASON_CHARS_MAX} characters (got {chars})");
         return Err(Problem::field("reason", detail).with_limit(REASON_CHARS_MAX as u64));
     }
     Ok(())

@@ -23,21 +23,21 @@ use tokio::sync::Semaphore;
 use vatra_model::schema::enums::Tlp;
 use vatra_stream::Hub;
 
-use crate::audit::Audited;
+use crate::audit::AuditGuard;
 use crate::auth::{Authenticator, Caller, Rate, Role, Token};
-use crate::cors::Origins;
-use crate::health::LatestReadiness;
-use crate::limits::{BULK_LARGE_GROUPS_IN_FLIGHT, SMALL_ANSWER_BYTES};
-use crate::login::Logins;
+use crate::cors::AllowedOrigins;
+use crate::health::ReadinessCache;
+use crate::limits::{BULK_LARGE_GROUPS_IN_FLIGHT, SMALL_RESPONSE_BYTES};
+use crate::login::LoginCodes;
 use crate::metrics::ApiMetrics;
-use crate::pool::{Pool, Share};
+use crate::pool::{Pool, Reservation};
 use crate::problem::Problem;
-use crate::routes::{Access, Operation, Pace, ROUTES, Route, TREES};
+use crate::routes::{Access, Operation, PREFIX_ROUTES, ROUTES, RequestClass, Route};
 use crate::server::Connection;
 use crate::service::Service;
 use crate::{
-    Steering, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, erasures, exercises, feeds,
-    health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
+    SubscriptionAction, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, erasures, exercises,
+    feeds, health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
 };
 
 /// What may be set about the API.
@@ -116,16 +116,16 @@ pub(crate) struct ApiState<S> {
     pub(crate) metrics: ApiMetrics,
     pub(crate) registry: Arc<Registry>,
     pub(crate) openapi: Bytes,
-    pub(crate) readiness: LatestReadiness,
+    pub(crate) readiness: ReadinessCache,
     pub(crate) pools: Pools,
     /// Turns of groups with very large lines.
     pub(crate) large_groups: Semaphore,
     pub(crate) authenticator: Authenticator,
-    pub(crate) logins: Logins,
-    pub(crate) inbox: Arc<inbox::Folder>,
+    pub(crate) logins: LoginCodes,
+    pub(crate) inbox: Arc<inbox::InboxStorage>,
     /// Turns of those who release or reject a submission.
     pub(crate) decisions: Arc<Semaphore>,
-    origins: Origins,
+    origins: AllowedOrigins,
 }
 
 /// What callers share.
@@ -146,7 +146,7 @@ pub(crate) struct Call<S> {
     pub(crate) params: Vec<(String, String)>,
     pub(crate) request: Request,
     /// The whole body, once it has come, and the memory that it takes.
-    pub(crate) body: Option<(Bytes, Share)>,
+    pub(crate) body: Option<(Bytes, Reservation)>,
 }
 
 impl<S: Service> Api<S> {
@@ -158,26 +158,26 @@ impl<S: Service> Api<S> {
         let rate = Rate { per_second: config.token_requests_per_second, burst: config.token_requests_burst.max(1) };
         let pools = Pools {
             connections: Pool::new("connections", config.connections_max),
-            subscribers: Pool::new("subscribers of streams", hub.subscribers_max()),
-            requests: Pool::new("requests at a time", config.requests_max),
-            searches: Pool::new("searches at a time", config.searches_max),
-            bulk: Pool::new("bulk requests at a time", config.bulk_max),
-            bundles: Pool::new("bundles at a time", config.bundles_max),
-            memory: Pool::new("bytes of bodies and unread answers", config.memory_max),
+            subscribers: Pool::new("stream subscribers", hub.subscribers_max()),
+            requests: Pool::new("concurrent requests", config.requests_max),
+            searches: Pool::new("concurrent searches", config.searches_max),
+            bulk: Pool::new("concurrent bulk requests", config.bulk_max),
+            bundles: Pool::new("concurrent bundle transfers", config.bundles_max),
+            memory: Pool::new("bytes of buffered requests and responses", config.memory_max),
         };
         Api {
             shared: Arc::new(ApiState {
                 service,
                 hub,
                 authenticator: Authenticator::new(&tokens, rate),
-                origins: Origins::new(origins),
-                logins: Logins::default(),
-                inbox: Arc::new(inbox::Folder::new(config.inbox.clone())),
+                origins: AllowedOrigins::new(origins),
+                logins: LoginCodes::default(),
+                inbox: Arc::new(inbox::InboxStorage::new(config.inbox.clone())),
                 decisions: Arc::new(Semaphore::new(1)),
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
                 large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
-                readiness: LatestReadiness::default(),
+                readiness: ReadinessCache::default(),
                 metrics,
                 registry,
                 openapi: openapi::document().to_string().into(),
@@ -201,11 +201,12 @@ impl<S: Service> Api<S> {
         let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
         let handler = |index| {
             move |State(api): State<Api<S>>, params: Result<RawPathParams, RawPathParamsRejection>, request: Request| {
-                api.answer(index, params, request)
+                api.handle(index, params, request)
             }
         };
         for (index, route) in ROUTES.iter().enumerate() {
-            let filter = MethodFilter::try_from(route.method.clone()).expect("the table has ordinary methods");
+            let filter =
+                MethodFilter::try_from(route.method.clone()).expect("the route table uses only standard methods");
             let methods = paths.remove(route.path).unwrap_or_default();
             paths.insert(route.path, methods.merge(on(filter, handler(index))));
         }
@@ -218,7 +219,7 @@ impl<S: Service> Api<S> {
             };
             router = router.route(path, methods.fallback(other_method));
         }
-        for (index, tree) in (ROUTES.len()..).zip(TREES) {
+        for (index, tree) in (ROUTES.len()..).zip(PREFIX_ROUTES) {
             for end in ["", "/", "/{*rest}"] {
                 router = router.route(&format!("{}{end}", tree.path), any(handler(index)));
             }
@@ -227,45 +228,49 @@ impl<S: Service> Api<S> {
     }
 
     /// Answers a request to a route, whatever happens.
-    async fn answer(
+    async fn handle(
         self,
         index: usize,
         params: Result<RawPathParams, RawPathParamsRejection>,
         mut request: Request,
     ) -> Response {
-        let (route, takes_basic) = (crate::routes::route(index), index >= ROUTES.len());
-        if takes_basic {
+        let (route, accepts_basic_auth) = (crate::routes::route(index), index >= ROUTES.len());
+        if accepts_basic_auth {
             crate::auth::basic_as_bearer(request.headers_mut());
         }
         let started = Instant::now();
         let shared = Arc::clone(&self.shared);
-        let for_page = shared.origins.answer_headers(request.headers());
-        let outcome = AssertUnwindSafe(self.admit(route, params, request)).catch_unwind().await;
+        let cors_headers = shared.origins.response_headers(request.headers());
+        let outcome = AssertUnwindSafe(self.authenticate_and_execute(route, params, request)).catch_unwind().await;
         let mut response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(problem)) => {
                 if problem.status().is_server_error() {
                     tracing::warn!(route = route.path, method = %route.method, %problem, "request failed");
                 }
-                if route.operation == Operation::Taxii { taxii::error(problem) } else { problem.into_response() }
+                if route.operation == Operation::Taxii {
+                    taxii::error_response(problem)
+                } else {
+                    problem.into_response()
+                }
             }
             Err(_panic) => {
                 // The panic hook has logged what and where.
                 shared.metrics.panics.inc();
-                Problem::fault("the request met a fault of this program").into_response()
+                Problem::fault("internal error while handling the request").into_response()
             }
         };
-        if takes_basic && response.status() == StatusCode::UNAUTHORIZED {
+        if accepts_basic_auth && response.status() == StatusCode::UNAUTHORIZED {
             response
                 .headers_mut()
                 .append("www-authenticate", axum::http::HeaderValue::from_static("Basic realm=\"vatra\""));
         }
-        response.headers_mut().extend(for_page);
+        response.headers_mut().extend(cors_headers);
         shared.metrics.observe(index, response.status(), started.elapsed());
         response
     }
 
-    async fn admit(
+    async fn authenticate_and_execute(
         self,
         route: &'static Route,
         params: Result<RawPathParams, RawPathParamsRejection>,
@@ -277,47 +282,46 @@ impl<S: Service> Api<S> {
         shared.origins.check(request.headers(), is_encrypted)?;
         let caller = match route.access {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
-            Access::Role(_) => shared.admit_caller(request.headers(), connection).await?,
+            Access::Role(_) => shared.authenticate_client(request.headers(), connection).await?,
         };
-        let params = params.map_err(|_| Problem::bad_request("the path is not UTF-8"))?;
+        let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let call = Call { api: self, caller, params, request, body: None };
-        let audited = Audited::begin(&shared.service, route, call.request.method(), &call.caller, &call.params);
-        let mut answer = Api::carry_out(&shared, route, call).await;
-        audited.end(&mut answer).await;
-        answer
+        let audit = AuditGuard::begin(&shared.service, route, call.request.method(), &call.caller, &call.params);
+        let mut result = Api::execute(&shared, route, call).await;
+        audit.end(&mut result).await;
+        result
     }
 
-    async fn carry_out(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
+    async fn execute(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
         let caller = call.caller.clone();
         if let Access::Role(role) = route.access
             && let Err(problem) = caller.check_role(role)
         {
-            shared.metrics.refused_callers.inc();
+            shared.metrics.auth_rejections.inc();
             return Err(problem);
         }
-        let _place = match route.operation.pace() {
-            Pace::Probe => None,
-            Pace::Plain => {
+        let _slot = match route.operation.request_class() {
+            RequestClass::Probe => None,
+            RequestClass::Standard => {
                 // Only what has come whole takes a place.
                 call.receive_body().await?;
                 Some(shared.pools.requests.acquire(&caller, 1)?)
             }
-            Pace::Streaming => return call.dispatch(route.operation).await,
-            Pace::Following => {
-                let place = shared.pools.subscribers.acquire(&caller, 1)?;
+            RequestClass::Streaming => return call.dispatch(route.operation).await,
+            RequestClass::Subscription => {
+                let slot = shared.pools.subscribers.acquire(&caller, 1)?;
                 let response = call.dispatch(route.operation).await?;
                 // The place is held as long as the body is there.
-                return Ok(response.map(|body| Body::new(body.map_frame(move |frame| place.while_held(frame)))));
+                return Ok(response.map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
             }
         };
         match tokio::time::timeout(shared.config.request_timeout, call.dispatch(route.operation)).await {
-            Ok(answer) => shared.pools.charge_answer(&caller, answer?).await,
-            Err(_late) => {
+            Ok(result) => shared.pools.charge_response(&caller, result?).await,
+            Err(_elapsed) => {
                 let seconds = shared.config.request_timeout.as_secs();
-                let detail =
-                    format!("the node did not finish within {seconds} s; whether a write was taken is unknown");
-                Err(Problem::busy(detail).with_remedy("repeat with the same Idempotency-Key"))
+                let detail = format!("request timed out after {seconds} s; a write may or may not have been committed");
+                Err(Problem::busy(detail).with_remedy("retry with the same Idempotency-Key"))
             }
         }
     }
@@ -325,19 +329,23 @@ impl<S: Service> Api<S> {
 
 impl<S> ApiState<S> {
     /// The caller of a request that needs a role. Callers without a valid token are slowed down.
-    async fn admit_caller(&self, headers: &HeaderMap, connection: Option<Connection>) -> Result<Caller, Problem> {
-        let caller = match self.authenticator.admit(headers) {
+    async fn authenticate_client(
+        &self,
+        headers: &HeaderMap,
+        connection: Option<Connection>,
+    ) -> Result<Caller, Problem> {
+        let caller = match self.authenticator.authenticate(headers) {
             Ok(caller) => caller,
             Err(problem) => {
-                self.metrics.refused_callers.inc();
+                self.metrics.auth_rejections.inc();
                 if problem.status() == StatusCode::UNAUTHORIZED {
-                    tokio::time::sleep(self.authenticator.pause_for_stranger()).await;
+                    tokio::time::sleep(self.authenticator.throttle_failure()).await;
                 }
                 return Err(problem);
             }
         };
         if let Some(connection) = connection {
-            connection.claim(&caller, &self.pools.connections)?;
+            connection.assign_to(&caller, &self.pools.connections)?;
         }
         Ok(caller)
     }
@@ -345,13 +353,13 @@ impl<S> ApiState<S> {
 
 impl Pools {
     /// Counts a large answer to its caller's share of memory until it has been taken.
-    async fn charge_answer(&self, caller: &Caller, response: Response) -> Result<Response, Problem> {
+    async fn charge_response(&self, caller: &Caller, response: Response) -> Result<Response, Problem> {
         let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_ANSWER_BYTES) else { return Ok(response) };
+        let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else { return Ok(response) };
         let share = self.memory.acquire(caller, bytes)?;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(|_| Problem::fault("the answer broke off"))?;
-        Ok(Response::from_parts(head, share.keep(body.to_bytes()).into()))
+        let body = body.collect().await.map_err(|_| Problem::fault("failed to read the response body"))?;
+        Ok(Response::from_parts(head, share.attach(body.to_bytes()).into()))
     }
 }
 
@@ -366,8 +374,8 @@ impl<S: Service> Call<S> {
             Operation::ReadAlert => alerts::read(self).boxed(),
             Operation::UpdateAlert => alerts::update(self).boxed(),
             Operation::RespondToAlert => alerts::respond(self).boxed(),
-            Operation::CancelAlert => alerts::close(self, crate::Closing::Cancel).boxed(),
-            Operation::ResolveAlert => alerts::close(self, crate::Closing::Resolve).boxed(),
+            Operation::CancelAlert => alerts::close(self, crate::CloseAction::Cancel).boxed(),
+            Operation::ResolveAlert => alerts::close(self, crate::CloseAction::Resolve).boxed(),
             Operation::ReaddressAlert => audiences::readdress(self).boxed(),
             Operation::ListAudiences => audiences::list(self).boxed(),
             Operation::ClaimAlert => claims::claim(self).boxed(),
@@ -387,18 +395,18 @@ impl<S: Service> Call<S> {
             Operation::ReadBoard => desk::board(self).boxed(),
             Operation::ReadMesh => desk::mesh(self).boxed(),
             Operation::ReadDuty => desk::duty(self).boxed(),
-            Operation::OfferLogin => login::offer(self).boxed(),
-            Operation::Login => login::answer(self).boxed(),
+            Operation::OfferLogin => login::create_code(self).boxed(),
+            Operation::Login => login::exchange_code(self).boxed(),
             Operation::FollowStream => streams::follow(self, streams::Framing::Sse).boxed(),
-            Operation::FollowStreamLines => streams::follow(self, streams::Framing::Lines).boxed(),
+            Operation::FollowStreamLines => streams::follow(self, streams::Framing::Ndjson).boxed(),
             Operation::ListSubscriptions => ready(subscriptions::list(&self)).boxed(),
             Operation::PutSubscription => subscriptions::put(self).boxed(),
             Operation::AcknowledgeStream => subscriptions::acknowledge(self).boxed(),
             Operation::ReplaySubscription => subscriptions::replay(self).boxed(),
-            Operation::PauseSubscription => subscriptions::steer(self, Steering::Pause).boxed(),
-            Operation::ResumeSubscription => subscriptions::steer(self, Steering::Resume).boxed(),
-            Operation::DiscardDeadLetters => subscriptions::steer(self, Steering::Discard).boxed(),
-            Operation::RemoveSubscription => subscriptions::steer(self, Steering::Remove).boxed(),
+            Operation::PauseSubscription => subscriptions::control(self, SubscriptionAction::Pause).boxed(),
+            Operation::ResumeSubscription => subscriptions::control(self, SubscriptionAction::Resume).boxed(),
+            Operation::DiscardDeadLetters => subscriptions::control(self, SubscriptionAction::Discard).boxed(),
+            Operation::RemoveSubscription => subscriptions::control(self, SubscriptionAction::Remove).boxed(),
             Operation::ListSubmissions => inbox::list(self).boxed(),
             Operation::ReadSubmission => inbox::read(self).boxed(),
             Operation::ReleaseSubmission => inbox::release(self).boxed(),
@@ -451,7 +459,7 @@ pub(crate) fn json_response(status: StatusCode, json: impl Into<Body>) -> Respon
 
 /// A JSON answer from a value with text keys.
 pub(crate) fn to_json_response(status: StatusCode, value: &impl serde::Serialize) -> Response {
-    let json = serde_json::to_vec(value).expect("answers have text keys and memory does not fail");
+    let json = serde_json::to_vec(value).expect("responses have string keys, so serialisation cannot fail");
     json_response(status, json)
 }
 
@@ -462,5 +470,5 @@ fn allowed_methods(path: &str) -> String {
 
 async fn no_such_route(uri: Uri) -> Problem {
     let path: String = uri.path().chars().take(120).collect();
-    Problem::not_found(format!("there is no {path}")).with_remedy("see /api/v1/openapi.json")
+    Problem::not_found(format!("no route matches {path}")).with_remedy("see /api/v1/openapi.json")
 }

@@ -7,7 +7,7 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Summary, View};
 use vatra_model::{RecordId, RecordKind, WallMs};
 
-use crate::{Problem, Refusal};
+use crate::{Problem, ServiceError};
 
 /// The records of a node. Methods read the disk, and are called where blocking is allowed.
 pub trait Archive: Send + Sync {
@@ -15,25 +15,25 @@ pub trait Archive: Send + Sync {
     fn publisher(&self) -> Publisher;
 
     /// Records that a reader may see or may have seen, in the order of their last changes.
-    fn select(&self, selection: &Selection<'_>) -> Vec<Listed>;
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
 
     /// A record for a reader. One that it may see no longer is a tombstone: ended, and without any of its contents.
     ///
     /// # Errors
     /// The disk fails. A damaged record is `None`; it is listed anew once it is repaired.
-    fn read(&self, listed: &Listed, clearance: Tlp) -> Result<Option<Published>, Refusal>;
+    fn read(&self, entry: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError>;
 }
 
 /// Which records are wanted.
-pub struct Selection<'a> {
+pub struct ArchiveQuery<'a> {
     /// Alerts or contacts.
     pub kind: RecordKind,
     /// Those of exercises instead of the real ones.
-    pub of_exercises: bool,
+    pub is_exercise: bool,
     /// What the reader may see.
     pub clearance: Tlp,
     /// Any further condition.
-    pub fits: &'a dyn Fn(&Listed) -> bool,
+    pub predicate: &'a dyn Fn(&ArchiveEntry) -> bool,
     /// The latest change first, instead of last.
     pub newest_first: bool,
     /// Records at most.
@@ -42,7 +42,7 @@ pub struct Selection<'a> {
 
 /// A record before it is read.
 #[derive(Clone, Copy, Debug)]
-pub struct Listed {
+pub struct ArchiveEntry {
     /// The record.
     pub record: RecordId,
     /// When it changed last. No two have the same time, and a later change has a later one.
@@ -53,22 +53,22 @@ pub struct Listed {
     pub summary: Summary,
 }
 
-impl Listed {
+impl ArchiveEntry {
     /// Whether an object with this UUID may be one of the record's.
-    pub(crate) fn may_have(&self, uuid: &uuid::Uuid) -> bool {
+    pub(crate) fn may_contain(&self, uuid: &uuid::Uuid) -> bool {
         self.record.0.starts_with(&uuid.as_bytes()[..RECORD_PREFIX_BYTES])
     }
 }
 
 /// A record as it is exported.
-pub struct Published {
+pub struct ExportedRecord {
     /// Its view; that of an alert has all indicators.
     pub view: View,
     /// Its past at this node.
     pub history: History,
 }
 
-impl Published {
+impl ExportedRecord {
     pub(crate) fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
         Some(Publication { alert: self.view.as_alert()?, history: &self.history, publisher })
     }
@@ -76,10 +76,10 @@ impl Published {
 
 /// Does work that blocks off the runtime's threads.
 pub(crate) async fn blocking<W: Send + Sync + ?Sized + 'static, T: Send + 'static>(
-    with: Arc<W>,
+    state: Arc<W>,
     work: impl FnOnce(&W) -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
-    tokio::task::spawn_blocking(move || work(&with))
+    tokio::task::spawn_blocking(move || work(&state))
         .await
-        .map_err(|_| Problem::fault("the request met a fault of this program"))?
+        .map_err(|_| Problem::fault("internal error while handling the request"))?
 }

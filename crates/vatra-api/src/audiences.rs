@@ -13,8 +13,8 @@ use vatra_model::{Audience, MemberCode};
 
 use crate::alerts::{check_reason, if_match};
 use crate::api::{Call, to_json_response};
-use crate::audit::with_detail;
-use crate::error::{Refusal, RefusalKind};
+use crate::audit::with_audit_detail;
+use crate::error::{ServiceError, ServiceErrorKind};
 use crate::problem::Problem;
 use crate::service::{Receipt, Service};
 
@@ -49,7 +49,7 @@ pub struct PreviewReader {
 /// Who is to read an alert from now on.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ReaddressOrder {
+pub struct ReaddressRequest {
     /// Codes, `@group` or `@all`; or `@federation` alone, to publish it unsealed.
     #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Vec<String>,
@@ -62,7 +62,7 @@ pub struct ReaddressOrder {
 
 /// The alert that has taken the place of another.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct Readdressed {
+pub struct ReaddressResult {
     /// The new alert.
     #[serde(flatten)]
     pub receipt: Receipt,
@@ -92,26 +92,26 @@ pub(crate) struct Audiences {
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let _place = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     Ok(to_json_response(StatusCode::OK, &Audiences { items: call.service().audiences(call.caller.clearance()).await? }))
 }
 
 pub(crate) async fn readdress<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let (id, if_match) = (call.record()?, if_match(call.request.headers())?);
-    let order: ReaddressOrder = json::read(&call.json_body().await?, &[])?;
-    order.reason.as_deref().map_or(Ok(()), check_reason)?;
-    let done = call.service().readdress_alert(&call.caller, id, order, if_match).await?;
-    let status = if done.receipt.created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(with_detail(to_json_response(status, &done), format!("replaced by {}", done.receipt.id)))
+    let (id, if_match) = (call.record_id()?, if_match(call.request.headers())?);
+    let readdress_request: ReaddressRequest = json::parse(&call.json_body().await?, &[])?;
+    readdress_request.reason.as_deref().map_or(Ok(()), check_reason)?;
+    let result = call.service().readdress_alert(&call.caller, id, readdress_request, if_match).await?;
+    let status = if result.receipt.created { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(with_audit_detail(to_json_response(status, &result), format!("replaced by {}", result.receipt.id)))
 }
 
 /// A patch that names an audience is well formed, but a record keeps its audience for ever.
-pub(crate) fn refuse_patch(error: DraftError) -> Problem {
+pub(crate) fn patch_problem(error: DraftError) -> Problem {
     if error.field != "audience" {
         return error.into();
     }
-    Refusal::new(RefusalKind::Conflict, "a record keeps its audience")
+    ServiceError::new(ServiceErrorKind::Conflict, "the audience of a record cannot be changed")
         .with_field(error.field)
         .with_remedy(error.remedy)
         .into()

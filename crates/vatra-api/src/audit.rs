@@ -9,42 +9,42 @@ use crate::{Caller, Role, Service};
 
 /// Something that was done with authority.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Act {
+pub struct AuditEvent {
     /// Who: `token NAME`, `user NAME`, `member CODE` or `node`.
-    pub by: String,
+    pub actor: String,
     /// What: an operation of the API, or a command.
-    pub act: String,
+    pub action: String,
     /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the caller did not get its answer.
     pub outcome: &'static str,
     /// Ids, names and arguments; never the contents of a record.
     pub subjects: Vec<String>,
 }
 
-impl Act {
+impl AuditEvent {
     /// An act that was carried out.
     #[must_use]
-    pub fn done(by: String, act: &str, subjects: Vec<String>) -> Act {
-        Act { by, act: act.to_owned(), outcome: "done", subjects }
+    pub fn done(actor: String, action: &str, subjects: Vec<String>) -> AuditEvent {
+        AuditEvent { actor, action: action.to_owned(), outcome: "done", subjects }
     }
 }
 
 /// The act of a request under way. It is logged when this is dropped, so also if the caller hangs up.
-pub(crate) struct Audited<'s, S: Service> {
+pub(crate) struct AuditGuard<'s, S: Service> {
     service: &'s S,
     route: &'static Route,
-    act: Option<Act>,
+    event: Option<AuditEvent>,
 }
 
 /// What a handler has to add to the subjects of its act.
 #[derive(Clone)]
 struct Detail(String);
 
-pub(crate) fn with_detail(mut response: Response, detail: String) -> Response {
+pub(crate) fn with_audit_detail(mut response: Response, detail: String) -> Response {
     response.extensions_mut().insert(Detail(detail));
     response
 }
 
-impl<'s, S: Service> Audited<'s, S> {
+impl<'s, S: Service> AuditGuard<'s, S> {
     pub(crate) fn begin(
         service: &'s S,
         route: &'static Route,
@@ -61,48 +61,48 @@ impl<'s, S: Service> Audited<'s, S> {
         // An external id may say what a sealed alert is about.
         let subjects =
             params.iter().filter(|_| route.operation != Operation::PutAlert).map(|(_, value)| format!("{value:.64}"));
-        let act = name.map(|act| Act {
-            by: format!("token {}", caller.name()),
-            act,
+        let event = name.map(|event| AuditEvent {
+            actor: format!("token {}", caller.name()),
+            action: event,
             outcome: "unknown",
             subjects: subjects.collect(),
         });
-        Audited { service, route, act }
+        AuditGuard { service, route, event }
     }
 
     /// Acts of operators are on the disk before they are answered. Alerts do not wait for that.
-    pub(crate) async fn end(mut self, answer: &mut Result<Response, Problem>) {
-        let Some(mut act) = self.act.take() else { return };
-        match answer {
+    pub(crate) async fn end(mut self, result: &mut Result<Response, Problem>) {
+        let Some(mut event) = self.event.take() else { return };
+        match result {
             // The node logs these with their ids.
             Ok(_) if matches!(self.route.operation, Operation::CreateAlert | Operation::PutAlert) => return,
             Ok(response) if !response.status().is_success() => return,
             Ok(response) => {
-                act.outcome = "done";
-                act.subjects.extend(
+                event.outcome = "done";
+                event.subjects.extend(
                     response
                         .headers()
                         .get("location")
                         .and_then(|path| Some(path.to_str().ok()?.rsplit('/').next()?.to_owned())),
                 );
-                act.subjects.extend(response.extensions_mut().remove().map(|Detail(detail)| detail));
+                event.subjects.extend(response.extensions_mut().remove().map(|Detail(detail)| detail));
             }
             // Without subjects, any number of attempts make few lines.
             Err(problem) if problem.status() == StatusCode::FORBIDDEN => {
-                (act.outcome, act.subjects) = ("forbidden", Vec::new())
+                (event.outcome, event.subjects) = ("forbidden", Vec::new())
             }
             Err(problem) if problem.status().is_client_error() => return,
             Err(_) => {}
         }
-        self.service.audit(act);
-        if answer.is_ok() && matches!(self.route.access, Access::Role(role) if role >= Role::Operator) {
+        self.service.audit(event);
+        if result.is_ok() && matches!(self.route.access, Access::Role(role) if role >= Role::Operator) {
             self.service.flush_audit().await;
         }
     }
 }
 
-impl<S: Service> Drop for Audited<'_, S> {
+impl<S: Service> Drop for AuditGuard<'_, S> {
     fn drop(&mut self) {
-        self.act.take().into_iter().for_each(|act| self.service.audit(act));
+        self.event.take().into_iter().for_each(|event| self.service.audit(event));
     }
 }

@@ -57,7 +57,7 @@ impl fmt::Display for Role {
 
 /// A text names no role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a role is subscriber, contributor, operator or admin")]
+#[error("invalid role: expected subscriber, contributor, operator or admin")]
 pub struct ParseRoleError;
 
 impl FromStr for Role {
@@ -113,11 +113,14 @@ impl Caller {
         &self.name
     }
 
-    pub(crate) fn check_role(&self, needed: Role) -> Result<(), Problem> {
-        if self.role >= needed {
+    pub(crate) fn check_role(&self, required: Role) -> Result<(), Problem> {
+        if self.role >= required {
             return Ok(());
         }
-        Err(Problem::forbidden(format!("this needs the role {needed}, the token {:?} has {}", self.name, self.role)))
+        Err(Problem::forbidden(format!(
+            "this operation requires the {required} role, but token {:?} has the {} role",
+            self.name, self.role
+        )))
     }
 
     /// Its name, to be kept.
@@ -144,7 +147,7 @@ impl Caller {
     }
 
     /// Resolves when the caller's token is taken back or changed: what it was admitted to then ends.
-    pub(crate) async fn dismissed(self) {
+    pub(crate) async fn revoked(self) {
         match self.token {
             Some(mut token) => while token.changed().await.is_ok() {},
             None => pending().await,
@@ -160,75 +163,75 @@ pub(crate) struct Rate {
 }
 
 /// Requests without a valid token that are answered at once, all callers together.
-const STRANGERS: Rate = Rate { per_second: 10, burst: 100 };
+const AUTH_FAILURE_RATE: Rate = Rate { per_second: 10, burst: 100 };
 /// How long each further one waits for its answer.
-const STRANGER_PAUSE: Duration = Duration::from_secs(1);
+const AUTH_FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Time between two lines of the log about them.
-const STRANGERS_LOGGED_EVERY: Duration = Duration::from_secs(10);
+const AUTH_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The callers that are known.
 #[derive(Debug)]
 pub(crate) struct Authenticator {
     entries: RwLock<Vec<Arc<TokenEntry>>>,
     rate: Rate,
-    strangers: Mutex<Strangers>,
+    failures: Mutex<AuthFailures>,
 }
 
 /// Requests without a valid token.
 #[derive(Debug)]
-struct Strangers {
-    allowance: Allowance,
+struct AuthFailures {
+    bucket: TokenBucket,
     /// Those since the last line of the log.
     count: u64,
-    logged: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct TokenEntry {
     sha256: [u8; 32],
     caller: Caller,
-    allowance: Mutex<Allowance>,
+    bucket: Mutex<TokenBucket>,
     /// Tells the caller's streams, by being dropped, that the token is gone.
     _token: watch::Sender<()>,
 }
 
 /// A token bucket.
 #[derive(Debug)]
-struct Allowance {
-    left: f64,
-    at: Instant,
+struct TokenBucket {
+    available: f64,
+    refilled_at: Instant,
 }
 
-impl Allowance {
-    fn new(rate: Rate) -> Allowance {
-        Allowance { left: f64::from(rate.burst), at: Instant::now() }
+impl TokenBucket {
+    fn new(rate: Rate) -> TokenBucket {
+        TokenBucket { available: f64::from(rate.burst), refilled_at: Instant::now() }
     }
 
     /// Takes one, or says how long it is until there is one.
-    fn spend(&mut self, rate: Rate) -> Result<(), Duration> {
+    fn try_acquire(&mut self, rate: Rate) -> Result<(), Duration> {
         let now = Instant::now();
-        let earned = now.saturating_duration_since(self.at).as_secs_f64() * f64::from(rate.per_second);
-        self.left = (self.left + earned).min(f64::from(rate.burst));
-        self.at = now;
-        if self.left < 1.0 {
-            return Err(Duration::from_secs_f64((1.0 - self.left) / f64::from(rate.per_second.max(1))));
+        let earned = now.saturating_duration_since(self.refilled_at).as_secs_f64() * f64::from(rate.per_second);
+        self.available = (self.available + earned).min(f64::from(rate.burst));
+        self.refilled_at = now;
+        if self.available < 1.0 {
+            return Err(Duration::from_secs_f64((1.0 - self.available) / f64::from(rate.per_second.max(1))));
         }
-        self.left -= 1.0;
+        self.available -= 1.0;
         Ok(())
     }
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: &[Token], rate: Rate) -> Authenticator {
-        let strangers = Strangers { allowance: Allowance::new(STRANGERS), count: 0, logged: None };
+        let failures = AuthFailures { bucket: TokenBucket::new(AUTH_FAILURE_RATE), count: 0, logged_at: None };
         let entries = tokens.iter().map(|token| Arc::new(TokenEntry::new(token, rate))).collect();
-        Authenticator { entries: RwLock::new(entries), rate, strangers: Mutex::new(strangers) }
+        Authenticator { entries: RwLock::new(entries), rate, failures: Mutex::new(failures) }
     }
 
     /// Knows these tokens and no others from now on. One that was known just so keeps its streams and its allowance.
     pub(crate) fn set_tokens(&self, tokens: &[Token]) {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
-        let entry = |token: &Token| match entries.iter().find(|entry| entry.has(token)) {
+        let entry = |token: &Token| match entries.iter().find(|entry| entry.is_for(token)) {
             Some(entry) => Arc::clone(entry),
             None => Arc::new(TokenEntry::new(token, self.rate)),
         };
@@ -236,20 +239,20 @@ impl Authenticator {
     }
 
     /// Notes a request without a valid token; says how long its answer has to wait, so that nobody tries many.
-    pub(crate) fn pause_for_stranger(&self) -> Duration {
-        let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
-        strangers.count += 1;
-        if strangers.logged.is_none_or(|at| at.elapsed() >= STRANGERS_LOGGED_EVERY) {
-            tracing::warn!(requests = strangers.count, "requests came without a valid token");
-            (strangers.count, strangers.logged) = (0, Some(Instant::now()));
+    pub(crate) fn throttle_failure(&self) -> Duration {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.count += 1;
+        if failures.logged_at.is_none_or(|at| at.elapsed() >= AUTH_FAILURE_LOG_INTERVAL) {
+            tracing::warn!(requests = failures.count, "rejected requests without a valid token");
+            (failures.count, failures.logged_at) = (0, Some(Instant::now()));
         }
-        strangers.allowance.spend(STRANGERS).map_or(STRANGER_PAUSE, |()| Duration::ZERO)
+        failures.bucket.try_acquire(AUTH_FAILURE_RATE).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
     }
 
     /// The caller of a request, if its token is known and within its rate.
-    pub(crate) fn admit(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
-        let entry = self.entry(bearer(headers)?).ok_or_else(|| Problem::unauthorized("the token is not known here"))?;
-        entry.spend(self.rate)?;
+    pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
+        let entry = self.entry(bearer(headers)?).ok_or_else(|| Problem::unauthorized("unknown token"))?;
+        entry.check_rate(self.rate)?;
         Ok(entry.caller.clone())
     }
 
@@ -259,8 +262,8 @@ impl Authenticator {
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
         let mut found = u32::MAX;
         for (index, entry) in (0_u32..).zip(entries.iter()) {
-            let is_it: Choice = entry.sha256.ct_eq(&presented);
-            found.conditional_assign(&index, is_it);
+            let is_match: Choice = entry.sha256.ct_eq(&presented);
+            found.conditional_assign(&index, is_match);
         }
         entries.get(usize::try_from(found).ok()?).cloned()
     }
@@ -277,22 +280,25 @@ impl TokenEntry {
                 may_address: token.may_address.as_deref().map(Arc::from),
                 ..caller
             },
-            allowance: Mutex::new(Allowance::new(rate)),
+            bucket: Mutex::new(TokenBucket::new(rate)),
             _token: sender,
         }
     }
 
     /// Whether it was made of just this token.
-    fn has(&self, token: &Token) -> bool {
+    fn is_for(&self, token: &Token) -> bool {
         let Caller { name, role, clearance, .. } = &self.caller;
         (self.sha256, &**name, *role, *clearance) == (token.sha256, &*token.name, token.role, token.clearance)
             && self.caller.may_address() == token.may_address.as_deref()
     }
 
-    fn spend(&self, rate: Rate) -> Result<(), Problem> {
-        let spent = self.allowance.lock().unwrap_or_else(PoisonError::into_inner).spend(rate);
-        spent.map_err(|wait| {
-            let detail = format!("the token {:?} may make {} requests per second", self.caller.name, rate.per_second);
+    fn check_rate(&self, rate: Rate) -> Result<(), Problem> {
+        let result = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(rate);
+        result.map_err(|wait| {
+            let detail = format!(
+                "token {:?} exceeded its rate limit of {} requests per second",
+                self.caller.name, rate.per_second
+            );
             let status = axum::http::StatusCode::TOO_MANY_REQUESTS;
             Problem::new(status, "too-many-requests", "Too many requests", detail)
                 .with_limit(u64::from(rate.per_second))
@@ -314,7 +320,7 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
 pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
-        return Err(Problem::unauthorized("send one header Authorization: Bearer <token>"));
+        return Err(Problem::unauthorized("expected exactly one Authorization: Bearer <token> header"));
     };
     let value = value.as_bytes();
     let token = value
@@ -323,7 +329,7 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
         .map(|(_, token)| token.trim_ascii());
     match token {
         Some(token) if !token.is_empty() && token.len() <= TOKEN_BYTES_MAX => Ok(token),
-        _ => Err(Problem::unauthorized("send Authorization: Bearer <token>")),
+        _ => Err(Problem::unauthorized("invalid Authorization header: expected Bearer <token>")),
     }
 }
 
@@ -355,11 +361,11 @@ mod tests {
     }
 
     #[test]
-    fn only_known_tokens_of_sufficient_role_are_admitted() {
+    fn authentication_requires_known_token_and_sufficient_role() {
         let authenticator = authenticator(100);
         let status = |value: &str, role| {
             authenticator
-                .admit(&headers(value))
+                .authenticate(&headers(value))
                 .and_then(|caller| caller.check_role(role).map(|()| caller))
                 .map_err(|p| p.status().as_u16())
         };
@@ -369,49 +375,53 @@ mod tests {
         for bad in ["Bearer x", "Bearer ", "Bearer", "Basic r", "r", "Bearer r r"] {
             assert_eq!(status(bad, Role::Subscriber).unwrap_err(), 401, "{bad:?}");
         }
-        assert_eq!(authenticator.admit(&HeaderMap::new()).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.authenticate(&HeaderMap::new()).unwrap_err().status().as_u16(), 401);
         let mut twice = headers("Bearer r");
         twice.append(AUTHORIZATION, "Bearer b".parse().unwrap());
-        assert_eq!(authenticator.admit(&twice).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.authenticate(&twice).unwrap_err().status().as_u16(), 401);
     }
 
     #[test]
-    fn a_token_that_is_used_up_hurts_no_other() {
+    fn rate_limit_is_per_token() {
         let authenticator = authenticator(2);
-        let status = |value: &str| authenticator.admit(&headers(value)).map_err(|p| p.status().as_u16());
+        let status = |value: &str| authenticator.authenticate(&headers(value)).map_err(|p| p.status().as_u16());
         assert!(status("Bearer r").is_ok() && status("Bearer r").is_ok());
         assert_eq!(status("Bearer r").unwrap_err(), 429);
         assert!(status("Bearer b").is_ok());
     }
 
     #[test]
-    fn who_tries_many_tokens_has_to_wait() {
+    fn repeated_auth_failures_are_delayed() {
         let authenticator = authenticator(1);
-        let pauses: Vec<Duration> = (0..200).map(|_| authenticator.pause_for_stranger()).collect();
+        let pauses: Vec<Duration> = (0..200).map(|_| authenticator.throttle_failure()).collect();
         assert_eq!(pauses[99], Duration::ZERO);
-        assert_eq!(pauses.last(), Some(&STRANGER_PAUSE));
+        assert_eq!(pauses.last(), Some(&AUTH_FAILURE_DELAY));
     }
 
     #[test]
-    fn nobody_is_known_without_tokens() {
+    fn empty_token_list_rejects_all_clients() {
         let authenticator = Authenticator::new(&[], Rate { per_second: 1, burst: 1 });
-        assert_eq!(authenticator.admit(&headers("Bearer r")).unwrap_err().status().as_u16(), 401);
+        assert_eq!(authenticator.authenticate(&headers("Bearer r")).unwrap_err().status().as_u16(), 401);
     }
 
     #[test]
-    fn who_is_no_longer_known_as_before_is_dismissed() {
+    fn changed_or_removed_token_is_revoked() {
         let authenticator = authenticator(2);
-        let admit = |value: &str| authenticator.admit(&headers(value));
+        let admit = |value: &str| authenticator.authenticate(&headers(value));
         let (reader, boss) = (admit("Bearer r").unwrap(), admit("Bearer b").unwrap());
-        let is_dismissed = |caller: &Caller| caller.clone().dismissed().now_or_never().is_some();
+        let is_revoked = |caller: &Caller| caller.clone().revoked().now_or_never().is_some();
         let weaker = Token { clearance: Tlp::Clear, ..token("reader", "r", Role::Subscriber) };
         authenticator.set_tokens(&[token("boss", "b", Role::Admin), weaker]);
-        assert_eq!((is_dismissed(&reader), is_dismissed(&boss)), (true, false));
+        assert_eq!((is_revoked(&reader), is_revoked(&boss)), (true, false));
         assert_eq!(admit("Bearer r").unwrap().clearance(), Tlp::Clear);
         assert!(admit("Bearer b").is_ok());
-        assert_eq!(admit("Bearer b").unwrap_err().status().as_u16(), 429, "a change gives nobody a new allowance");
+        assert_eq!(
+            admit("Bearer b").unwrap_err().status().as_u16(),
+            429,
+            "reloading tokens must not reset the rate limit"
+        );
         authenticator.set_tokens(&[]);
         assert_eq!(admit("Bearer b").unwrap_err().status().as_u16(), 401);
-        assert!(is_dismissed(&boss));
+        assert!(is_revoked(&boss));
     }
 }

@@ -12,14 +12,14 @@ use vatra_model::draft::json;
 
 use crate::api::Call;
 use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
-use crate::pool::Share;
+use crate::pool::Reservation;
 use crate::problem::Problem;
 use crate::service::Service;
 
 impl<S: Service> Call<S> {
     /// The whole body, which must be JSON. An absent body is refused.
     pub(crate) async fn json_body(&mut self) -> Result<Bytes, Problem> {
-        require_type(self.request.headers(), &["application/json"])?;
+        check_content_type(self.request.headers(), &["application/json"])?;
         self.bounded_body().await
     }
 
@@ -27,28 +27,28 @@ impl<S: Service> Call<S> {
     pub(crate) async fn optional_json_body(&mut self) -> Result<Bytes, Problem> {
         let body = self.bounded_body().await?;
         if !body.is_empty() {
-            require_type(self.request.headers(), &["application/json"])?;
+            check_content_type(self.request.headers(), &["application/json"])?;
         }
         Ok(body)
     }
 
     /// Refuses a body that says anything: none and `{}` are the same.
-    pub(crate) async fn no_fields(&mut self) -> Result<(), Problem> {
+    pub(crate) async fn require_empty_body(&mut self) -> Result<(), Problem> {
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
         struct NoFields {}
 
         let body = self.optional_json_body().await?;
         if !body.is_empty() {
-            let NoFields {} = json::read(&body, &[])?;
+            let NoFields {} = json::parse(&body, &[])?;
         }
         Ok(())
     }
 
     async fn bounded_body(&mut self) -> Result<Bytes, Problem> {
         let bytes = self.raw_body().await?;
-        if is_deeper(&bytes, JSON_DEPTH_MAX) {
-            let detail = format!("the body nests objects and lists deeper than {JSON_DEPTH_MAX}");
+        if exceeds_depth(&bytes, JSON_DEPTH_MAX) {
+            let detail = format!("request body exceeds the maximum JSON nesting depth of {JSON_DEPTH_MAX}");
             return Err(Problem::bad_request(detail).with_limit(JSON_DEPTH_MAX as u64));
         }
         Ok(bytes)
@@ -65,14 +65,14 @@ impl<S: Service> Call<S> {
         if self.body.is_some() || self.request.body().is_end_stream() {
             return Ok(());
         }
-        refuse_encoding(self.request.headers())?;
-        refuse_declared_length(&self.request, BODY_BYTES_MAX as u64)?;
+        check_content_encoding(self.request.headers())?;
+        check_content_length(&self.request, BODY_BYTES_MAX as u64)?;
         let body = std::mem::take(self.request.body_mut());
         let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
         let timeout = self.api.shared.config.body_timeout;
         let Ok(collected) = tokio::time::timeout(timeout, collect(body, memory)).await else {
-            let detail = format!("the body did not come within {} s", timeout.as_secs());
-            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Too slow", detail));
+            let detail = format!("request body was not received within {} s", timeout.as_secs());
+            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail));
         };
         self.body = Some(collected?);
         Ok(())
@@ -80,13 +80,13 @@ impl<S: Service> Call<S> {
 }
 
 /// Takes memory as the body comes, not as its head announces it.
-async fn collect(mut body: Body, mut memory: Share) -> Result<(Bytes, Share), Problem> {
+async fn collect(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Reservation), Problem> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_broken| Problem::bad_request("the body broke off"))?;
+        let frame = frame.map_err(|_broken| Problem::bad_request("request body was truncated"))?;
         let Ok(data) = frame.into_data() else { continue };
         if bytes.len() + data.len() > BODY_BYTES_MAX {
-            return Err(Problem::too_large("the body", BODY_BYTES_MAX as u64));
+            return Err(Problem::too_large("request body", BODY_BYTES_MAX as u64));
         }
         memory.grow(data.len())?;
         bytes.extend_from_slice(&data);
@@ -95,22 +95,22 @@ async fn collect(mut body: Body, mut memory: Share) -> Result<(Bytes, Share), Pr
 }
 
 /// Refuses a body that says itself that it is too large, before any of it is read.
-pub(crate) fn refuse_declared_length(request: &Request, bytes_max: u64) -> Result<(), Problem> {
+pub(crate) fn check_content_length(request: &Request, bytes_max: u64) -> Result<(), Problem> {
     let declared = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
     match declared.and_then(|text| text.parse::<u64>().ok()) {
-        Some(bytes) if bytes > bytes_max => Err(Problem::too_large("the body", bytes_max)),
+        Some(bytes) if bytes > bytes_max => Err(Problem::too_large("request body", bytes_max)),
         _ => Ok(()),
     }
 }
 
 /// Refuses compressed bodies: a small one can become a huge one.
-pub(crate) fn refuse_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn check_content_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     match headers.get(CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => Err(Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "unsupported",
-            "Not understood",
-            "compressed bodies are not read",
+            "Unsupported media type",
+            "compressed request bodies are not supported",
         )
         .with_field("Content-Encoding")),
         _ => Ok(()),
@@ -118,31 +118,31 @@ pub(crate) fn refuse_encoding(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Refuses bodies of another media type.
-pub(crate) fn require_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), Problem> {
-    let found = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let essence = found.split(';').next().unwrap_or_default().trim();
+pub(crate) fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), Problem> {
+    let actual = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let essence = actual.split(';').next().unwrap_or_default().trim();
     if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(essence)) {
         return Ok(());
     }
-    let found: String = found.chars().take(80).collect();
-    let detail = format!("the body must be {}, not {found:?}", allowed.join(" or "));
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported", "Not understood", detail)
+    let actual: String = actual.chars().take(80).collect();
+    let detail = format!("Content-Type must be {}, not {actual:?}", allowed.join(" or "));
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported", "Unsupported media type", detail)
         .with_field("Content-Type"))
 }
 
 /// Whether JSON nests deeper than a bound; a text that is no JSON may say anything.
-pub(crate) fn is_deeper(json: &[u8], depth_max: usize) -> bool {
+pub(crate) fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
     // Most bodies have too few brackets to begin with, and counting them is vector code.
     if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() <= depth_max {
         return false;
     }
-    let (mut depth, mut in_text, mut is_escaped) = (0_usize, false, false);
+    let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'\\' if in_text => is_escaped = true,
-            b'"' => in_text = !in_text,
-            _ if in_text => {}
+            b'\\' if in_string => is_escaped = true,
+            b'"' => in_string = !in_string,
+            _ if in_string => {}
             b'{' | b'[' => {
                 depth += 1;
                 if depth > depth_max {
@@ -161,22 +161,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn depth_counts_brackets_outside_of_texts() {
-        assert!(!is_deeper(br#"{"a":["[[[[",{"b":"\"{{{"}]}"#, 3));
-        assert!(is_deeper(br#"{"a":["[[[[",{"b":1}]}"#, 2));
-        assert!(is_deeper(&[b'['; 100], 99));
-        assert!(!is_deeper(b"[][][][]", 1));
+    fn depth_ignores_brackets_in_strings() {
+        assert!(!exceeds_depth(br#"{"a":["[[[[",{"b":"\"{{{"}]}"#, 3));
+        assert!(exceeds_depth(br#"{"a":["[[[[",{"b":1}]}"#, 2));
+        assert!(exceeds_depth(&[b'['; 100], 99));
+        assert!(!exceeds_depth(b"[][][][]", 1));
     }
 
     #[test]
-    fn types_are_compared_without_their_parameters() {
+    fn content_type_check_ignores_parameters() {
         let check = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(CONTENT_TYPE, value.parse().unwrap());
-            require_type(&headers, &["application/json"]).is_ok()
+            check_content_type(&headers, &["application/json"]).is_ok()
         };
         assert!(check("application/json") && check("Application/JSON; charset=utf-8"));
         assert!(!check("text/plain") && !check("application/json-patch+json") && !check(""));
-        assert!(require_type(&HeaderMap::new(), &["application/json"]).is_err());
+        assert!(check_content_type(&HeaderMap::new(), &["application/json"]).is_err());
     }
 }

@@ -24,40 +24,40 @@ use serde::Serialize;
 use vatra_model::draft::AlertDraft;
 use vatra_model::{MemberCode, RecordId};
 
-use self::lines::{Line, Splitter};
-use self::results::{AnswerSender, answer_queue};
+use self::lines::{Line, LineSplitter};
+use self::results::{ResultSender, result_queue};
 use crate::alerts::idempotency_key;
 use crate::api::{Api, Call};
 use crate::auth::Caller;
-use crate::body::{is_deeper, refuse_declared_length, refuse_encoding, require_type};
+use crate::body::{check_content_encoding, check_content_length, check_content_type, exceeds_depth};
 use crate::limits::{
     BULK_BODY_BYTES_MAX, BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT, BULK_LINE_BYTES_MAX,
     BULK_LINES_MAX, JSON_DEPTH_MAX,
 };
 use crate::problem::Problem;
-use crate::service::{Known, NewAlert, Receipt, Service, idempotent_nonce};
+use crate::service::{NewAlert, OnExisting, Receipt, Service, idempotent_nonce};
 
 const TYPES: &[&str] = &["application/x-ndjson", "application/ndjson", "application/jsonl"];
 
 pub(crate) fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let mut parameters = call.parameters()?;
-    let known = if parameters.take_flag("update")? { Known::Update } else { Known::Keep };
+    let on_existing = if parameters.take_flag("update")? { OnExisting::Update } else { OnExisting::Keep };
     parameters.finish(&["update"])?;
     let headers = call.request.headers();
-    require_type(headers, TYPES)?;
-    refuse_encoding(headers)?;
-    refuse_declared_length(&call.request, BULK_BODY_BYTES_MAX)?;
+    check_content_type(headers, TYPES)?;
+    check_content_encoding(headers)?;
+    check_content_length(&call.request, BULK_BODY_BYTES_MAX)?;
     let key = idempotency_key(headers)?.map(Arc::from);
     let pools = &call.api.shared.pools;
-    let place = pools.bulk.acquire(&call.caller, 1)?;
-    let (answers, queue) = answer_queue(Arc::clone(&pools.memory), call.caller.clone());
+    let slot = pools.bulk.acquire(&call.caller, 1)?;
+    let (results, queue) = result_queue(Arc::clone(&pools.memory), call.caller.clone());
     let body = std::mem::take(call.request.body_mut());
-    let intake = Intake {
+    let intake = BulkTask {
         timeout: call.api.shared.config.body_timeout,
-        sender: Sender { api: call.api, caller: call.caller, key, known },
+        publisher: GroupPublisher { api: call.api, caller: call.caller, key, on_existing },
         body,
-        answers,
-        splitter: Splitter::new(BULK_LINE_BYTES_MAX),
+        results,
+        splitter: LineSplitter::new(BULK_LINE_BYTES_MAX),
         body_bytes: 0,
         group: Group::default(),
         in_flight: FuturesOrdered::new(),
@@ -65,7 +65,7 @@ pub(crate) fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem>
     };
     tokio::spawn(async move {
         intake.run().await;
-        drop(place);
+        drop(slot);
     });
     let mut response = Response::new(Body::from_stream(queue));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
@@ -86,7 +86,7 @@ impl Group {
     }
 
     fn push(&mut self, number: u64, line: Line) {
-        if let Line::Whole(bytes) = &line {
+        if let Line::Complete(bytes) = &line {
             self.bytes += bytes.len();
         }
         self.lines.push((number, line));
@@ -100,18 +100,18 @@ enum State {
     Reading,
     /// The rest is read and dropped, so that a caller that only sends comes to its end; then the problem is told
     /// under the number of a line.
-    Dropping(u64, Problem),
+    Discarding(u64, Problem),
     /// The body is over.
     Ended(Option<(u64, Problem)>),
 }
 
 /// One request at work.
-struct Intake<S> {
-    sender: Sender<S>,
+struct BulkTask<S> {
+    publisher: GroupPublisher<S>,
     body: Body,
     timeout: Duration,
-    answers: AnswerSender,
-    splitter: Splitter,
+    results: ResultSender,
+    splitter: LineSplitter,
     body_bytes: u64,
     group: Group,
     /// Answers of groups, in the order of their lines.
@@ -119,7 +119,7 @@ struct Intake<S> {
     state: State,
 }
 
-impl<S: Service> Intake<S> {
+impl<S: Service> BulkTask<S> {
     async fn run(mut self) {
         loop {
             self.fill_group();
@@ -130,7 +130,7 @@ impl<S: Service> Intake<S> {
             let is_due = self.group.is_full() || self.in_flight.is_empty() || matches!(self.state, State::Ended(_));
             if !self.group.lines.is_empty() && is_due && may_launch {
                 let group = std::mem::take(&mut self.group);
-                self.in_flight.push_back(self.sender.launch(group));
+                self.in_flight.push_back(self.publisher.spawn(group));
                 continue;
             }
             let is_over = matches!(self.state, State::Ended(_));
@@ -138,29 +138,31 @@ impl<S: Service> Intake<S> {
                 break;
             }
             tokio::select! {
-                Some(answer) = self.in_flight.next(), if !self.in_flight.is_empty() => self.tell(answer),
+                Some(results) = self.in_flight.next(), if !self.in_flight.is_empty() => self.send_results(results),
                 frame = tokio::time::timeout(self.timeout, self.body.frame()), if !is_over && !self.group.is_full() => {
-                    self.push(frame.ok());
+                    self.handle_frame(frame.ok());
                 }
             }
         }
         if let State::Ended(Some((line, problem))) = &self.state {
-            self.sender.api.shared.metrics.bulk_lines_refused.inc();
-            self.answers.push_last(refused_line(*line, problem));
+            self.publisher.api.shared.metrics.bulk_lines_rejected.inc();
+            self.results.push_last(rejected_line(*line, problem));
         }
     }
 
     /// Moves whole lines into the group.
     fn fill_group(&mut self) {
         while !self.group.is_full() {
-            if matches!(self.state, State::Dropping(..) | State::Ended(Some(_))) {
+            if matches!(self.state, State::Discarding(..) | State::Ended(Some(_))) {
                 return self.splitter.clear();
             }
             let Some((number, line)) = self.splitter.next_line() else { return };
             if number > BULK_LINES_MAX {
-                let detail =
-                    format!("a request has at most {BULK_LINES_MAX} lines; this one and the rest were not read");
-                self.drop_rest(number, too_much(detail, BULK_LINES_MAX));
+                let detail = format!(
+                    "a bulk request may have at most {BULK_LINES_MAX} lines; this line and all following lines \
+                         were ignored"
+                );
+                self.discard_rest(number, limit_exceeded(detail, BULK_LINES_MAX));
                 return;
             }
             if !line.is_blank() {
@@ -170,15 +172,17 @@ impl<S: Service> Intake<S> {
     }
 
     /// Takes what came of the body; `None` when nothing came for too long.
-    fn push(&mut self, frame: Option<Option<Result<hyper::body::Frame<Bytes>, axum::Error>>>) {
+    fn handle_frame(&mut self, frame: Option<Option<Result<hyper::body::Frame<Bytes>, axum::Error>>>) {
         let next_line = self.splitter.next_number();
         match frame {
             Some(Some(Ok(frame))) => {
                 let Ok(data) = frame.into_data() else { return };
                 self.body_bytes += data.len() as u64;
                 if self.body_bytes > BULK_BODY_BYTES_MAX {
-                    let detail = format!("a request has at most {BULK_BODY_BYTES_MAX} bytes; the rest was not read");
-                    self.state = State::Ended(Some((next_line, too_much(detail, BULK_BODY_BYTES_MAX))));
+                    let detail = format!(
+                        "a bulk request may have at most {BULK_BODY_BYTES_MAX} bytes; the remainder was ignored"
+                    );
+                    self.state = State::Ended(Some((next_line, limit_exceeded(detail, BULK_BODY_BYTES_MAX))));
                 } else if matches!(self.state, State::Reading) {
                     self.splitter.feed(&data);
                 }
@@ -186,79 +190,86 @@ impl<S: Service> Intake<S> {
             Some(None) => {
                 self.splitter.end();
                 self.state = match std::mem::replace(&mut self.state, State::Ended(None)) {
-                    State::Dropping(line, problem) => State::Ended(Some((line, problem))),
+                    State::Discarding(line, problem) => State::Ended(Some((line, problem))),
                     _ => State::Ended(None),
                 };
             }
             Some(Some(Err(_broken))) => {
-                let problem = Problem::bad_request("the body broke off in or before this line");
+                let problem = Problem::bad_request("request body was truncated at or before this line");
                 self.state = State::Ended(Some((next_line, problem)));
             }
             None => {
-                let detail = format!("nothing came for {} s", self.timeout.as_secs());
-                let problem = Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Too slow", detail);
+                let detail = format!("no data received for {} s", self.timeout.as_secs());
+                let problem = Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail);
                 self.state = State::Ended(Some((next_line, problem)));
             }
         }
     }
 
-    fn tell(&mut self, answer: Bytes) {
-        if let Err(full) = self.answers.push(answer) {
+    fn send_results(&mut self, chunk: Bytes) {
+        if let Err(problem) = self.results.push(chunk) {
             let line = self.group.lines.first().map_or(self.splitter.next_number(), |(number, _)| *number);
             self.group = Group::default();
-            self.drop_rest(line, full);
+            self.discard_rest(line, problem);
         }
     }
 
-    fn drop_rest(&mut self, line: u64, problem: Problem) {
+    fn discard_rest(&mut self, line: u64, problem: Problem) {
         self.splitter.clear();
         self.state = match std::mem::replace(&mut self.state, State::Ended(None)) {
-            State::Reading => State::Dropping(line, problem),
-            State::Dropping(line, problem) => State::Dropping(line, problem),
+            State::Reading => State::Discarding(line, problem),
+            State::Discarding(line, problem) => State::Discarding(line, problem),
             State::Ended(earlier) => State::Ended(earlier.or(Some((line, problem)))),
         };
     }
 }
 
 /// What hands groups to the node.
-struct Sender<S> {
+struct GroupPublisher<S> {
     api: Api<S>,
     caller: Caller,
     key: Option<Arc<str>>,
-    known: Known,
+    on_existing: OnExisting,
 }
 
-impl<S: Service> Sender<S> {
+impl<S: Service> GroupPublisher<S> {
     /// Begins the work on a group on a task of its own, so that both processors parse.
-    fn launch(&self, group: Group) -> BoxFuture<'static, Bytes> {
+    fn spawn(&self, group: Group) -> BoxFuture<'static, Bytes> {
         let numbers: Vec<u64> = group.lines.iter().map(|(number, _)| *number).collect();
-        let (api, caller, key, known) = (self.api.clone(), self.caller.clone(), self.key.clone(), self.known);
+        let (api, caller, key, on_existing) =
+            (self.api.clone(), self.caller.clone(), self.key.clone(), self.on_existing);
         let metrics = api.shared.metrics.clone();
         let task = tokio::spawn(async move {
             // Parsed, a large line takes several times its bytes, so a few of them have their turn at a time.
             let is_large = group.bytes > BULK_GROUP_BYTES_MAX;
-            let _turn = if is_large { api.shared.large_groups.acquire().await.ok() } else { None };
-            publish(&api, &caller, key.as_deref(), known, group).await
+            let _permit = if is_large { api.shared.large_groups.acquire().await.ok() } else { None };
+            publish(&api, &caller, key.as_deref(), on_existing, group).await
         });
         Box::pin(async move {
             task.await.unwrap_or_else(|_panic| {
                 metrics.panics.inc();
-                let fault = Problem::fault("the line or one sent with it met a fault of this program");
-                numbers.iter().flat_map(|number| refused_line(*number, &fault)).collect()
+                let fault = Problem::fault("internal error while processing this line or another line in its group");
+                numbers.iter().flat_map(|number| rejected_line(*number, &fault)).collect()
             })
         })
     }
 }
 
 /// Parses a group, hands the good lines to the node, and gives the answers in order.
-async fn publish<S: Service>(api: &Api<S>, caller: &Caller, key: Option<&str>, known: Known, group: Group) -> Bytes {
+async fn publish<S: Service>(
+    api: &Api<S>,
+    caller: &Caller,
+    key: Option<&str>,
+    on_existing: OnExisting,
+    group: Group,
+) -> Bytes {
     let mut outcomes: Vec<(u64, Option<Problem>)> = Vec::with_capacity(group.lines.len());
     let mut alerts = Vec::with_capacity(group.lines.len());
     for (number, line) in group.lines {
-        match read_line(&line) {
+        match parse_line(&line) {
             Ok(draft) => {
                 let nonce = key.map(|key| idempotent_nonce(caller, key, number));
-                alerts.push(NewAlert { draft, nonce, known });
+                alerts.push(NewAlert { draft, nonce, on_existing });
                 outcomes.push((number, None));
             }
             Err(problem) => outcomes.push((number, Some(problem))),
@@ -277,31 +288,31 @@ async fn publish<S: Service>(api: &Api<S>, caller: &Caller, key: Option<&str>, k
             Some(problem) => Err(problem),
             None => match receipts.next() {
                 Some(receipt) => receipt.map_err(Problem::from),
-                None => Err(Problem::fault("the node gave no answer")),
+                None => Err(Problem::fault("the node returned no result for this line")),
             },
         };
         match outcome {
             Ok(receipt) => {
                 metrics.bulk_lines.inc();
-                BulkLine::taken(number, &receipt, known).write(&mut text);
+                BulkLine::accepted(number, &receipt, on_existing).write(&mut text);
             }
             Err(problem) => {
-                metrics.bulk_lines_refused.inc();
-                BulkLine::refused(number, &problem).write(&mut text);
+                metrics.bulk_lines_rejected.inc();
+                BulkLine::rejected(number, &problem).write(&mut text);
             }
         }
     }
     text.into()
 }
 
-fn read_line(line: &Line) -> Result<AlertDraft, Problem> {
+fn parse_line(line: &Line) -> Result<AlertDraft, Problem> {
     match line {
-        Line::Whole(bytes) if is_deeper(bytes, JSON_DEPTH_MAX) => {
-            let detail = format!("the line nests objects and lists deeper than {JSON_DEPTH_MAX}");
+        Line::Complete(bytes) if exceeds_depth(bytes, JSON_DEPTH_MAX) => {
+            let detail = format!("line exceeds the maximum JSON nesting depth of {JSON_DEPTH_MAX}");
             Err(Problem::bad_request(detail).with_limit(JSON_DEPTH_MAX as u64))
         }
-        Line::Whole(bytes) => Ok(AlertDraft::from_json(bytes)?),
-        Line::TooLong => Err(Problem::too_large("the line", BULK_LINE_BYTES_MAX as u64)),
+        Line::Complete(bytes) => Ok(AlertDraft::from_json(bytes)?),
+        Line::TooLong => Err(Problem::too_large("line", BULK_LINE_BYTES_MAX as u64)),
     }
 }
 
@@ -332,17 +343,17 @@ pub(crate) struct BulkLine<'a> {
 }
 
 impl BulkLine<'_> {
-    fn refused(line: u64, problem: &Problem) -> BulkLine<'_> {
+    fn rejected(line: u64, problem: &Problem) -> BulkLine<'_> {
         BulkLine { line, id: None, created: None, changed: None, kept: &[], without_key: &[], problem: Some(problem) }
     }
 
     /// Short, as there may be many.
-    fn taken(line: u64, receipt: &Receipt, known: Known) -> BulkLine<'_> {
+    fn accepted(line: u64, receipt: &Receipt, on_existing: OnExisting) -> BulkLine<'_> {
         BulkLine {
             line,
             id: Some(receipt.id),
             created: Some(receipt.created),
-            changed: (known == Known::Update).then_some(receipt.changed),
+            changed: (on_existing == OnExisting::Update).then_some(receipt.changed),
             kept: &receipt.kept,
             without_key: &receipt.without_key,
             problem: None,
@@ -350,19 +361,19 @@ impl BulkLine<'_> {
     }
 
     fn write(&self, text: &mut Vec<u8>) {
-        serde_json::to_writer(&mut *text, self).expect("a line has text keys and memory does not fail");
+        serde_json::to_writer(&mut *text, self).expect("result lines have string keys, so serialisation cannot fail");
         text.push(b'\n');
     }
 }
 
-fn refused_line(number: u64, problem: &Problem) -> Vec<u8> {
+fn rejected_line(number: u64, problem: &Problem) -> Vec<u8> {
     let mut text = Vec::new();
-    BulkLine::refused(number, problem).write(&mut text);
+    BulkLine::rejected(number, problem).write(&mut text);
     text
 }
 
-fn too_much(detail: String, limit: u64) -> Problem {
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large", detail)
+fn limit_exceeded(detail: String, limit: u64) -> Problem {
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail)
         .with_limit(limit)
-        .with_remedy("send the rest in another request")
+        .with_remedy("send the remaining lines in another request")
 }

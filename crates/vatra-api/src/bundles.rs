@@ -20,9 +20,9 @@ use vatra_model::{MemberCode, NodeKey, WallMs};
 
 use crate::api::{Api, Call};
 use crate::auth::Caller;
-use crate::body::{refuse_declared_length, refuse_encoding, require_type};
-use crate::error::{Refusal, RefusalKind};
-use crate::limits::BUNDLE_PIECES_WAITING;
+use crate::body::{check_content_encoding, check_content_length, check_content_type};
+use crate::error::{ServiceError, ServiceErrorKind};
+use crate::limits::BUNDLE_CHUNKS_BUFFERED;
 use crate::problem::Problem;
 use crate::service::Service;
 
@@ -34,17 +34,17 @@ pub(crate) const RECEIPT_TYPE: &str = "application/vnd.vatra.receipt";
 pub(crate) const ENTRIES_HEADER: &str = "vatra-bundle-entries";
 /// What bounds a bundle, and what to do about it.
 const LIMIT_FIELD: &str = "limits.bundle_mib";
-const LIMIT_REMEDY: &str = "raise limits.bundle_mib in the importing node's node.toml and restart it, or let the other side export less at once \
-     with --since or --for";
+const LIMIT_REMEDY: &str = "raise limits.bundle_mib in the importing node's node.toml and restart it, or export a smaller bundle with \
+     --since or --for";
 /// Time between two lines of progress; also tells the caller that the node is alive.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A piece of a file on its way, or why there is no more.
-pub type BundlePiece = Result<Bytes, Refusal>;
+pub type BundleChunk = Result<Bytes, ServiceError>;
 
 /// What to write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BundleOrder {
+pub struct BundleRequest {
     /// Leave out what this receipt or frontier file covers.
     pub since: Option<Bytes>,
     /// Leave out what every node of this member is known to hold.
@@ -57,22 +57,22 @@ pub struct BundleDownload {
     /// Entries in it at most.
     pub entries_max: u64,
     /// Its bytes.
-    pub pieces: mpsc::Receiver<BundlePiece>,
+    pub chunks: mpsc::Receiver<BundleChunk>,
 }
 
 /// A bundle being sent. The pieces end when all came, or with a refusal.
 #[derive(Debug)]
 pub struct BundleUpload {
     /// Its bytes.
-    pub pieces: mpsc::Receiver<BundlePiece>,
+    pub chunks: mpsc::Receiver<BundleChunk>,
 }
 
 /// Where the node tells how far it is with an import; the caller sees the latest.
-pub type BundleProgress = watch::Sender<Option<BundleStep>>;
+pub type BundleProgressSender = watch::Sender<Option<BundleImportProgress>>;
 
 /// How far an import is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct BundleStep {
+pub struct BundleImportProgress {
     /// What is being done.
     pub stage: BundleStage,
     /// How much of it is done, in bytes.
@@ -95,11 +95,11 @@ pub enum BundleStage {
 
 /// What became of a bundle.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct BundleIntake {
+pub struct BundleImportResult {
     /// The bundle's name, hexadecimal.
     pub bundle: String,
     /// Who made it.
-    pub maker: BundleMaker,
+    pub maker: BundleCreator,
     /// When it was made, by its maker's clock.
     pub created: WallMs,
     /// Epoch of the charter in force after the import.
@@ -115,7 +115,7 @@ pub struct BundleIntake {
     /// Those that were refused.
     pub refused: u64,
     /// Why.
-    pub reasons: Vec<BundleReason>,
+    pub reasons: Vec<BundleRejection>,
     /// The receipt to carry back: a file.
     #[serde(serialize_with = "base64")]
     #[schemars(with = "String", extend("contentEncoding" = "base64"))]
@@ -124,7 +124,7 @@ pub struct BundleIntake {
 
 /// The node that made a bundle.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct BundleMaker {
+pub struct BundleCreator {
     /// Its member.
     pub member: MemberCode,
     /// Its name.
@@ -135,7 +135,7 @@ pub struct BundleMaker {
 
 /// Why entries were refused.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct BundleReason {
+pub struct BundleRejection {
     /// Short name of the reason, as in the metric `vatra_rejects`.
     pub reason: String,
     /// How many.
@@ -149,10 +149,10 @@ pub struct BundleReason {
 pub(crate) struct BundleLine {
     /// How far the import is.
     #[serde(skip_serializing_if = "Option::is_none")]
-    progress: Option<BundleStep>,
+    progress: Option<BundleImportProgress>,
     /// What became of the bundle; the last line.
     #[serde(skip_serializing_if = "Option::is_none")]
-    result: Option<BundleIntake>,
+    result: Option<BundleImportResult>,
     /// Why nothing of it was taken; the last line.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Problem>,
@@ -166,24 +166,27 @@ pub(crate) async fn export<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     let mut parameters = call.parameters()?;
     let receiver = parameters.take("for")?;
     parameters.finish(&["for"])?;
-    let wrong = |error: vatra_model::ids::ParseIdError| Problem::parameter("for", error.to_string());
-    let receiver = receiver.map(|code| code.parse().map_err(wrong)).transpose()?;
+    let invalid = |error: vatra_model::ids::ParseIdError| Problem::parameter("for", error.to_string());
+    let receiver = receiver.map(|code| code.parse().map_err(invalid)).transpose()?;
     let body = call.raw_body().await?;
     if !body.is_empty() {
-        require_type(call.request.headers(), &[RECEIPT_TYPE])?;
+        check_content_type(call.request.headers(), &[RECEIPT_TYPE])?;
         if receiver.is_some() {
-            return Err(Problem::parameter("for", "for and a receipt cannot be given together"));
+            return Err(Problem::parameter(
+                "for",
+                "the for parameter cannot be combined with a receipt in the request body",
+            ));
         }
     }
-    let place = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
-    let order = BundleOrder { since: (!body.is_empty()).then_some(body), receiver };
-    let download = call.service().export_bundle(&call.caller, order).await?;
-    tracing::info!(caller = call.caller.name(), entries_max = download.entries_max, "a bundle is written");
-    let pieces = stream::unfold((download.pieces, place), async |(mut pieces, place)| {
-        let piece: BundlePiece = pieces.recv().await?;
-        Some((piece, (pieces, place)))
+    let slot = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
+    let export_request = BundleRequest { since: (!body.is_empty()).then_some(body), receiver };
+    let download = call.service().export_bundle(&call.caller, export_request).await?;
+    tracing::info!(caller = call.caller.name(), entries_max = download.entries_max, "exporting bundle");
+    let chunks = stream::unfold((download.chunks, slot), async |(mut chunks, slot)| {
+        let chunk: BundleChunk = chunks.recv().await?;
+        Some((chunk, (chunks, slot)))
     });
-    let mut response = answer(Body::from_stream(pieces), BUNDLE_TYPE);
+    let mut response = response_with_type(Body::from_stream(chunks), BUNDLE_TYPE);
     response.headers_mut().insert(HeaderName::from_static(ENTRIES_HEADER), download.entries_max.into());
     Ok(response)
 }
@@ -192,47 +195,47 @@ pub(crate) async fn import<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     call.no_parameters()?;
     let bytes_max = call.api.shared.bundle_bytes_max.load(Ordering::Relaxed);
     let headers = call.request.headers();
-    require_type(headers, &[BUNDLE_TYPE])?;
-    refuse_encoding(headers)?;
-    refuse_declared_length(&call.request, bytes_max)
+    check_content_type(headers, &[BUNDLE_TYPE])?;
+    check_content_encoding(headers)?;
+    check_content_length(&call.request, bytes_max)
         .map_err(|problem| problem.with_field(LIMIT_FIELD).with_remedy(LIMIT_REMEDY))?;
-    let place = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
+    let slot = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
     let body = std::mem::take(call.request.body_mut());
     let (api, caller) = (call.api, call.caller);
-    let (sender, pieces) = mpsc::channel(BUNDLE_PIECES_WAITING);
-    let (begun, has_begun) = oneshot::channel();
-    tokio::spawn(receive(body, sender, begun, bytes_max, api.shared.config.body_timeout));
+    let (sender, chunks) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
+    let (started_tx, started_rx) = oneshot::channel();
+    tokio::spawn(receive(body, sender, started_tx, bytes_max, api.shared.config.body_timeout));
     // A caller that waits to be told to go on takes an answer before that for a refusal, and sends nothing.
-    let _ = has_begun.await;
-    let (sender, lines) = mpsc::channel(BUNDLE_PIECES_WAITING);
+    let _ = started_rx.await;
+    let (sender, lines) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
     // On a task of its own: an import that has begun is finished also when its caller goes away.
     tokio::spawn(async move {
-        run_import(&api, &caller, BundleUpload { pieces }, &sender).await;
-        drop(place);
+        run_import(&api, &caller, BundleUpload { chunks }, &sender).await;
+        drop(slot);
     });
     let lines = stream::unfold(lines, async |mut lines| {
         let line: Bytes = lines.recv().await?;
         Some((Ok::<_, std::convert::Infallible>(line), lines))
     });
-    Ok(answer(Body::from_stream(lines), "application/x-ndjson"))
+    Ok(response_with_type(Body::from_stream(lines), "application/x-ndjson"))
 }
 
 pub(crate) async fn frontier<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     let bytes = call.service().frontier_file(&call.caller).await?;
-    Ok(answer(bytes.into(), RECEIPT_TYPE))
+    Ok(response_with_type(bytes.into(), RECEIPT_TYPE))
 }
 
 /// The bundle is larger than the node takes in; it says which bound that is.
 #[must_use]
-pub fn too_large(bytes_max: u64) -> Refusal {
-    Refusal::new(RefusalKind::Invalid, format!("the bundle is larger than {bytes_max} bytes"))
+pub fn too_large(bytes_max: u64) -> ServiceError {
+    ServiceError::new(ServiceErrorKind::Invalid, format!("bundle is larger than {bytes_max} bytes"))
         .with_field(LIMIT_FIELD)
         .with_limit(bytes_max)
         .with_remedy(LIMIT_REMEDY)
 }
 
-fn answer(body: Body, content_type: &'static str) -> Response {
+fn response_with_type(body: Body, content_type: &'static str) -> Response {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -243,16 +246,16 @@ fn answer(body: Body, content_type: &'static str) -> Response {
 /// caller that only sends comes to its end and reads why.
 async fn receive(
     mut body: Body,
-    pieces: mpsc::Sender<BundlePiece>,
-    begun: oneshot::Sender<()>,
+    chunks: mpsc::Sender<BundleChunk>,
+    started: oneshot::Sender<()>,
     bytes_max: u64,
     timeout: Duration,
 ) {
-    let (mut bytes, mut begun) = (0, Some(begun));
-    let refusal = loop {
+    let (mut bytes, mut started) = (0, Some(started));
+    let error = loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
         // Nobody waits for it if the caller has gone.
-        begun.take().map(|begun| begun.send(()));
+        started.take().map(|started| started.send(()));
         match frame {
             Ok(None) => return,
             Ok(Some(Ok(frame))) => {
@@ -262,22 +265,22 @@ async fn receive(
                     break too_large(bytes_max);
                 }
                 // An error says that the node has refused it already.
-                let _ = pieces.send(Ok(data)).await;
+                let _ = chunks.send(Ok(data)).await;
             }
-            Ok(Some(Err(_broken))) => break Refusal::new(RefusalKind::Invalid, "the body broke off"),
-            Err(_late) => {
-                let detail = format!("nothing came for {} s", timeout.as_secs());
-                break Refusal::new(RefusalKind::Invalid, detail);
+            Ok(Some(Err(_broken))) => break ServiceError::new(ServiceErrorKind::Invalid, "request body was truncated"),
+            Err(_elapsed) => {
+                let detail = format!("no data received for {} s", timeout.as_secs());
+                break ServiceError::new(ServiceErrorKind::Invalid, detail);
             }
         }
     };
-    let _ = pieces.send(Err(refusal)).await;
+    let _ = chunks.send(Err(error)).await;
 }
 
 /// Has the node take the bundle in, and tells how far it is and what came of it.
 async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpload, lines: &mpsc::Sender<Bytes>) {
     let (progress, latest) = watch::channel(None);
-    let mut ticks = tokio::time::interval(PROGRESS_EVERY);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.reset();
     let import = api.shared.service.import_bundle(caller, upload, progress);
     let mut import = std::pin::pin!(import);
@@ -285,31 +288,31 @@ async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpl
         tokio::select! {
             outcome = &mut import => break outcome,
             _ = ticks.tick() => {
-                let step: Option<BundleStep> = *latest.borrow();
+                let step: Option<BundleImportProgress> = *latest.borrow();
                 if let Some(step) = step {
                     // A caller that does not read misses some of them.
-                    let _ = lines.try_send(line(&BundleLine { progress: Some(step), ..BundleLine::default() }));
+                    let _ = lines.try_send(encode_line(&BundleLine { progress: Some(step), ..BundleLine::default() }));
                 }
             }
         }
     };
     let last = match outcome {
-        Ok(intake) => {
-            let (new, held, refused) = (intake.new, intake.held, intake.refused);
-            tracing::info!(caller = caller.name(), bundle = intake.bundle, new, held, refused, "a bundle came in");
-            line(&BundleLine { result: Some(intake), ..BundleLine::default() })
+        Ok(imported) => {
+            let (new, held, refused) = (imported.new, imported.held, imported.refused);
+            tracing::info!(caller = caller.name(), bundle = imported.bundle, new, held, refused, "imported bundle");
+            encode_line(&BundleLine { result: Some(imported), ..BundleLine::default() })
         }
-        Err(refusal) => {
-            tracing::warn!(caller = caller.name(), %refusal, "a bundle was refused");
-            line(&BundleLine { problem: Some(refusal.into()), ..BundleLine::default() })
+        Err(error) => {
+            tracing::warn!(caller = caller.name(), %error, "rejected bundle");
+            encode_line(&BundleLine { problem: Some(error.into()), ..BundleLine::default() })
         }
     };
     // A caller that went away needs no answer.
     let _ = lines.send(last).await;
 }
 
-fn line(line: &BundleLine) -> Bytes {
-    let mut text = serde_json::to_vec(line).expect("a line has text keys and memory does not fail");
+fn encode_line(line: &BundleLine) -> Bytes {
+    let mut text = serde_json::to_vec(line).expect("import lines have string keys, so serialisation cannot fail");
     text.push(b'\n');
     text.into()
 }

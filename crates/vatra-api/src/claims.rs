@@ -50,7 +50,7 @@ pub(crate) struct Claims {
 
 /// What a claim says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClaimOrder {
+pub struct ClaimRequest {
     /// Who takes the alert.
     pub by: String,
     /// The claim of somebody else that may be ended for it, by its token.
@@ -71,7 +71,7 @@ pub(crate) struct ClaimBody {
 
 /// The end of a claim.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Released {
+pub(crate) struct ClaimReleaseResult {
     /// The claim that is over.
     released: u64,
 }
@@ -83,30 +83,32 @@ pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem>
 
 pub(crate) async fn claim<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
+    let id = call.record_id()?;
     let body = call.optional_json_body().await?;
-    let body = if body.is_empty() { ClaimBody::default() } else { json::read(&body, &[])? };
+    let body = if body.is_empty() { ClaimBody::default() } else { json::parse(&body, &[])? };
     let by = body.by.unwrap_or_else(|| call.caller.name().to_owned());
     if by.trim().is_empty() || by.chars().any(char::is_control) {
-        return Err(Problem::field("by", "by is one line that is not empty"));
+        return Err(Problem::field("by", "by must be a single non-empty line"));
     }
     if by.len() > CLAIMANT_BYTES_MAX {
-        let detail = format!("by is larger than {CLAIMANT_BYTES_MAX} bytes: it has {}", by.len());
+        let detail = format!("by must be at most {CLAIMANT_BYTES_MAX} bytes (got {})", by.len());
         return Err(Problem::field("by", detail).with_limit(CLAIMANT_BYTES_MAX as u64));
     }
     check_readable(&call.api, &call.caller, id).await?;
-    let order = ClaimOrder { by, takes_over: body.takes_over };
-    Ok(to_json_response(StatusCode::OK, &call.service().claim_alert(id, order).await?))
+    let request = ClaimRequest { by, takes_over: body.takes_over };
+    Ok(to_json_response(StatusCode::OK, &call.service().claim_alert(id, request).await?))
 }
 
 pub(crate) async fn release<S: Service>(call: Call<S>) -> Result<Response, Problem> {
-    let id = call.record()?;
+    let id = call.record_id()?;
     let mut parameters = call.parameters()?;
     let token = parameters.take("token")?;
     parameters.finish(&["token"])?;
     let token = token.and_then(|token| token.parse().ok());
-    let token = token.ok_or_else(|| Problem::parameter("token", "the token of the claim that ends is expected"))?;
+    let token = token.ok_or_else(|| {
+        Problem::parameter("token", "token is required and must be the number of the claim to release")
+    })?;
     check_readable(&call.api, &call.caller, id).await?;
     call.service().release_alert(id, token).await?;
-    Ok(to_json_response(StatusCode::OK, &Released { released: token }))
+    Ok(to_json_response(StatusCode::OK, &ClaimReleaseResult { released: token }))
 }

@@ -69,10 +69,10 @@ const fn version() -> u64 {
     // FNV-1a, which can be worked out while compiling.
     let (mut hash, mut file) = (0xcbf2_9ce4_8422_2325_u64, 0);
     while file < FILES.len() {
-        let (bytes, mut place) = (FILES[file].1, 0);
-        while place < bytes.len() {
-            hash = (hash ^ bytes[place] as u64).wrapping_mul(0x0100_0000_01b3);
-            place += 1;
+        let (bytes, mut offset) = (FILES[file].1, 0);
+        while offset < bytes.len() {
+            hash = (hash ^ bytes[offset] as u64).wrapping_mul(0x0100_0000_01b3);
+            offset += 1;
         }
         file += 1;
     }
@@ -87,10 +87,10 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
     })
 }
 
-fn file(name: &str, bytes: &'static [u8], asked: &HeaderMap) -> Response {
+fn file(name: &str, bytes: &'static [u8], request_headers: &HeaderMap) -> Response {
     let version = format!("\"{VERSION:016x}\"");
-    let is_known = asked.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == version.as_bytes());
-    let mut response = if is_known { StatusCode::NOT_MODIFIED.into_response() } else { bytes.into_response() };
+    let is_cached = request_headers.get(IF_NONE_MATCH).is_some_and(|tag| tag.as_bytes() == version.as_bytes());
+    let mut response = if is_cached { StatusCode::NOT_MODIFIED.into_response() } else { bytes.into_response() };
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
@@ -123,29 +123,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_runs_only_its_own_files_and_has_one_type() {
+    fn page_has_security_policy_content_type_and_etag() {
         let page = file("index.html", b"<p>", &HeaderMap::new());
         let types: Vec<_> = page.headers().get_all(CONTENT_TYPE).iter().collect();
         assert_eq!(types, ["text/html; charset=utf-8"]);
-        let policy = page.headers()[CONTENT_SECURITY_POLICY].to_str().expect("text");
+        let policy = page.headers()[CONTENT_SECURITY_POLICY].to_str().expect("header should be ASCII");
         for rule in
             ["default-src 'none'", "script-src 'self'", "frame-ancestors 'none'", "require-trusted-types-for 'script'"]
         {
             assert!(policy.contains(rule), "{policy}");
         }
-        let asked = HeaderMap::from_iter([(IF_NONE_MATCH, page.headers()[ETAG].clone())]);
-        assert_eq!(file("index.html", b"<p>", &asked).status(), StatusCode::NOT_MODIFIED);
+        let conditional = HeaderMap::from_iter([(IF_NONE_MATCH, page.headers()[ETAG].clone())]);
+        assert_eq!(file("index.html", b"<p>", &conditional).status(), StatusCode::NOT_MODIFIED);
     }
 
     #[test]
-    fn every_file_of_the_console_is_served() {
+    fn every_console_file_is_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("console");
         let names = |dir: &str| {
-            let files = fs::read_dir(root.join(dir)).expect("it is there").map(|item| item.expect("readable"));
+            let files = fs::read_dir(root.join(dir))
+                .expect("console directory should exist")
+                .map(|item| item.expect("directory entry should be readable"));
             let files = files.filter(|item| item.path().is_file()).map(|item| item.file_name().into_string().unwrap());
             files.map(|name| if dir.is_empty() { name } else { format!("{dir}/{name}") }).collect::<Vec<_>>()
         };
-        let there: BTreeSet<String> = names("").into_iter().chain(names("js")).collect();
-        assert_eq!(there, FILES.iter().map(|(name, _)| (*name).to_owned()).collect());
+        let on_disk: BTreeSet<String> = names("").into_iter().chain(names("js")).collect();
+        assert_eq!(on_disk, FILES.iter().map(|(name, _)| (*name).to_owned()).collect());
     }
 }

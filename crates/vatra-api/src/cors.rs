@@ -17,16 +17,16 @@ use crate::problem::Problem;
 const REQUEST_HEADERS: HeaderValue =
     HeaderValue::from_static("authorization, content-type, idempotency-key, if-match, last-event-id");
 /// Headers that pages may read.
-const ANSWER_HEADERS: HeaderValue = HeaderValue::from_static("etag, location, retry-after, vatra-bundle-entries");
+const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static("etag, location, retry-after, vatra-bundle-entries");
 /// Seconds for which a browser need not ask again.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
 /// Origins of pages elsewhere that may call, such as `https://console.example`.
-pub(crate) struct Origins(RwLock<Vec<String>>);
+pub(crate) struct AllowedOrigins(RwLock<Vec<String>>);
 
-impl Origins {
-    pub(crate) fn new(origins: Vec<String>) -> Origins {
-        Origins(RwLock::new(origins))
+impl AllowedOrigins {
+    pub(crate) fn new(origins: Vec<String>) -> AllowedOrigins {
+        AllowedOrigins(RwLock::new(origins))
     }
 
     /// These and no others may call from now on.
@@ -37,43 +37,45 @@ impl Origins {
     /// Refuses requests that a page of another origin makes in its reader's name.
     pub(crate) fn check(&self, headers: &HeaderMap, is_encrypted: bool) -> Result<(), Problem> {
         let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
-        if self.named(headers).is_some() || is_own_origin(origin.to_str().unwrap_or_default(), headers, is_encrypted) {
+        if self.allowed_origin(headers).is_some()
+            || is_own_origin(origin.to_str().unwrap_or_default(), headers, is_encrypted)
+        {
             return Ok(());
         }
-        Err(Problem::forbidden("web pages of another origin may not call this API")
+        Err(Problem::forbidden("cross-origin requests from this origin are not allowed")
             .with_field("Origin")
-            .with_remedy("name the page's origin under api.origins in the node's node.toml"))
+            .with_remedy("add the origin to api.origins in the node's node.toml"))
     }
 
     /// What lets a page of a named origin read the answer.
-    pub(crate) fn answer_headers(&self, headers: &HeaderMap) -> HeaderMap {
-        let mut answer = HeaderMap::new();
-        if let Some(origin) = self.named(headers) {
-            answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            answer.insert(ACCESS_CONTROL_EXPOSE_HEADERS, ANSWER_HEADERS);
-            answer.insert(VARY, HeaderValue::from_static("origin"));
+    pub(crate) fn response_headers(&self, headers: &HeaderMap) -> HeaderMap {
+        let mut cors = HeaderMap::new();
+        if let Some(origin) = self.allowed_origin(headers) {
+            cors.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            cors.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
+            cors.insert(VARY, HeaderValue::from_static("origin"));
         }
-        answer
+        cors
     }
 
     /// The answer to a browser that asks what a page may send; `None` for pages of other origins.
     pub(crate) fn preflight(&self, headers: &HeaderMap, methods: &str) -> Option<Response> {
-        self.named(headers)?;
+        self.allowed_origin(headers)?;
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
-        let answer = response.headers_mut();
-        answer.extend(self.answer_headers(headers));
-        answer.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_str(methods).ok()?);
-        answer.insert(ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
-        answer.insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
+        let cors = response.headers_mut();
+        cors.extend(self.response_headers(headers));
+        cors.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_str(methods).ok()?);
+        cors.insert(ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
+        cors.insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
         Some(response)
     }
 
     /// The origin of a request, if the configuration names it.
-    fn named<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
+    fn allowed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
         let origin = headers.get(ORIGIN)?;
         let origins = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        origins.iter().any(|named| named.as_bytes() == origin.as_bytes()).then_some(origin)
+        origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()).then_some(origin)
     }
 }
 
@@ -98,12 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_origin_may_call() {
+    fn only_own_and_allowlisted_origins_are_accepted() {
         let check_over = |is_encrypted: bool, origin: &str, host: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(ORIGIN, origin.parse().unwrap());
             headers.insert(HOST, host.parse().unwrap());
-            Origins::new(vec!["https://console.example".to_owned()]).check(&headers, is_encrypted).is_ok()
+            AllowedOrigins::new(vec!["https://console.example".to_owned()]).check(&headers, is_encrypted).is_ok()
         };
         let check = |origin: &str, host: &str| check_over(false, origin, host);
         assert!(check("http://127.0.0.1:4101", "127.0.0.1:4101"));
@@ -119,7 +121,7 @@ mod tests {
         ] {
             assert!(!check(origin, host), "{origin} at {host}");
         }
-        assert!(Origins::new(Vec::new()).check(&HeaderMap::new(), false).is_ok());
+        assert!(AllowedOrigins::new(Vec::new()).check(&HeaderMap::new(), false).is_ok());
         assert!(check_over(true, "https://vatra.cert.example:4443", "vatra.cert.example:4443"));
         assert!(!check_over(true, "http://vatra.cert.example:4443", "vatra.cert.example:4443"));
         assert!(!check_over(true, "https://evil.example", "vatra.cert.example:4443"));

@@ -14,7 +14,7 @@ use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 use crate::api::{Api, Call, to_json_response};
 use crate::auth::Caller;
 use crate::claims::Claim;
-use crate::pages::{self, Piece, ReadPiece};
+use crate::pages::{self, Chunk, ReadChunk};
 use crate::problem::Problem;
 use crate::service::{ListQuery, Service};
 
@@ -50,7 +50,7 @@ pub struct CharterStatus {
     /// Hash of the epoch.
     pub hash: String,
     /// Its members, by code.
-    pub members: Vec<NamedMember>,
+    pub members: Vec<MemberInfo>,
     /// Sets of members that an audience can name as `@name`.
     pub groups: BTreeMap<String, Audience>,
     /// Hash of the first epoch: what tells federations apart.
@@ -59,7 +59,7 @@ pub struct CharterStatus {
 
 /// A member as the charter names it.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct NamedMember {
+pub struct MemberInfo {
     /// Its code.
     pub code: MemberCode,
     /// Its name.
@@ -73,7 +73,7 @@ pub struct NamedMember {
 /// How far an alert has come at a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Mark {
+pub enum AlertProgress {
     /// No node of it is known to hold the alert as it is now; it may have an earlier version.
     Missing,
     /// A node of it holds the alert.
@@ -86,9 +86,9 @@ pub enum Mark {
 
 /// What is known of a member about an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct MemberMark {
+pub struct MemberProgress {
     /// How far the alert has come.
-    pub mark: Mark,
+    pub mark: AlertProgress,
     /// How the member is affected, if it says so.
     pub assessment: Option<Assessment>,
     /// When it answered last.
@@ -137,11 +137,11 @@ pub struct MeshLink {
 }
 
 /// Who wrote the values that nobody has settled yet, by field; the value that is shown now comes first.
-pub type ConflictWriters = BTreeMap<String, Vec<WrittenValue>>;
+pub type ConflictWriters = BTreeMap<String, Vec<ConflictingValue>>;
 
 /// One of several values of a field that were written apart from each other.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct WrittenValue {
+pub struct ConflictingValue {
     /// The value; null if the field was cleared.
     pub value: serde_json::Value,
     /// The member that wrote it, if the history tells.
@@ -152,7 +152,7 @@ pub struct WrittenValue {
 
 /// What a duty desk has to know at the change of a shift.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct Duty {
+pub struct DutyReport {
     /// When it was put together.
     pub at: WallMs,
     /// Since when alerts count as new.
@@ -234,23 +234,26 @@ pub(crate) async fn mesh<S: Service>(call: Call<S>) -> Result<Response, Problem>
 pub(crate) async fn board<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     let mut query = call.list_query()?;
     if query.filter.has("status") {
-        return Err(Problem::parameter("status", "a board has active alerts only; other lists take this parameter"));
+        return Err(Problem::parameter(
+            "status",
+            "status is not supported here, because the board lists only active alerts; use another list route",
+        ));
     }
     query.filter.add("status", "active")?;
     let first = read_board(&call.api, &call.caller, query.clone()).await?;
     let (api, caller, limit) = (call.api.clone(), call.caller.clone(), query.limit);
-    let more: ReadPiece = Box::new(move |before, limit| {
+    let more: ReadChunk = Box::new(move |before, limit| {
         // A grouped list must know which items it has given already.
         let query = ListQuery { before: Some(before), limit, wants_total: query.is_grouped, ..query.clone() };
         let (api, caller) = (api.clone(), caller.clone());
         async move { read_board(&api, &caller, query).await }.boxed()
     });
-    pages::answer((&call.api, &call.caller), "{", limit, first, more)
+    pages::page_response((&call.api, &call.caller), "{", limit, first, more)
 }
 
-async fn read_board<S: Service>(api: &Api<S>, caller: &Caller, query: ListQuery) -> Result<Piece, Problem> {
-    let _place = query.filter.needs_view().then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
-    Ok(pages::to_piece(api.shared.service.board(query).await?))
+async fn read_board<S: Service>(api: &Api<S>, caller: &Caller, query: ListQuery) -> Result<Chunk, Problem> {
+    let _slot = query.filter.needs_view().then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
+    Ok(pages::to_chunk(api.shared.service.board(query).await?))
 }
 
 pub(crate) async fn duty<S: Service>(call: Call<S>) -> Result<Response, Problem> {
@@ -258,10 +261,11 @@ pub(crate) async fn duty<S: Service>(call: Call<S>) -> Result<Response, Problem>
     let since = parameters.take("since")?;
     parameters.finish(&["since"])?;
     let time = |text: String| {
-        WallMs::parse(&text).ok_or_else(|| Problem::parameter("since", "a time is expected, as 2026-12-17T22:00:00Z"))
+        WallMs::parse(&text)
+            .ok_or_else(|| Problem::parameter("since", "since must be a timestamp such as 2026-12-17T22:00:00Z"))
     };
     let since = since.map(time).transpose()?;
     // It looks into as many alerts as a search.
-    let _place = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     Ok(to_json_response(StatusCode::OK, &call.service().duty(&call.caller, since).await?))
 }

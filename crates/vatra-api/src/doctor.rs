@@ -11,7 +11,7 @@ use vatra_model::{MemberCode, NodeKey, RecordId, WallMs};
 use crate::api::{Call, to_json_response};
 use crate::problem::Problem;
 use crate::service::Service;
-use crate::status::Trouble;
+use crate::status::Issue;
 
 /// A node's state as far as a person must know it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -42,15 +42,18 @@ impl Diagnosis {
         mut findings: Vec<Finding>,
     ) -> Diagnosis {
         findings.sort_by_key(|finding| finding.severity);
-        let healthy = state == RunState::Running && findings.iter().all(|finding| finding.severity == Gravity::Note);
+        let healthy =
+            state == RunState::Running && findings.iter().all(|finding| finding.severity == IssueSeverity::Note);
         Diagnosis { node, name, member, at, state, healthy, findings }
     }
 
     /// What needs a person, as the status tells it.
     #[must_use]
-    pub fn troubles(self) -> Vec<Trouble> {
-        let grave = self.findings.into_iter().filter(|finding| finding.severity != Gravity::Note);
-        grave.map(|Finding { severity, code, what, since, .. }| Trouble { severity, code, what, since }).collect()
+    pub fn issues(self) -> Vec<Issue> {
+        let actionable = self.findings.into_iter().filter(|finding| finding.severity != IssueSeverity::Note);
+        actionable
+            .map(|Finding { severity, code, message: what, since, .. }| Issue { severity, code, message: what, since })
+            .collect()
     }
 }
 
@@ -69,7 +72,7 @@ pub enum RunState {
 /// How grave a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Gravity {
+pub enum IssueSeverity {
     /// Alerts are not taken, not kept or not passed on, or soon will not be.
     Critical,
     /// A person should act; alerts flow meanwhile.
@@ -78,14 +81,14 @@ pub enum Gravity {
     Note,
 }
 
-impl Gravity {
+impl IssueSeverity {
     /// Its word.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Gravity::Critical => "critical",
-            Gravity::Warning => "warning",
-            Gravity::Note => "note",
+            IssueSeverity::Critical => "critical",
+            IssueSeverity::Warning => "warning",
+            IssueSeverity::Note => "note",
         }
     }
 }
@@ -94,14 +97,14 @@ impl Gravity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Finding {
     /// How grave it is.
-    pub severity: Gravity,
+    pub severity: IssueSeverity,
     /// Its kind, for programs, such as `member-unreachable`.
     pub code: &'static str,
     /// Whom or what it is about, such as `LT` or a log, if not the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// What is, in a sentence.
-    pub what: String,
+    pub message: String,
     /// What to do, in a sentence.
     pub remedy: String,
     /// Since when, if known.

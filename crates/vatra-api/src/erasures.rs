@@ -10,7 +10,7 @@ use vatra_model::{MemberCode, RecordId, WallMs};
 
 use crate::alerts::check_reason;
 use crate::api::{Call, to_json_response};
-use crate::audit::with_detail;
+use crate::audit::with_audit_detail;
 use crate::problem::Problem;
 use crate::{NodeReach, Service};
 
@@ -55,14 +55,14 @@ pub struct ErasureReceipt {
 
 pub(crate) async fn erase<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let id = call.record()?;
-    let EraseBody { reason } = json::read(&call.json_body().await?, &[])?;
+    let id = call.record_id()?;
+    let EraseBody { reason } = json::parse(&call.json_body().await?, &[])?;
     check_reason(&reason)?;
     call.service().erase(&call.caller, id, reason.clone()).await?;
-    Ok(with_detail(read(call).await?, reason))
+    Ok(with_audit_detail(read(call).await?, reason))
 }
 
 pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    Ok(to_json_response(StatusCode::OK, &call.service().erasure(call.record()?).await?))
+    Ok(to_json_response(StatusCode::OK, &call.service().erasure(call.record_id()?).await?))
 }

@@ -5,7 +5,7 @@ use vatra_model::draft::DraftError;
 
 /// What kind of refusal it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RefusalKind {
+pub enum ServiceErrorKind {
     /// The content is not acceptable; the caller corrects it.
     Invalid,
     /// The record or member is not known here; it may arrive later.
@@ -31,9 +31,9 @@ pub enum RefusalKind {
 /// The node refuses a call. Except for a [`RefusalKind::Fault`], nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{detail}")]
-pub struct Refusal {
+pub struct ServiceError {
     /// What kind it is.
-    pub kind: RefusalKind,
+    pub kind: ServiceErrorKind,
     /// The field at fault.
     pub field: Option<String>,
     /// What is wrong, for people.
@@ -44,38 +44,40 @@ pub struct Refusal {
     pub remedy: Option<String>,
 }
 
-impl Refusal {
+impl ServiceError {
     /// A refusal of a kind.
     #[must_use]
-    pub fn new(kind: RefusalKind, detail: impl Into<String>) -> Refusal {
-        Refusal { kind, field: None, detail: detail.into(), limit: None, remedy: None }
+    pub fn new(kind: ServiceErrorKind, detail: impl Into<String>) -> ServiceError {
+        ServiceError { kind, field: None, detail: detail.into(), limit: None, remedy: None }
     }
 
     /// Names the field at fault.
     #[must_use]
-    pub fn with_field(mut self, field: impl Into<String>) -> Refusal {
+    pub fn with_field(mut self, field: impl Into<String>) -> ServiceError {
         self.field = Some(field.into());
         self
     }
 
     /// Names the bound that was exceeded.
     #[must_use]
-    pub fn with_limit(mut self, limit: u64) -> Refusal {
+    pub fn with_limit(mut self, limit: u64) -> ServiceError {
         self.limit = Some(limit);
         self
     }
 
     /// Says what to do.
     #[must_use]
-    pub fn with_remedy(mut self, remedy: impl Into<String>) -> Refusal {
+    pub fn with_remedy(mut self, remedy: impl Into<String>) -> ServiceError {
         self.remedy = Some(remedy.into());
         self
     }
 }
 
-impl From<DraftError> for Refusal {
-    fn from(error: DraftError) -> Refusal {
+impl From<DraftError> for ServiceError {
+    fn from(error: DraftError) -> ServiceError {
         let detail = format!("{} {}", error.field, error.problem);
-        Refusal::new(RefusalKind::Invalid, detail.trim_start()).with_field(error.field).with_remedy(error.remedy)
+        ServiceError::new(ServiceErrorKind::Invalid, detail.trim_start())
+            .with_field(error.field)
+            .with_remedy(error.remedy)
     }
 }

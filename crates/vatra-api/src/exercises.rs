@@ -18,9 +18,9 @@ use vatra_model::view::AlertView;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};
 
 use crate::api::{Call, to_json_response};
-use crate::audit::with_detail;
+use crate::audit::with_audit_detail;
 use crate::problem::Problem;
-use crate::{IfMatch, Known, NewAlert, Refusal, RefusalKind, Service};
+use crate::{IfMatch, NewAlert, OnExisting, Service, ServiceError, ServiceErrorKind};
 
 const SPEED_MAX: u32 = 100_000;
 
@@ -41,7 +41,7 @@ pub(crate) struct StartBody {
 /// An order of an exercise's controller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "order", rename_all = "lowercase", deny_unknown_fields)]
-pub enum Control {
+pub enum ControlCommand {
     /// The script's clock runs.
     Run {
         /// So many times as fast as real time.
@@ -60,26 +60,26 @@ pub enum Control {
     Stop {},
 }
 
-impl fmt::Display for Control {
+impl fmt::Display for ControlCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Control::Run { speed } => write!(f, "run at speed {speed}"),
-            Control::Pause {} => f.write_str("pause"),
-            Control::Skip { step } => write!(f, "skip {step}"),
-            Control::Stop {} => f.write_str("stop"),
+            ControlCommand::Run { speed } => write!(f, "run at speed {speed}"),
+            ControlCommand::Pause {} => f.write_str("pause"),
+            ControlCommand::Skip { step } => write!(f, "skip {step}"),
+            ControlCommand::Stop {} => f.write_str("stop"),
         }
     }
 }
 
-impl Control {
-    fn parse(text: &str) -> Option<Control> {
+impl ControlCommand {
+    fn parse(text: &str) -> Option<ControlCommand> {
         Some(match Vec::from_iter(text.split(' '))[..] {
             ["run", "at", "speed", speed] => {
-                Control::Run { speed: speed.parse().ok().filter(|speed| (1..=SPEED_MAX).contains(speed))? }
+                ControlCommand::Run { speed: speed.parse().ok().filter(|speed| (1..=SPEED_MAX).contains(speed))? }
             }
-            ["pause"] => Control::Pause {},
-            ["skip", step] if Exercise::named(step).is_ok() => Control::Skip { step: step.to_owned() },
-            ["stop"] => Control::Stop {},
+            ["pause"] => ControlCommand::Pause {},
+            ["skip", step] if Exercise::from_name(step).is_ok() => ControlCommand::Skip { step: step.to_owned() },
+            ["stop"] => ControlCommand::Stop {},
             _ => return None,
         })
     }
@@ -103,18 +103,19 @@ pub struct ExerciseStatus {
     /// Whether it takes new alerts.
     pub running: bool,
     /// The controller's orders, by time.
-    pub orders: Vec<(WallMs, Control)>,
+    pub orders: Vec<(WallMs, ControlCommand)>,
 }
 
 impl ExerciseStatus {
     /// The exercise that an alert announces, if it does.
     #[must_use]
     pub fn announced_by(alert: &AlertView, now: WallMs) -> Option<ExerciseStatus> {
-        let mut orders =
-            Vec::from_iter(alert.timeline.iter().filter_map(|entry| Some((entry.at, Control::parse(&entry.text)?))));
+        let mut orders = Vec::from_iter(
+            alert.timeline.iter().filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
+        );
         // It was ended like any other alert.
-        if alert.status != AlertStatus::Active && orders.iter().all(|(_, order)| *order != Control::Stop {}) {
-            orders.push((alert.modified_at.to_ms(), Control::Stop {}));
+        if alert.status != AlertStatus::Active && orders.iter().all(|(_, order)| *order != ControlCommand::Stop {}) {
+            orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
         Some(ExerciseStatus {
             name: alert.exercise.as_ref().filter(|_| alert.external_id.as_deref() == Some(ANNOUNCEMENT))?.name.clone(),
@@ -133,13 +134,13 @@ impl ExerciseStatus {
     ///
     /// # Errors
     /// There is none.
-    pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, Refusal> {
+    pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, ServiceError> {
         let unknown = || {
-            Refusal::new(RefusalKind::NotFound, format!("no exercise {name:.32} is known here"))
+            ServiceError::new(ServiceErrorKind::NotFound, format!("exercise {name:.32} not found on this node"))
                 .with_field("exercise")
-                .with_remedy("see `vatra exercise status`")
+                .with_remedy("list exercises with `vatra exercise status`")
         };
-        all.iter().rfind(|known| known.name.eq_ignore_ascii_case(name)).ok_or_else(unknown)
+        all.iter().rfind(|exercise| exercise.name.eq_ignore_ascii_case(name)).ok_or_else(unknown)
     }
 
     /// When it was stopped, or else ends by itself.
@@ -147,7 +148,7 @@ impl ExerciseStatus {
     pub fn end(&self) -> WallMs {
         self.orders
             .iter()
-            .filter(|(_, order)| *order == Control::Stop {})
+            .filter(|(_, order)| *order == ControlCommand::Stop {})
             .map(|(at, _)| *at)
             .fold(self.until, WallMs::min)
     }
@@ -155,17 +156,17 @@ impl ExerciseStatus {
     /// What the script's clock shows at a moment, in milliseconds, and its speed then; 0 while it stands.
     #[must_use]
     pub fn clock(&self, at: WallMs) -> (u64, u32) {
-        let (at, mut shown, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
-        let passed = |from: WallMs, to: WallMs, speed: u32| to.0.saturating_sub(from.0).saturating_mul(speed.into());
-        for (time, order) in self.orders.iter().take_while(|(time, _)| *time <= at) {
-            (shown, since) = (shown.saturating_add(passed(since, *time, speed)), *time);
-            speed = match order {
-                Control::Run { speed } => *speed,
-                Control::Skip { .. } => speed,
-                Control::Pause {} | Control::Stop {} => 0,
+        let (at, mut clock_ms, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
+        let elapsed = |from: WallMs, to: WallMs, speed: u32| to.0.saturating_sub(from.0).saturating_mul(speed.into());
+        for (time, command) in self.orders.iter().take_while(|(time, _)| *time <= at) {
+            (clock_ms, since) = (clock_ms.saturating_add(elapsed(since, *time, speed)), *time);
+            speed = match command {
+                ControlCommand::Run { speed } => *speed,
+                ControlCommand::Skip { .. } => speed,
+                ControlCommand::Pause {} | ControlCommand::Stop {} => 0,
             };
         }
-        (shown.saturating_add(passed(since, at, speed)), speed)
+        (clock_ms.saturating_add(elapsed(since, at, speed)), speed)
     }
 }
 
@@ -178,14 +179,14 @@ pub(crate) struct Exercises {
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let _place = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     Ok(to_json_response(StatusCode::OK, &Exercises { items: call.service().exercises(call.caller.clearance()).await? }))
 }
 
 pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let StartBody { name, members, until } = json::read(&call.json_body().await?, &[])?;
-    let name = Exercise::named(&name)?.name;
+    let StartBody { name, members, until } = json::parse(&call.json_body().await?, &[])?;
+    let name = Exercise::from_name(&name)?.name;
     let draft = AlertDraft {
         audience: Some(members),
         expires: Some(until),
@@ -199,46 +200,52 @@ pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Pro
             Tlp::Green,
         )
     };
-    let alert = NewAlert { draft, nonce: None, known: Known::Keep };
+    let alert = NewAlert { draft, nonce: None, on_existing: OnExisting::Keep };
     call.service().create_alert(&call.caller, alert, IfMatch::default()).await?;
-    let started = controlled(call.service(), &name).await?;
-    Ok(with_detail(to_json_response(StatusCode::OK, &started), format!("{name} until {until}")))
+    let started = controlled_exercise(call.service(), &name).await?;
+    Ok(with_audit_detail(to_json_response(StatusCode::OK, &started), format!("{name} until {until}")))
 }
 
 pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let order: Control = json::read(&call.json_body().await?, &[])?;
-    let text = order.to_string();
-    if Control::parse(&text).is_none() {
+    let command: ControlCommand = json::parse(&call.json_body().await?, &[])?;
+    let text = command.to_string();
+    if ControlCommand::parse(&text).is_none() {
         return Err(Problem::field(
             "order",
-            format!("speed is 1 to {SPEED_MAX}, and step is 1 to 32 letters, digits and hyphens"),
+            format!("speed must be 1 to {SPEED_MAX}, and step must be 1 to 32 letters, digits or hyphens"),
         ));
     }
-    let exercise = controlled(call.service(), call.path_parameter("exercise")).await?;
+    let exercise = controlled_exercise(call.service(), call.path_parameter("exercise")).await?;
     let now =
         WallMs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(0));
     let at = exercise.orders.last().map_or(now, |(last, _)| now.max(last.plus(1)));
-    let mut patch =
-        if order == (Control::Stop {}) { AlertPatch::status(AlertStatus::Resolved) } else { AlertPatch::default() };
+    let mut patch = if command == (ControlCommand::Stop {}) {
+        AlertPatch::status(AlertStatus::Resolved)
+    } else {
+        AlertPatch::default()
+    };
     patch.timeline = SetPatch::Change {
         add: vec![TimelineEntry { at, author: Some(call.caller.name().to_owned()), text: text.clone() }],
         remove: Vec::new(),
     };
     call.service().update_alert(&call.caller, exercise.announcement, patch, IfMatch::default()).await?;
-    Ok(with_detail(to_json_response(StatusCode::OK, &controlled(call.service(), &exercise.name).await?), text))
+    Ok(with_audit_detail(
+        to_json_response(StatusCode::OK, &controlled_exercise(call.service(), &exercise.name).await?),
+        text,
+    ))
 }
 
 /// The exercise of a name that this member has started.
-async fn controlled(service: &impl Service, name: &str) -> Result<ExerciseStatus, Problem> {
+async fn controlled_exercise(service: &impl Service, name: &str) -> Result<ExerciseStatus, Problem> {
     let all = service.exercises(Tlp::Red).await?;
-    let own = all
-        .iter()
-        .filter(|known| known.controller == service.identity().member && known.name.eq_ignore_ascii_case(name));
-    match own.min_by_key(|known| !known.running) {
+    let own = all.iter().filter(|exercise| {
+        exercise.controller == service.identity().member && exercise.name.eq_ignore_ascii_case(name)
+    });
+    match own.min_by_key(|exercise| !exercise.running) {
         Some(own) => Ok(own.clone()),
         None => Err(Problem::forbidden(format!(
-            "only {} controls this exercise",
+            "only member {} may control this exercise",
             ExerciseStatus::find(&all, name)?.controller
         ))),
     }

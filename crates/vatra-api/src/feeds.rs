@@ -14,16 +14,16 @@ use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use crate::api::Call;
-use crate::archive::{Listed, Published, Selection, blocking};
+use crate::archive::{ArchiveEntry, ArchiveQuery, ExportedRecord, blocking};
 use crate::{Problem, Service};
 
 /// Entries of a page of the Atom feed.
 const ATOM_ENTRIES_MAX: usize = 500;
 /// Records of a list that are read at a time.
-const RECORDS_AT_ONCE: usize = 64;
+const READ_BATCH_RECORDS: usize = 64;
 
 #[derive(Clone, Copy)]
-enum File {
+enum FeedFile {
     MispManifest,
     MispHashes,
     MispEvent(Uuid),
@@ -36,145 +36,155 @@ enum File {
     Roster(Option<MemberCode>),
 }
 
-impl File {
-    fn at(path: &str) -> Option<File> {
+impl FeedFile {
+    fn from_path(path: &str) -> Option<FeedFile> {
         Some(match Vec::from_iter(path.split(['/', '.']))[..] {
-            ["misp", "manifest", "json"] => File::MispManifest,
-            ["misp", "hashes", "csv"] => File::MispHashes,
-            ["misp", uuid, "json"] => File::MispEvent(uuid.parse().ok()?),
-            ["cap", "atom"] => File::CapFeed(WallMs(u64::MAX)),
-            ["cap", before, "atom"] => File::CapFeed(WallMs(before.parse().ok()?)),
-            ["cap", record, _, "xml"] | ["cap", record, "xml"] => File::CapMessage(record.parse().ok()?),
-            ["csaf", "index", "txt"] => File::CsafIndex,
-            ["csaf", "changes", "csv"] => File::CsafChanges,
-            ["csaf", _, record, "json"] => File::CsafDocument(record.parse().ok()?),
-            ["roster", "vcf"] => File::Roster(None),
-            ["roster", member, "vcf"] => File::Roster(Some(member.parse().ok()?)),
+            ["misp", "manifest", "json"] => FeedFile::MispManifest,
+            ["misp", "hashes", "csv"] => FeedFile::MispHashes,
+            ["misp", uuid, "json"] => FeedFile::MispEvent(uuid.parse().ok()?),
+            ["cap", "atom"] => FeedFile::CapFeed(WallMs(u64::MAX)),
+            ["cap", before, "atom"] => FeedFile::CapFeed(WallMs(before.parse().ok()?)),
+            ["cap", record, _, "xml"] | ["cap", record, "xml"] => FeedFile::CapMessage(record.parse().ok()?),
+            ["csaf", "index", "txt"] => FeedFile::CsafIndex,
+            ["csaf", "changes", "csv"] => FeedFile::CsafChanges,
+            ["csaf", _, record, "json"] => FeedFile::CsafDocument(record.parse().ok()?),
+            ["roster", "vcf"] => FeedFile::Roster(None),
+            ["roster", member, "vcf"] => FeedFile::Roster(Some(member.parse().ok()?)),
             _ => return None,
         })
     }
 
     fn media_type(self) -> &'static str {
         match self {
-            File::MispManifest | File::MispEvent(_) | File::CsafDocument(_) => "application/json",
-            File::MispHashes | File::CsafChanges => "text/csv",
-            File::CapFeed(_) => "application/atom+xml",
-            File::CapMessage(_) => "application/cap+xml",
-            File::CsafIndex => "text/plain",
-            File::Roster(_) => "text/vcard; charset=utf-8",
+            FeedFile::MispManifest | FeedFile::MispEvent(_) | FeedFile::CsafDocument(_) => "application/json",
+            FeedFile::MispHashes | FeedFile::CsafChanges => "text/csv",
+            FeedFile::CapFeed(_) => "application/atom+xml",
+            FeedFile::CapMessage(_) => "application/cap+xml",
+            FeedFile::CsafIndex => "text/plain",
+            FeedFile::Roster(_) => "text/vcard; charset=utf-8",
         }
     }
 
-    fn holds(self, listed: &Listed) -> bool {
-        let is_vulnerability = listed.summary.alert_kind == Some(AlertKind::Vulnerability);
+    fn includes(self, entry: &ArchiveEntry) -> bool {
+        let is_vulnerability = entry.summary.alert_kind == Some(AlertKind::Vulnerability);
         match self {
-            File::MispManifest | File::MispHashes => true,
-            File::MispEvent(uuid) => listed.may_have(&uuid) && record_uuid(listed.record) == uuid,
-            File::CapFeed(before) => listed.added < before,
-            File::CapMessage(record) => listed.record == record,
-            File::CsafIndex | File::CsafChanges => is_vulnerability,
-            File::CsafDocument(record) => is_vulnerability && listed.record == record,
-            File::Roster(member) => member.is_none_or(|member| member == listed.summary.owner),
+            FeedFile::MispManifest | FeedFile::MispHashes => true,
+            FeedFile::MispEvent(uuid) => entry.may_contain(&uuid) && record_uuid(entry.record) == uuid,
+            FeedFile::CapFeed(before) => entry.added < before,
+            FeedFile::CapMessage(record) => entry.record == record,
+            FeedFile::CsafIndex | FeedFile::CsafChanges => is_vulnerability,
+            FeedFile::CsafDocument(record) => is_vulnerability && entry.record == record,
+            FeedFile::Roster(member) => member.is_none_or(|member| member == entry.summary.owner),
         }
     }
 
     /// What one record adds to the file.
-    fn piece(self, published: &Published, publisher: &Publisher, folder: &str) -> Option<String> {
-        let alert = published.alert(publisher);
+    fn chunk(self, exported: &ExportedRecord, publisher: &Publisher, base_path: &str) -> Option<String> {
+        let alert = exported.alert(publisher);
         Some(match self {
-            File::MispManifest => format!(",\"{}\":{}", record_uuid(published.view.id()), misp::manifest_entry(alert?)),
-            File::MispHashes => misp::hashes(alert?),
-            File::MispEvent(_) => misp::event(alert?).to_string(),
-            File::CapFeed(_) => cap::entry(alert?, folder),
-            File::CapMessage(_) => cap::message(alert?),
-            File::CsafIndex => csaf::path(alert?) + "\n",
-            File::CsafChanges => csaf::change(alert?),
-            File::CsafDocument(_) => csaf::document(alert?).to_string(),
-            File::Roster(_) => {
-                let contact = published
+            FeedFile::MispManifest => {
+                format!(",\"{}\":{}", record_uuid(exported.view.id()), misp::manifest_entry(alert?))
+            }
+            FeedFile::MispHashes => misp::hashes(alert?),
+            FeedFile::MispEvent(_) => misp::event(alert?).to_string(),
+            FeedFile::CapFeed(_) => cap::entry(alert?, base_path),
+            FeedFile::CapMessage(_) => cap::message(alert?),
+            FeedFile::CsafIndex => csaf::path(alert?) + "\n",
+            FeedFile::CsafChanges => csaf::changes_csv_line(alert?),
+            FeedFile::CsafDocument(_) => csaf::document(alert?).to_string(),
+            FeedFile::Roster(_) => {
+                let contact = exported
                     .view
                     .as_contact()
-                    .filter(|contact| contact.status == ContactStatus::Active && !published.history.is_expired)?;
-                vcard::card(contact, &published.history, publisher)
+                    .filter(|contact| contact.status == ContactStatus::Active && !exported.history.is_expired)?;
+                vcard::card(contact, &exported.history, publisher)
             }
         })
     }
 }
 
 pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
-    let missing = || {
-        Problem::not_found("no feed has this file")
-            .with_remedy("begin at /feeds/ and misp/manifest.json, cap.atom, csaf/changes.csv or roster.vcf")
+    let not_found = || {
+        Problem::not_found("feed file not found")
+            .with_remedy("start from misp/manifest.json, cap.atom, csaf/changes.csv or roster.vcf under /feeds/")
     };
     let path = call.path_parameter("rest");
-    let (of_exercises, folder, path) = match path.strip_prefix("exercise/") {
+    let (is_exercise, base_path, path) = match path.strip_prefix("exercise/") {
         Some(path) => (true, "/feeds/exercise/cap", path),
         None => (false, "/feeds/cap", path),
     };
-    let file = File::at(path).ok_or_else(missing)?;
+    let file = FeedFile::from_path(path).ok_or_else(not_found)?;
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed("GET"));
     }
     call.no_parameters()?;
     // MISP passes on what it fetches, whatever an event says. A token cleared for AMBER is the operator's word that this one does not.
-    let is_misp = matches!(file, File::MispManifest | File::MispHashes | File::MispEvent(_));
+    let is_misp = matches!(file, FeedFile::MispManifest | FeedFile::MispHashes | FeedFile::MispEvent(_));
     let clearance = call.caller.clearance().min(if is_misp { Tlp::Amber } else { Tlp::Red });
-    let fits =
-        move |listed: &Listed| file.holds(listed) && !(is_misp && listed.summary.is_sealed && clearance < Tlp::Amber);
-    let kind = if matches!(file, File::Roster(_)) { RecordKind::Contact } else { RecordKind::Alert };
-    let limit = if matches!(file, File::CapFeed(_)) { ATOM_ENTRIES_MAX } else { usize::MAX };
-    let turn = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let predicate = move |entry: &ArchiveEntry| {
+        file.includes(entry) && !(is_misp && entry.summary.is_sealed && clearance < Tlp::Amber)
+    };
+    let kind = if matches!(file, FeedFile::Roster(_)) { RecordKind::Contact } else { RecordKind::Alert };
+    let limit = if matches!(file, FeedFile::CapFeed(_)) { ATOM_ENTRIES_MAX } else { usize::MAX };
+    let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let archive = call.service().archive();
     let records = blocking(archive.clone(), move |archive| {
-        Ok(archive.select(&Selection { kind, of_exercises, clearance, fits: &fits, newest_first: true, limit }))
+        Ok(archive.select(&ArchiveQuery {
+            kind,
+            is_exercise,
+            clearance,
+            predicate: &predicate,
+            newest_first: true,
+            limit,
+        }))
     })
     .await?;
 
     let mut publisher = archive.publisher();
-    if of_exercises {
+    if is_exercise {
         publisher.sender.insert_str(0, "exercise.");
     }
-    let (publisher, newest) = (Arc::new(publisher), records.first().map_or(WallMs(0), |listed| listed.added));
+    let (publisher, newest) = (Arc::new(publisher), records.first().map_or(WallMs(0), |entry| entry.added));
     let version = Sha256::digest(format!("{publisher:?} {clearance} {newest} {}", records.len()));
     let etag = format!("\"{}\"", hex::encode(&version[..8]));
-    let is_known = call
+    let is_cached = call
         .request
         .headers()
         .get(IF_NONE_MATCH)
         .and_then(|tags| tags.to_str().ok())
         .is_some_and(|tags| tags.contains(&etag));
     let headers = [(ETAG, &*etag), (CACHE_CONTROL, "private, no-cache"), (CONTENT_TYPE, file.media_type())];
-    if is_known {
+    if is_cached {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
 
-    let by = publisher.clone();
-    let read = move |records: Vec<Listed>| {
-        let publisher = by.clone();
+    let shared_publisher = publisher.clone();
+    let read = move |records: Vec<ArchiveEntry>| {
+        let publisher = shared_publisher.clone();
         blocking(archive.clone(), move |archive| {
-            let piece = |listed| {
+            let piece = |entry| {
                 Ok(archive
-                    .read(listed, clearance)?
-                    .and_then(|published| file.piece(&published, &publisher, folder))
+                    .read(entry, clearance)?
+                    .and_then(|published| file.chunk(&published, &publisher, base_path))
                     .unwrap_or_default())
             };
             records.iter().map(piece).collect::<Result<String, Problem>>()
         })
     };
     let body: Body = match file {
-        File::MispEvent(_) | File::CapMessage(_) | File::CsafDocument(_) => {
-            Some(read(records).await?).filter(|text| !text.is_empty()).ok_or_else(missing)?.into()
+        FeedFile::MispEvent(_) | FeedFile::CapMessage(_) | FeedFile::CsafDocument(_) => {
+            Some(read(records).await?).filter(|text| !text.is_empty()).ok_or_else(not_found)?.into()
         }
-        File::CapFeed(_) => {
-            let next = records.get(limit - 1).map(|last| format!("{folder}.{}.atom", last.added.0));
+        FeedFile::CapFeed(_) => {
+            let next = records.get(limit - 1).map(|last| format!("{base_path}.{}.atom", last.added.0));
             cap::feed(&publisher, newest, next.as_deref(), &read(records).await?).into()
         }
         // These name every record, so they are never held whole.
         _ => {
-            let is_object = matches!(file, File::MispManifest);
+            let is_object = matches!(file, FeedFile::MispManifest);
             let mut is_first = is_object;
-            let pieces = stream::iter(records).chunks(RECORDS_AT_ONCE).then(read).map(move |piece| {
-                let mut piece = turn.while_held(piece).map_err(|problem| problem.to_string())?;
+            let chunks = stream::iter(records).chunks(READ_BATCH_RECORDS).then(read).map(move |piece| {
+                let mut piece = slot.while_held(piece).map_err(|problem| problem.to_string())?;
                 // No comma stands before the first member.
                 if !piece.is_empty() && std::mem::take(&mut is_first) {
                     piece.remove(0);
@@ -182,7 +192,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
                 Ok::<_, String>(piece)
             });
             let brace = |text: &str| stream::iter(is_object.then(|| Ok(text.to_owned())));
-            Body::from_stream(brace("{").chain(pieces).chain(brace("}")))
+            Body::from_stream(brace("{").chain(chunks).chain(brace("}")))
         }
     };
     Ok((headers, body).into_response())

@@ -20,11 +20,14 @@ use vatra_model::view::{AlertView, WallUs};
 use vatra_model::{RecordId, WallMs};
 use vatra_stream::Filter;
 
-pub(crate) use self::storage::Folder;
+pub(crate) use self::storage::InboxStorage;
 use crate::api::{Call, to_json_response};
 use crate::archive::blocking;
 use crate::limits::PAGE_ITEMS_MAX;
-use crate::{Api, Caller, Closing, IfMatch, Known, ListQuery, NewAlert, Problem, Refusal, RefusalKind, Service};
+use crate::{
+    Api, Caller, CloseAction, IfMatch, ListQuery, NewAlert, OnExisting, Problem, Service, ServiceError,
+    ServiceErrorKind,
+};
 
 /// Alerts of one submission.
 const DRAFTS_MAX: usize = 1_000;
@@ -107,11 +110,11 @@ fn now() -> WallMs {
 }
 
 /// The alerts of an envelope by their external ids, or the first reason why one cannot be made.
-fn items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String, ImportedItem)>, Problem> {
-    let items = imported.take(DRAFTS_MAX + 1).map(|Imported { place, external_id, result, .. }| {
+fn collect_items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String, ImportedItem)>, Problem> {
+    let items = imported.take(DRAFTS_MAX + 1).map(|Imported { location: place, external_id, result, .. }| {
         let item = result.map_err(|problem| {
             Problem::field("objects", format!("{place}: {problem}"))
-                .with_remedy(problem.remedy.unwrap_or("correct it".to_owned()))
+                .with_remedy(problem.remedy.unwrap_or("correct the object and submit it again".to_owned()))
         })?;
         Ok((external_id, item))
     });
@@ -119,32 +122,32 @@ fn items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String, Import
     if (1..=DRAFTS_MAX).contains(&items.len()) {
         return Ok(items);
     }
-    Err(Problem::field("objects", format!("objects must come to 1 to {DRAFTS_MAX} alerts"))
-        .with_remedy("send each report with what it refers to"))
+    Err(Problem::field("objects", format!("objects must yield 1 to {DRAFTS_MAX} alerts"))
+        .with_remedy("send each report together with the objects that it references"))
 }
 
 /// What an envelope says, before anybody has chosen its readers.
-fn drafts(envelope: &[u8]) -> Result<Drafts, Problem> {
-    let anybody = ImportDefaults {
+fn parse_drafts(envelope: &[u8]) -> Result<Drafts, Problem> {
+    let defaults = ImportDefaults {
         unlabelled_tlp: Some(Tlp::Green),
         audience: Some(vec!["@all".to_owned()]),
         ..ImportDefaults::default()
     };
-    let (mut importer, mut found) = (import(envelope, Format::Stix, &anybody), Drafts::default());
-    for (external_id, item) in items(&mut importer)? {
+    let (mut importer, mut parsed) = (import(envelope, Format::Stix, &defaults), Drafts::default());
+    for (external_id, item) in collect_items(&mut importer)? {
         match item {
             ImportedItem::Alert(mut draft) => {
                 draft.audience = None;
-                found.drafts.push(json!(draft));
+                parsed.drafts.push(json!(draft));
             }
-            ImportedItem::Withdrawn { .. } => found.withdrawn.push(external_id),
+            ImportedItem::Withdrawn { .. } => parsed.withdrawn.push(external_id),
         }
     }
-    Ok(Drafts { left_out: importer.left_out().clone(), ..found })
+    Ok(Drafts { left_out: importer.skipped().clone(), ..parsed })
 }
 
 /// Id and version of each object.
-fn versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
+fn object_versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
     #[derive(Deserialize)]
     struct Envelope {
         objects: Vec<Object>,
@@ -157,7 +160,7 @@ fn versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
     }
     let envelope: Envelope = serde_json::from_slice(envelope).map_err(|error| match error.is_data() {
         true => Problem::field("objects", "objects must be a list of STIX objects, each with an id"),
-        false => Problem::bad_request(format!("the body is no JSON: {error}")),
+        false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
     })?;
     let version =
         |Object { id, created, modified }| json!({"id": id, "version": modified.or(created).unwrap_or(at.to_string())});
@@ -167,127 +170,139 @@ fn versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
 /// Keeps an envelope and gives its status. The same bytes from the same token are the same submission.
 pub(crate) async fn submit<S>(api: &Api<S>, caller: &Caller, envelope: Bytes) -> Result<Value, Problem> {
     let (by, at) = (caller.name().to_owned(), now());
-    blocking(api.shared.inbox.clone(), move |folder| {
-        let (versions, found) = (versions(&envelope, at)?, drafts(&envelope)?);
+    blocking(api.shared.inbox.clone(), move |storage| {
+        let (versions, parsed) = (object_versions(&envelope, at)?, parse_drafts(&envelope)?);
         let new = Submission {
             id: named_uuid(&[by.as_bytes(), &envelope]).to_string(),
             by,
             at,
             bytes: envelope.len(),
-            tlp: found.drafts.iter().filter_map(|draft| Tlp::find(draft["tlp"].as_str()?)).max().unwrap_or(Tlp::Green),
-            title: found.drafts.first().and_then(|draft| draft["title"].as_str()).unwrap_or("A withdrawal").to_owned(),
-            drafts: found.drafts.len() + found.withdrawn.len(),
+            tlp: parsed.drafts.iter().filter_map(|draft| Tlp::find(draft["tlp"].as_str()?)).max().unwrap_or(Tlp::Green),
+            title: parsed.drafts.first().and_then(|draft| draft["title"].as_str()).unwrap_or("A withdrawal").to_owned(),
+            drafts: parsed.drafts.len() + parsed.withdrawn.len(),
             state: SubmissionState::Pending,
             decided_at: None,
             decision: None,
             alerts: Vec::new(),
         };
-        status_of(folder, &folder.add(new, &envelope, versions.to_string().as_bytes())?)
+        status_of(storage, &storage.add(new, &envelope, versions.to_string().as_bytes())?)
     })
     .await
 }
 
 pub(crate) async fn status<S>(api: &Api<S>, caller: &Caller, id: &str) -> Result<Value, Problem> {
     let (by, id) = (caller.shared_name(), id.to_owned());
-    blocking(api.shared.inbox.clone(), move |folder| {
-        let found = folder.list()?.into_iter().find(|known| known.id == id && *known.by == *by);
-        status_of(folder, &found.ok_or_else(|| Problem::not_found("this token has no such status"))?)
+    blocking(api.shared.inbox.clone(), move |storage| {
+        let found = storage.list()?.into_iter().find(|submission| submission.id == id && *submission.by == *by);
+        status_of(storage, &found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?)
     })
     .await
 }
 
 /// The status resource of TAXII (section 4.3.1).
-fn status_of(folder: &Folder, submission: &Submission) -> Result<Value, Problem> {
-    let mut objects: Vec<Value> = serde_json::from_slice(&folder.read(submission, "versions")?).unwrap_or_default();
-    objects
-        .iter_mut()
-        .for_each(|object| object["message"] = submission.decision.as_deref().unwrap_or("waits for a person").into());
-    let (word, count, list) = match submission.state {
+fn status_of(storage: &InboxStorage, submission: &Submission) -> Result<Value, Problem> {
+    let mut objects: Vec<Value> = serde_json::from_slice(&storage.read(submission, "versions")?).unwrap_or_default();
+    objects.iter_mut().for_each(|object| {
+        object["message"] = submission.decision.as_deref().unwrap_or("awaiting manual review").into()
+    });
+    let (status_name, count, list) = match submission.state {
         SubmissionState::Pending => ("pending", "pending_count", "pendings"),
         SubmissionState::Released => ("complete", "success_count", "successes"),
         SubmissionState::Rejected => ("complete", "failure_count", "failures"),
     };
     let mut status = json!({
-        "id": submission.id, "status": word, "request_timestamp": WallUs::new(submission.at, 0),
+        "id": submission.id, "status": status_name, "request_timestamp": WallUs::new(submission.at, 0),
         "total_count": objects.len(), "success_count": 0, "failure_count": 0, "pending_count": 0,
     });
     (status[count], status[list]) = (objects.len().into(), objects.into());
     Ok(status)
 }
 
-async fn readable<S>(api: &Api<S>, caller: &Caller) -> Result<Vec<Submission>, Problem> {
-    let mut all = blocking(api.shared.inbox.clone(), Folder::list).await?;
+async fn readable_submissions<S>(api: &Api<S>, caller: &Caller) -> Result<Vec<Submission>, Problem> {
+    let mut all = blocking(api.shared.inbox.clone(), InboxStorage::list).await?;
     all.retain(|submission| submission.tlp <= caller.clearance());
     Ok(all)
 }
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    Ok(to_json_response(StatusCode::OK, &Submissions { items: readable(&call.api, &call.caller).await? }))
+    Ok(to_json_response(StatusCode::OK, &Submissions { items: readable_submissions(&call.api, &call.caller).await? }))
 }
 
 /// The submission that the path names, if nobody has decided on it.
-async fn pending<S: Service>(call: &mut Call<S>) -> Result<Submission, Problem> {
+async fn pending_submission<S: Service>(call: &mut Call<S>) -> Result<Submission, Problem> {
     call.no_parameters()?;
     let id: uuid::Uuid = call
         .path_parameter("submission")
         .parse()
-        .map_err(|_| Problem::parameter("submission", "a UUID is expected"))?;
-    let found = readable(&call.api, &call.caller).await?.into_iter().find(|known| known.id == id.to_string());
-    let submission = found.ok_or_else(|| Problem::not_found("this node's inbox has no such submission"))?;
+        .map_err(|_| Problem::parameter("submission", "submission id must be a UUID"))?;
+    let found = readable_submissions(&call.api, &call.caller)
+        .await?
+        .into_iter()
+        .find(|candidate| candidate.id == id.to_string());
+    let submission = found.ok_or_else(|| Problem::not_found("submission not found in this node's inbox"))?;
     match &submission.decision {
-        Some(decision) => Err(Refusal::new(RefusalKind::Conflict, format!("it was {decision}")).into()),
+        Some(decision) => {
+            Err(ServiceError::new(ServiceErrorKind::Conflict, format!("submission was already {decision}")).into())
+        }
         None => Ok(submission),
     }
 }
 
 pub(crate) async fn read<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    let submission = pending(&mut call).await?;
-    let found =
-        blocking(call.api.shared.inbox.clone(), move |folder| drafts(&folder.read(&submission, "envelope")?)).await?;
-    Ok(to_json_response(StatusCode::OK, &found))
+    let submission = pending_submission(&mut call).await?;
+    let parsed =
+        blocking(call.api.shared.inbox.clone(), move |storage| parse_drafts(&storage.read(&submission, "envelope")?))
+            .await?;
+    Ok(to_json_response(StatusCode::OK, &parsed))
 }
 
 /// One that fails halfway leaves the submission pending; repeated, it finds what it has made by the external ids.
 pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    let ReleaseBody { audience, unlabelled_tlp } = json::read(&call.json_body().await?, &[])?;
-    let _turn = call.api.shared.decisions.clone().acquire_owned().await;
-    let mut submission = pending(&mut call).await?;
-    let (kept, defaults) =
+    let ReleaseBody { audience, unlabelled_tlp } = json::parse(&call.json_body().await?, &[])?;
+    let _permit = call.api.shared.decisions.clone().acquire_owned().await;
+    let mut submission = pending_submission(&mut call).await?;
+    let (stored, defaults) =
         (submission.clone(), ImportDefaults { audience, unlabelled_tlp, ..ImportDefaults::default() });
-    let read = move |folder: &Folder| items(import(&folder.read(&kept, "envelope")?, Format::Stix, &defaults));
+    let read = move |storage: &InboxStorage| {
+        collect_items(import(&storage.read(&stored, "envelope")?, Format::Stix, &defaults))
+    };
     let items = blocking(call.api.shared.inbox.clone(), read).await?;
     let (service, mut alerts, mut withdrawn) = (call.service(), Vec::new(), Vec::new());
     let earlier = earlier_alerts(service, items.iter().map(|(id, _)| id.as_str()).collect()).await?;
-    let conflict = |detail: &str, remedy| Err(Refusal::new(RefusalKind::Conflict, detail).with_remedy(remedy).into());
+    let conflict =
+        |detail: &str, remedy| Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy).into());
     for (external_id, item) in items {
-        let same = Vec::from_iter(earlier.iter().filter(|alert| alert.external_id.as_ref() == Some(&external_id)));
+        let previous = Vec::from_iter(earlier.iter().filter(|alert| alert.external_id.as_ref() == Some(&external_id)));
         let ImportedItem::Alert(mut draft) = item else {
-            withdrawn.extend(same);
+            withdrawn.extend(previous);
             continue;
         };
         // For other readers it would be another alert, not a new version.
-        if !same.is_empty() {
+        if !previous.is_empty() {
             let audience = service.preview_alert(&call.caller, (*draft).clone()).await?.audience;
-            if same.iter().all(|alert| alert.audience != audience) {
-                return conflict("an earlier version was released for other readers", "name the same ones with --to");
+            if previous.iter().all(|alert| alert.audience != audience) {
+                return conflict(
+                    "an earlier version was released to a different audience",
+                    "specify the same audience with --to",
+                );
             }
         }
         // A person has looked at it: it travels as its severity says, not as a catalogue does.
         draft.class = None;
-        alerts.push(NewAlert { draft: *draft, nonce: None, known: Known::Update });
+        alerts.push(NewAlert { draft: *draft, nonce: None, on_existing: OnExisting::Update });
     }
     if alerts.is_empty() && withdrawn.is_empty() {
         return conflict(
-            "it withdraws what was never released",
-            "reject it, and the earlier version if that still waits",
+            "submission only withdraws alerts that were never released",
+            "reject it, and also the earlier version if that is still pending",
         );
     }
-    for alert in withdrawn.into_iter().filter(|alert| !alert.status.is_ending()) {
+    for alert in withdrawn.into_iter().filter(|alert| !alert.status.is_terminal()) {
         let reason = Some("Withdrawn by its source".to_owned());
-        submission
-            .alerts
-            .push(service.close_alert(&call.caller, alert.id, Closing::Cancel, reason, IfMatch::default()).await?.id);
+        submission.alerts.push(
+            service.close_alert(&call.caller, alert.id, CloseAction::Cancel, reason, IfMatch::default()).await?.id,
+        );
     }
     for receipt in call.service().create_alerts(&call.caller, alerts).await {
         submission.alerts.push(receipt?.id);
@@ -324,10 +339,10 @@ async fn earlier_alerts(service: &impl Service, ids: BTreeSet<&str>) -> Result<V
 }
 
 pub(crate) async fn reject<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    let RejectBody { reason } = json::read(&call.json_body().await?, &[])?;
+    let RejectBody { reason } = json::parse(&call.json_body().await?, &[])?;
     vatra_model::schema::check::line("reason", &reason)?;
-    let _turn = call.api.shared.decisions.clone().acquire_owned().await;
-    let submission = pending(&mut call).await?;
+    let _permit = call.api.shared.decisions.clone().acquire_owned().await;
+    let submission = pending_submission(&mut call).await?;
     decide(&call.api, submission, SubmissionState::Rejected, format!("rejected by {}: {reason}", call.caller.name()))
         .await
 }
@@ -341,8 +356,8 @@ async fn decide<S>(
     // Nothing that is restricted stays in clear.
     let title = if submission.tlp > Tlp::Green { String::new() } else { submission.title };
     let decided = Submission { state, title, decided_at: Some(now()), decision: Some(decision), ..submission };
-    blocking(api.shared.inbox.clone(), move |folder| {
-        folder.decide(&decided).map(|()| to_json_response(StatusCode::OK, &decided))
+    blocking(api.shared.inbox.clone(), move |storage| {
+        storage.decide(&decided).map(|()| to_json_response(StatusCode::OK, &decided))
     })
     .await
 }

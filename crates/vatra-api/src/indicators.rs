@@ -30,7 +30,7 @@ pub struct IndicatorsQuery {
 /// A part of an alert's indicators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "IndicatorPage")]
-pub struct Indicators {
+pub struct IndicatorPage {
     /// The indicators.
     pub items: Vec<Indicator>,
     /// Where the next page begins: give it as `cursor`. Null at the end.
@@ -54,7 +54,7 @@ pub struct IndicatorCursor {
 /// Such a place as a text.
 #[derive(JsonSchema)]
 #[schemars(inline)]
-#[expect(dead_code, reason = "places are written by their own code")]
+#[expect(dead_code, reason = "schema only: cursors are formatted by IndicatorCursor")]
 pub(crate) struct IndicatorCursorText(
     #[schemars(regex(pattern = "^([A-Z][A-Z0-9]{1,7}\\.[0-9]{1,5}\\.)?([0-9a-f]{2})*$"))] String,
 );
@@ -101,18 +101,18 @@ impl FromStr for IndicatorCursor {
 }
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
-    let id = call.record()?;
+    let id = call.record_id()?;
     let mut parameters = call.parameters()?;
     let after = parameters.take("cursor")?.map(|text| {
         text.parse().map_err(|_: ParseIndicatorCursorError| {
-            Problem::parameter("cursor", "cursor is not one that a page of this route gave as `next`")
+            Problem::parameter("cursor", "invalid cursor: use the `next` value of the previous page")
         })
     });
     let after = after.transpose()?;
     let query = IndicatorsQuery { after, limit: parameters.take_limit()?, clearance: call.caller.clearance() };
     parameters.finish(&["limit", "cursor"])?;
     let page = call.service().indicators(id, query).await?;
-    let page = page.ok_or_else(|| Problem::not_found(format!("no alert {id} is held here")))?;
+    let page = page.ok_or_else(|| Problem::not_found(format!("alert {id} not found on this node")))?;
     Ok(to_json_response(StatusCode::OK, &page))
 }
 
@@ -124,16 +124,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn places_survive_their_text(iid in "\\PC{1,30}", owner in "[A-Z][A-Z0-9]{1,7}", number in 0_u16..999) {
+        fn cursor_round_trips_through_text(iid in "\\PC{1,30}", owner in "[A-Z][A-Z0-9]{1,7}", number in 0_u16..999) {
             let owner = owner.parse().unwrap();
             for part in [None, Some((owner, number))] {
-                let place = IndicatorCursor { part, iid: iid.clone() };
-                prop_assert_eq!(place.to_string().parse(), Ok(place));
+                let cursor = IndicatorCursor { part, iid: iid.clone() };
+                prop_assert_eq!(cursor.to_string().parse(), Ok(cursor));
             }
         }
 
         #[test]
-        fn any_text_is_a_place_or_refused(text in "[A-Z0-9a-f.]{0,20}") {
+        fn cursor_parsing_never_panics(text in "[A-Z0-9a-f.]{0,20}") {
             let _ = text.parse::<IndicatorCursor>();
         }
     }

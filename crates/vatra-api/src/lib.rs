@@ -53,41 +53,44 @@ mod pool;
 mod problem;
 
 pub use api::{Api, ApiConfig};
-pub use archive::{Archive, Listed, Published, Selection};
-pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressOrder, Readdressed};
-pub use audit::Act;
+pub use archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressRequest, ReaddressResult};
+pub use audit::AuditEvent;
 pub use auth::{Caller, Role, Token};
 pub use bundles::{
-    BundleDownload, BundleIntake, BundleMaker, BundleOrder, BundlePiece, BundleProgress, BundleReason, BundleStage,
-    BundleStep, BundleUpload, too_large as bundle_too_large,
+    BundleChunk, BundleCreator, BundleDownload, BundleImportProgress, BundleImportResult, BundleProgressSender,
+    BundleRejection, BundleRequest, BundleStage, BundleUpload, too_large as bundle_too_large,
 };
-pub use claims::{CLAIMANT_BYTES_MAX, Claim, ClaimOrder, ClaimedAlert};
+pub use claims::{CLAIMANT_BYTES_MAX, Claim, ClaimRequest, ClaimedAlert};
 pub use desk::{
-    CharterStatus, ConflictWriters, Duty, DutyAlert, Identity, Mark, MemberMark, MeshLink, MeshNode, MeshStatus,
-    NamedMember, OnCall, WrittenValue,
+    AlertProgress, CharterStatus, ConflictWriters, ConflictingValue, DutyAlert, DutyReport, Identity, MemberInfo,
+    MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall,
 };
-pub use doctor::{Diagnosis, Finding, Gravity, RunState};
+pub use doctor::{Diagnosis, Finding, IssueSeverity, RunState};
 pub use erasures::{Erasure, ErasureReceipt};
-pub use error::{Refusal, RefusalKind};
-pub use exercises::{Control, ExerciseStatus};
-pub use indicators::{IndicatorCursor, Indicators, IndicatorsQuery, ParseIndicatorCursorError};
+pub use error::{ServiceError, ServiceErrorKind};
+pub use exercises::{ControlCommand, ExerciseStatus};
+pub use indicators::{IndicatorCursor, IndicatorPage, IndicatorsQuery, ParseIndicatorCursorError};
 pub use logs::{LogEntry, LogHead, LogsQuery};
 pub use members::{
     Delivery, ForkStatus, IncarnationStatus, MemberReach, MemberStatus, NodeReach, NodeStatus, QuarantineStatus, Reach,
-    Standing,
+    Reachability,
 };
 pub use metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
 pub use problem::Problem;
-pub use reload::Reloaded;
+pub use reload::ReloadResult;
 pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};
 pub use service::{
-    Administration, Closing, CutOrder, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX,
-    IfMatch, Known, ListQuery, NewAlert, NewContact, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
+    Administration, CloseAction, CutRequest, CutTarget, HistoryItem, HistoryOp, HistoryQuery,
+    IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, ListQuery, NewAlert, NewContact, OnExisting, Page, Readiness, Receipt, Roster,
+    Service, Since, ViewJson,
 };
 pub use status::{
-    Behind, CutStatus, FrontierStatus, LinkState, LinkStatus, SiteGroup, SiteMember, Status, StoreState, StoreStatus,
-    Trouble,
+    CutStatus, FrontierStatus, Issue, LinkState, LinkStatus, ReplicationLag, SiteGroup, SiteMember, Status, StoreState,
+    StoreStatus,
 };
-pub use subscriptions::{NamedSubscription, Opened, SinkStatus, Steering, SubscriptionOrder, Subscriptions};
+pub use subscriptions::{
+    NamedSubscription, OpenedSubscription, SinkStatus, SubscriptionAction, SubscriptionRequest, Subscriptions,
+};

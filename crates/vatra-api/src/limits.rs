@@ -17,7 +17,7 @@ pub const BULK_GROUPS_IN_FLIGHT: usize = 4;
 /// Groups with a larger line that all bulk requests together parse or commit at the same time.
 pub const BULK_LARGE_GROUPS_IN_FLIGHT: usize = 2;
 /// Pieces of a bundle on their way between a caller and the node, in each direction.
-pub const BUNDLE_PIECES_WAITING: usize = 8;
+pub const BUNDLE_CHUNKS_BUFFERED: usize = 8;
 /// Head of a request: request line and headers.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// Headers of a request.
@@ -37,9 +37,9 @@ pub const DUTY_ALERTS_MAX: usize = 500;
 /// Bytes of a page, one item more or less; what is left is on the next one.
 pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of a page that are read from the store at a time, at least one item.
-pub const PAGE_PIECE_BYTES: usize = 64 * 1024;
+pub const PAGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Answers of at most so many bytes are never refused for lack of memory: a caller must hear what became of a write.
-pub const SMALL_ANSWER_BYTES: usize = 16 * 1024;
+pub const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
 /// Length of a drill's cut, in seconds.
 pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// Members that one drill names.
@@ -47,4 +47,4 @@ pub const CUT_MEMBERS_MAX: usize = vatra_model::limits::MEMBERS_MAX;
 /// Characters of a reason.
 pub const REASON_CHARS_MAX: usize = 256;
 /// Bytes that a stream sends in one piece when several events wait.
-pub const STREAM_PIECE_BYTES: usize = 32 * 1024;
+pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;

@@ -11,11 +11,11 @@ use vatra_model::schema::string_schemas::Line;
 
 use crate::alerts::check_reason;
 use crate::api::{Call, to_json_response};
-use crate::audit::with_detail;
+use crate::audit::with_audit_detail;
 use crate::limits::{CUT_MEMBERS_MAX, CUT_SECONDS_MAX};
 use crate::problem::Problem;
-use crate::responses::Healed;
-use crate::service::{CutOrder, CutTarget, Service};
+use crate::responses::HealResult;
+use crate::service::{CutRequest, CutTarget, Service};
 
 /// A drill that cuts links.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -35,7 +35,7 @@ pub(crate) struct CutBody {
 
 #[derive(JsonSchema)]
 #[schemars(untagged, inline)]
-#[expect(dead_code, reason = "read by hand, for better refusals")]
+#[expect(dead_code, reason = "schema only: parsed by hand for better error messages")]
 enum Members {
     /// Every other member.
     #[schemars(extend("const" = "all"))]
@@ -46,50 +46,50 @@ enum Members {
 
 pub(crate) async fn cut<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let order = read_order(&call.json_body().await?)?;
-    tracing::info!(caller = call.caller.name(), ?order, "links are cut for a drill");
-    let members = match &order.target {
+    let cut = parse_request(&call.json_body().await?)?;
+    tracing::info!(caller = call.caller.name(), ?cut, "cutting links for drill");
+    let members = match &cut.target {
         CutTarget::All => "all".into(),
         CutTarget::Members(members) => members.iter().map(|member| member.as_str()).collect(),
     };
-    let answer = CutBody { members, seconds: order.seconds.into(), reason: order.reason.clone() };
-    call.service().cut_links(&call.caller, order).await?;
-    Ok(with_detail(
-        to_json_response(StatusCode::OK, &answer),
-        format!("{} for {} s: {}", answer.members, answer.seconds, answer.reason),
+    let accepted = CutBody { members, seconds: cut.seconds.into(), reason: cut.reason.clone() };
+    call.service().cut_links(&call.caller, cut).await?;
+    Ok(with_audit_detail(
+        to_json_response(StatusCode::OK, &accepted),
+        format!("{} for {} s: {}", accepted.members, accepted.seconds, accepted.reason),
     ))
 }
 
 pub(crate) async fn heal<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    call.no_fields().await?;
+    call.require_empty_body().await?;
     let healed = call.service().heal_links(&call.caller).await?;
-    tracing::info!(caller = call.caller.name(), healed, "cuts of drills are healed");
-    Ok(to_json_response(StatusCode::OK, &Healed { healed }))
+    tracing::info!(caller = call.caller.name(), healed, "ended drill link cuts");
+    Ok(to_json_response(StatusCode::OK, &HealResult { healed }))
 }
 
-fn read_order(body: &[u8]) -> Result<CutOrder, Problem> {
-    let CutBody { members, seconds, reason } = json::read(body, &[])?;
+fn parse_request(body: &[u8]) -> Result<CutRequest, Problem> {
+    let CutBody { members, seconds, reason } = json::parse(body, &[])?;
     let seconds = seconds.as_u64().filter(|seconds| (1..=CUT_SECONDS_MAX).contains(seconds)).ok_or_else(|| {
-        let detail = format!("seconds is a whole number from 1 to {CUT_SECONDS_MAX}");
+        let detail = format!("seconds must be an integer from 1 to {CUT_SECONDS_MAX}");
         Problem::field("seconds", detail).with_limit(CUT_SECONDS_MAX)
     })?;
     check_reason(&reason)?;
-    Ok(CutOrder { target: read_target(members)?, seconds, reason })
+    Ok(CutRequest { target: parse_target(members)?, seconds, reason })
 }
 
-fn read_target(members: Value) -> Result<CutTarget, Problem> {
-    let wrong = |detail: String| Problem::field("members", detail);
+fn parse_target(members: Value) -> Result<CutTarget, Problem> {
+    let invalid = |detail: String| Problem::field("members", detail);
     match members {
         Value::String(all) if all == "all" => Ok(CutTarget::All),
         Value::Array(items) if (1..=CUT_MEMBERS_MAX).contains(&items.len()) => {
             let codes = items.iter().map(|item| {
-                let code = item.as_str().ok_or_else(|| wrong("members are codes".to_owned()))?;
-                code.parse::<MemberCode>().map_err(|error| wrong(format!("members: {error}")))
+                let code = item.as_str().ok_or_else(|| invalid("members must contain only member codes".to_owned()))?;
+                code.parse::<MemberCode>().map_err(|error| invalid(format!("members: {error}")))
             });
             Ok(CutTarget::Members(codes.collect::<Result<_, _>>()?))
         }
-        _ => Err(wrong(format!("members is \"all\" or a list of 1 to {CUT_MEMBERS_MAX} member codes"))),
+        _ => Err(invalid(format!("members must be \"all\" or a list of 1 to {CUT_MEMBERS_MAX} member codes"))),
     }
 }
 
@@ -98,11 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_read_strictly() {
-        let order = read_order(br#"{"members":["LT","PL"],"seconds":30,"reason":"drill"}"#).unwrap();
+    fn cut_request_is_validated_strictly() {
+        let request = parse_request(br#"{"members":["LT","PL"],"seconds":30,"reason":"drill"}"#).unwrap();
         let members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
-        assert_eq!(order, CutOrder { target: CutTarget::Members(members), seconds: 30, reason: "drill".into() });
-        let all = read_order(br#"{"members":"all","seconds":1,"reason":"x"}"#).unwrap();
+        assert_eq!(request, CutRequest { target: CutTarget::Members(members), seconds: 30, reason: "drill".into() });
+        let all = parse_request(br#"{"members":"all","seconds":1,"reason":"x"}"#).unwrap();
         assert_eq!(all.target, CutTarget::All);
         for (bad, field) in [
             (r#"{"members":[],"seconds":1,"reason":"x"}"#, "members"),
@@ -118,9 +118,9 @@ mod tests {
             (r#"{"members":"all","seconds":1}"#, "reason"),
             (r#"{"members":"all","seconds":1,"reason":"x","colour":"red"}"#, "colour"),
         ] {
-            let problem = read_order(bad.as_bytes()).unwrap_err();
+            let problem = parse_request(bad.as_bytes()).unwrap_err();
             assert_eq!((problem.status().as_u16(), problem.field_name()), (422, Some(field)), "{bad}");
         }
-        assert_eq!(read_order(b"{").unwrap_err().status().as_u16(), 400);
+        assert_eq!(parse_request(b"{").unwrap_err().status().as_u16(), 400);
     }
 }

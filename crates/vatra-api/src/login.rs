@@ -18,19 +18,19 @@ use crate::problem::Problem;
 use crate::service::Service;
 
 /// How long a code works.
-const VALID_FOR: Duration = Duration::from_secs(60);
+const CODE_TTL: Duration = Duration::from_secs(60);
 /// Codes that wait; the oldest makes room.
 const CODES_MAX: usize = 64;
 const CODE_BYTES: usize = 16;
 
 /// Codes that wait for their browsers.
 #[derive(Default)]
-pub(crate) struct Logins(Mutex<Vec<Offer>>);
+pub(crate) struct LoginCodes(Mutex<Vec<PendingLogin>>);
 
-struct Offer {
+struct PendingLogin {
     sha256: [u8; 32],
     token: Arc<[u8]>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// A code with which a browser signs in.
@@ -58,43 +58,48 @@ pub(crate) struct LoginToken {
     token: String,
 }
 
-impl Logins {
-    fn offer(&self, code: &str, token: &[u8], now: Instant) {
-        let mut offers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        offers.retain(|offer| offer.until > now);
-        if offers.len() >= CODES_MAX {
-            offers.remove(0);
+impl LoginCodes {
+    fn login(&self, code: &str, token: &[u8], now: Instant) {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.retain(|offer| offer.expires_at > now);
+        if pending.len() >= CODES_MAX {
+            pending.remove(0);
         }
-        offers.push(Offer { sha256: Sha256::digest(code).into(), token: token.into(), until: now + VALID_FOR });
+        pending.push(PendingLogin {
+            sha256: Sha256::digest(code).into(),
+            token: token.into(),
+            expires_at: now + CODE_TTL,
+        });
     }
 
     fn redeem(&self, code: &str, now: Instant) -> Option<Arc<[u8]>> {
         let presented: [u8; 32] = Sha256::digest(code).into();
-        let mut offers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        offers.retain(|offer| offer.until > now);
-        let place = offers.iter().position(|offer| bool::from(offer.sha256.ct_eq(&presented)))?;
-        Some(offers.remove(place).token)
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.retain(|login| login.expires_at > now);
+        let index = pending.iter().position(|login| bool::from(login.sha256.ct_eq(&presented)))?;
+        Some(pending.remove(index).token)
     }
 }
 
-pub(crate) async fn offer<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+pub(crate) async fn create_code<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    call.no_fields().await?;
+    call.require_empty_body().await?;
     let mut random = [0; CODE_BYTES];
-    getrandom::fill(&mut random).map_err(|error| Problem::fault(format!("no random bytes: {error}")))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| Problem::fault(format!("failed to generate random bytes: {error}")))?;
     let code = hex::encode(random);
-    call.api.shared.logins.offer(&code, bearer(call.request.headers())?, Instant::now());
-    Ok(to_json_response(StatusCode::OK, &LoginCode { code, valid_for_seconds: VALID_FOR.as_secs() }))
+    call.api.shared.logins.login(&code, bearer(call.request.headers())?, Instant::now());
+    Ok(to_json_response(StatusCode::OK, &LoginCode { code, valid_for_seconds: CODE_TTL.as_secs() }))
 }
 
-pub(crate) async fn answer<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+pub(crate) async fn exchange_code<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let LoginBody { code } = json::read(&call.json_body().await?, &[])?;
+    let LoginBody { code } = json::parse(&call.json_body().await?, &[])?;
     let token = call.api.shared.logins.redeem(&code, Instant::now());
     let Some(token) = token.and_then(|token| String::from_utf8(token.to_vec()).ok()) else {
         // As for wrong tokens: nobody tries many.
-        tokio::time::sleep(call.api.shared.authenticator.pause_for_stranger()).await;
-        return Err(Problem::unauthorized("the code is not known here, was used before, or is too old"));
+        tokio::time::sleep(call.api.shared.authenticator.throttle_failure()).await;
+        return Err(Problem::unauthorized("login code is unknown, already used or expired"));
     };
     Ok(to_json_response(StatusCode::OK, &LoginToken { token }))
 }
@@ -104,18 +109,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_works_once_and_for_a_minute() {
-        let (logins, now) = (Logins::default(), Instant::now());
-        logins.offer("one", b"token", now);
+    fn login_code_is_single_use_and_expires() {
+        let (logins, now) = (LoginCodes::default(), Instant::now());
+        logins.login("one", b"token", now);
         assert_eq!(logins.redeem("other", now), None);
         assert_eq!(logins.redeem("one", now).as_deref(), Some(&b"token"[..]));
-        assert_eq!(logins.redeem("one", now), None, "it was used");
-        logins.offer("two", b"token", now);
-        assert_eq!(logins.redeem("two", now + VALID_FOR), None, "it is too old");
+        assert_eq!(logins.redeem("one", now), None, "code was already used");
+        logins.login("two", b"token", now);
+        assert_eq!(logins.redeem("two", now + CODE_TTL), None, "code has expired");
         for number in 0..=CODES_MAX {
-            logins.offer(&number.to_string(), b"token", now);
+            logins.login(&number.to_string(), b"token", now);
         }
-        assert_eq!(logins.redeem("0", now), None, "the oldest made room");
+        assert_eq!(logins.redeem("0", now), None, "oldest code was evicted");
         assert!(logins.redeem("1", now).is_some());
     }
 }

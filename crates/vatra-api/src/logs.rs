@@ -67,8 +67,8 @@ pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem>
     let entry = match (log, seq) {
         (Some(log), Some(seq)) => Some((log, Seq(seq))),
         (None, None) => None,
-        (Some(_), None) => return Err(Problem::parameter("seq", "log needs seq: the place of an entry of it")),
-        (None, Some(_)) => return Err(Problem::parameter("log", "seq needs log: the log of the entry")),
+        (Some(_), None) => return Err(Problem::parameter("seq", "seq is required when log is given")),
+        (None, Some(_)) => return Err(Problem::parameter("log", "log is required when seq is given")),
     };
     let logs = call.service().logs(LogsQuery { node, entry }).await?;
     Ok(to_json_response(StatusCode::OK, &Logs { logs }))

@@ -4,12 +4,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
 
-use crate::status::{Behind, incarnation_hex};
+use crate::status::{ReplicationLag, incarnation_hex};
 
 /// How a member or a node can be reached from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Standing {
+pub enum Reachability {
     /// It is not heard of, neither over a link nor through others.
     Unreachable,
     /// Others pass on what it says and what it is told; no link of ours leads to it.
@@ -26,7 +26,7 @@ pub struct MemberStatus {
     /// The member.
     pub member: MemberCode,
     /// The best standing of its nodes.
-    pub standing: Standing,
+    pub reachability: Reachability,
     /// Since when: the oldest live link, the end of the last link, or the last word of it. `None` when nothing
     /// was heard of it since the process started.
     pub since: Option<WallMs>,
@@ -36,7 +36,7 @@ pub struct MemberStatus {
     /// When this node last heard of any of its nodes.
     pub heard_at: Option<WallMs>,
     /// What its logs have and this node lacks.
-    pub behind: Behind,
+    pub behind: ReplicationLag,
     /// Logs of its nodes that are forked.
     pub forks: u64,
     /// Entries past those forks, all of them held and shown.
@@ -55,7 +55,7 @@ pub struct NodeStatus {
     /// Its name.
     pub name: String,
     /// How it can be reached.
-    pub standing: Standing,
+    pub reachability: Reachability,
     /// As for a member.
     pub since: Option<WallMs>,
     /// Why it is not linked, if known.
@@ -161,7 +161,7 @@ pub struct NodeReach {
     /// `None` when it was never heard.
     pub missing: Option<u64>,
     /// How it can be reached.
-    pub standing: Standing,
+    pub reachability: Reachability,
     /// Since when it is so; `None` when nothing was heard of it since the process started.
     pub since: Option<WallMs>,
     /// When its last announcement came.

@@ -16,7 +16,7 @@ use prometheus_client::registry::{Metric, Registry};
 use vatra_stream::HubStats;
 
 /// Upper bounds of the buckets of request times, in seconds.
-const SECONDS: [f64; 12] = [0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
+const LATENCY_BUCKETS: [f64; 12] = [0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
 
 /// Labels of a count of answers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -44,27 +44,27 @@ impl EncodeLabelSet for RouteLabels {
     }
 }
 
-type SecondsFamily = Family<RouteLabels, Histogram, fn() -> Histogram>;
+type LatencyFamily = Family<RouteLabels, Histogram, fn() -> Histogram>;
 
 /// The API's metrics. Clones count into the same.
 #[derive(Clone, Debug)]
 pub struct ApiMetrics {
-    answers: Family<RouteLabels, Counter>,
-    seconds: SecondsFamily,
+    responses: Family<RouteLabels, Counter>,
+    latency: LatencyFamily,
     pub(crate) panics: Counter,
-    pub(crate) refused_callers: Counter,
+    pub(crate) auth_rejections: Counter,
     pub(crate) bulk_lines: Counter,
-    pub(crate) bulk_lines_refused: Counter,
+    pub(crate) bulk_lines_rejected: Counter,
     pub(crate) connections: Gauge,
-    pub(crate) connections_displaced: Counter,
+    pub(crate) connections_evicted: Counter,
     subscribers: Gauge,
     lagged: Counter<u64, AtomicU64>,
-    subscribers_refused: Counter<u64, AtomicU64>,
+    subscribers_rejected: Counter<u64, AtomicU64>,
     stream_reads_failed: Counter<u64, AtomicU64>,
 }
 
 /// A new counter with its name in a registry.
-fn named<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
     metric
@@ -74,42 +74,62 @@ impl ApiMetrics {
     /// Registers the API's metrics, all of them beginning with `vatra_api_`.
     #[must_use]
     pub fn register(registry: &mut Registry) -> ApiMetrics {
-        let into = registry.sub_registry_with_prefix("vatra_api");
-        let seconds = SecondsFamily::new_with_constructor(|| Histogram::new(SECONDS));
-        into.register("answer_seconds", "Time until an answer begins, by route", seconds.clone());
+        let sub_registry = registry.sub_registry_with_prefix("vatra_api");
+        let latency = LatencyFamily::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS));
+        sub_registry.register(
+            "answer_seconds",
+            "Time until the response begins, in seconds, by route",
+            latency.clone(),
+        );
         ApiMetrics {
-            seconds,
-            answers: named(into, "answers", "Answers by route and status"),
-            panics: named(into, "panics", "Requests that met a fault of this program"),
-            refused_callers: named(into, "refused_callers", "Requests without a sufficient token"),
-            bulk_lines: named(into, "bulk_lines", "Lines of bulk requests that were taken"),
-            bulk_lines_refused: named(into, "bulk_lines_refused", "Lines of bulk requests that were refused"),
-            connections: named(into, "connections", "Open connections"),
-            connections_displaced: named(
-                into,
-                "connections_displaced",
-                "Connections without a token that made room for newer ones",
+            latency,
+            responses: register_metric(sub_registry, "answers", "HTTP responses by route and status class"),
+            panics: register_metric(sub_registry, "panics", "Requests whose handler panicked"),
+            auth_rejections: register_metric(
+                sub_registry,
+                "refused_callers",
+                "Requests rejected for a missing or unknown token, an insufficient role or an exceeded rate limit",
             ),
-            subscribers: named(into, "stream_subscribers", "Subscribers of streams"),
-            lagged: named(into, "stream_lagged", "Subscribers cut off because they were too slow"),
-            subscribers_refused: named(into, "stream_refused", "Subscribers refused for lack of room"),
-            stream_reads_failed: named(into, "stream_reads_failed", "Reads of the store for streams that failed"),
+            bulk_lines: register_metric(sub_registry, "bulk_lines", "Bulk request lines accepted"),
+            bulk_lines_rejected: register_metric(sub_registry, "bulk_lines_refused", "Bulk request lines rejected"),
+            connections: register_metric(sub_registry, "connections", "Open HTTP connections"),
+            connections_evicted: register_metric(
+                sub_registry,
+                "connections_displaced",
+                "Unauthenticated connections closed to admit newer connections",
+            ),
+            subscribers: register_metric(sub_registry, "stream_subscribers", "Connected stream subscribers"),
+            lagged: register_metric(
+                sub_registry,
+                "stream_lagged",
+                "Stream subscribers disconnected for reading too slowly",
+            ),
+            subscribers_rejected: register_metric(
+                sub_registry,
+                "stream_refused",
+                "Stream subscribers rejected because the subscriber limit was reached",
+            ),
+            stream_reads_failed: register_metric(
+                sub_registry,
+                "stream_reads_failed",
+                "Failed store reads for event streams",
+            ),
         }
     }
 
     /// Counts an answer of a route of the table.
     pub(crate) fn observe(&self, route: usize, status: StatusCode, elapsed: Duration) {
         let status_class = status.as_u16() / 100;
-        self.answers.get_or_create(&RouteLabels { route, status_class }).inc();
-        self.seconds.get_or_create(&RouteLabels { route, status_class: 0 }).observe(elapsed.as_secs_f64());
+        self.responses.get_or_create(&RouteLabels { route, status_class }).inc();
+        self.latency.get_or_create(&RouteLabels { route, status_class: 0 }).observe(elapsed.as_secs_f64());
     }
 
     /// Takes over what the hub counts itself.
-    pub(crate) fn take_streams(&self, stats: HubStats) {
+    pub(crate) fn update_stream_stats(&self, stats: HubStats) {
         self.subscribers.set(i64::try_from(stats.subscribers).unwrap_or(i64::MAX));
         for (counter, count) in [
             (&self.lagged, stats.lagged_count),
-            (&self.subscribers_refused, stats.refused_count),
+            (&self.subscribers_rejected, stats.rejected_count),
             (&self.stream_reads_failed, stats.read_failed_count),
         ] {
             counter.inner().store(count, std::sync::atomic::Ordering::Relaxed);

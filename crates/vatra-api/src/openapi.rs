@@ -5,15 +5,15 @@ mod schemas;
 
 use serde_json::{Map, Value, json};
 
-use self::operations::Described;
+use self::operations::OperationSpec;
 use self::schemas::Schemas;
 use crate::auth::Role;
 use crate::problem::Problem;
 use crate::routes::{Access, ROUTES, Route};
 
-const DESCRIPTION: &str = "The local interface of one node. Refusals are problem documents (RFC 9457); unknown fields and \
-    parameters are refused by name. Each operation names in `x-vatra-role` the least role that may call it. Texts are \
-    UTF-8: `maxLength` counts characters, `x-max-bytes` bytes.";
+const DESCRIPTION: &str = "The HTTP API of a Vatra node. Errors are returned as problem documents (RFC 9457). Unknown fields and \
+     parameters are rejected with an error that names them. Each operation gives its minimum required role in \
+     `x-vatra-role`. Strings are UTF-8: `maxLength` counts characters and `x-max-bytes` counts bytes.";
 
 /// The OpenAPI document, as every node serves it.
 #[must_use]
@@ -24,7 +24,7 @@ pub fn document() -> Value {
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation(route, &mut schemas);
     }
-    let problem = schemas.answer::<Problem>();
+    let problem = schemas.response::<Problem>();
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -33,7 +33,7 @@ pub fn document() -> Value {
             "description": DESCRIPTION,
             "license": {"name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT"},
         },
-        "servers": [{"url": "/", "description": "The node that gave this description"}],
+        "servers": [{"url": "/", "The node that served this document": "The node that gave this description"}],
         "security": [{"token": []}],
         "paths": paths,
         "components": {
@@ -41,17 +41,18 @@ pub fn document() -> Value {
                 "type": "http",
                 "scheme": "bearer",
                 "description": format!(
-                    "Roles, each including those before it: {}.",
+                    "Roles, in ascending order of privilege: {}. Each role includes the permissions of the \
+                         preceding roles.",
                     Role::ALL.map(Role::as_str).join(", ")
                 ),
             }},
             "schemas": schemas.into_components(),
             "responses": {"Problem": {
-                "description": "Refused; nothing was changed unless the detail says otherwise.",
+                "description": "The request failed. Nothing was changed unless `detail` states otherwise.",
                 "headers": {
-                    "Retry-After": {"description": "Seconds after which to try again", "schema": {"type": "integer"}},
-                    "WWW-Authenticate": {"description": "With 401", "schema": {"type": "string"}},
-                    "Allow": {"description": "With 405", "schema": {"type": "string"}},
+                    "Retry-After": {"description": "Seconds to wait before retrying", "schema": {"type": "integer"}},
+                    "WWW-Authenticate": {"description": "Authentication challenge, sent with status 401", "schema": {"type": "string"}},
+                    "Allow": {"description": "Allowed methods, sent with status 405", "schema": {"type": "string"}},
                 },
                 "content": {"application/problem+json": {"schema": problem}},
             }},
@@ -60,7 +61,7 @@ pub fn document() -> Value {
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    let Described { parameters, body, mut responses } = Described::of(route, schemas);
+    let OperationSpec { parameters, body, mut responses } = OperationSpec::for_route(route, schemas);
     responses.insert("default".to_owned(), json!({"$ref": "#/components/responses/Problem"}));
     let mut operation = json!({
         "operationId": route.operation.id(),

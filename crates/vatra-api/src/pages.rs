@@ -14,22 +14,22 @@ use vatra_model::{Position, RecordKind};
 
 use crate::api::{Api, json_response};
 use crate::auth::Caller;
-use crate::limits::{PAGE_BYTES_MAX, PAGE_PIECE_BYTES};
+use crate::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES};
 use crate::parameters::page_cursor;
 use crate::problem::Problem;
 use crate::service::{ListQuery, Page, Service, ViewJson};
 
 /// A part of a page: JSON texts of items.
-pub(crate) type Piece = Page<Bytes>;
+pub(crate) type Chunk = Page<Bytes>;
 
 /// Reads the piece after a position, of so many items at most.
-pub(crate) type ReadPiece = Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Piece, Problem>> + Send>;
+pub(crate) type ReadChunk = Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Chunk, Problem>> + Send>;
 
 /// A page on its way to its caller.
-struct Writer<S> {
+struct PageWriter<S> {
     api: Api<S>,
     caller: Caller,
-    read: ReadPiece,
+    read: ReadChunk,
     total: u64,
     /// Where the page goes on.
     next: Option<Position>,
@@ -40,15 +40,15 @@ struct Writer<S> {
 
 /// Answers with a page of `limit` items at most, of which the first piece was read already. `start` is what stands
 /// before the items: `{` and fields.
-pub(crate) fn answer<S: Service>(
+pub(crate) fn page_response<S: Service>(
     (api, caller): (&Api<S>, &Caller),
     start: &str,
     limit: usize,
-    first: Piece,
-    read: ReadPiece,
+    first: Chunk,
+    read: ReadChunk,
 ) -> Result<Response, Problem> {
     let (api, caller, total) = (api.clone(), caller.clone(), first.total);
-    let mut writer = Writer {
+    let mut writer = PageWriter {
         api,
         caller,
         read,
@@ -60,71 +60,71 @@ pub(crate) fn answer<S: Service>(
     };
     let mut text = format!("{start}\"items\":[").into_bytes();
     writer.write(first, &mut text);
-    if writer.is_over() {
-        writer.end(&mut text);
+    if writer.is_complete() {
+        writer.write_trailer(&mut text);
         return Ok(json_response(StatusCode::OK, text));
     }
     let first = writer.charge(text)?;
     let rest = stream::unfold(Some(writer), async |writer| {
         let mut writer = writer?;
-        let text = writer.next_piece().await;
-        let is_over = writer.is_over();
-        Some((text, (!is_over).then_some(writer)))
+        let text = writer.next_chunk().await;
+        let is_complete = writer.is_complete();
+        Some((text, (!is_complete).then_some(writer)))
     });
-    let pieces = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
-    Ok(json_response(StatusCode::OK, Body::from_stream(pieces)))
+    let chunks = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
+    Ok(json_response(StatusCode::OK, Body::from_stream(chunks)))
 }
 
-impl<S: Service> Writer<S> {
-    fn is_over(&self) -> bool {
+impl<S: Service> PageWriter<S> {
+    fn is_complete(&self) -> bool {
         self.next.is_none() || self.items_left == 0 || self.bytes_left == 0
     }
 
-    fn write(&mut self, piece: Piece, text: &mut Vec<u8>) {
-        text.reserve(piece.items.iter().map(|item| item.len() + 1).sum::<usize>() + 128);
-        self.items_left = self.items_left.saturating_sub(piece.items.len());
-        for item in piece.items {
+    fn write(&mut self, chunk: Chunk, text: &mut Vec<u8>) {
+        text.reserve(chunk.items.iter().map(|item| item.len() + 1).sum::<usize>() + 128);
+        self.items_left = self.items_left.saturating_sub(chunk.items.len());
+        for item in chunk.items {
             if std::mem::replace(&mut self.has_items, true) {
                 text.push(b',');
             }
             text.extend_from_slice(&item);
             self.bytes_left = self.bytes_left.saturating_sub(item.len());
         }
-        self.next = piece.next;
+        self.next = chunk.next;
     }
 
     /// The next piece, with the end of the page if it is the last. What cannot be had now ends the page: the caller asks
     /// for the next one and is told why.
-    async fn next_piece(&mut self) -> Bytes {
+    async fn next_chunk(&mut self) -> Bytes {
         let begin = self.next.unwrap_or_default();
-        let piece = match (self.read)(begin, self.items_left).await {
-            Ok(piece) => {
+        let chunk = match (self.read)(begin, self.items_left).await {
+            Ok(chunk) => {
                 let mut text = Vec::new();
-                self.write(piece, &mut text);
-                if self.is_over() {
-                    self.end(&mut text);
+                self.write(chunk, &mut text);
+                if self.is_complete() {
+                    self.write_trailer(&mut text);
                 }
                 self.charge(text)
             }
             Err(problem) => Err(problem),
         };
-        piece.unwrap_or_else(|problem| {
-            tracing::info!(caller = self.caller.name(), %problem, "a page ended early");
+        chunk.unwrap_or_else(|problem| {
+            tracing::info!(caller = self.caller.name(), %problem, "page ended early");
             (self.next, self.items_left) = (Some(begin), 0);
             let mut end = Vec::new();
-            self.end(&mut end);
+            self.write_trailer(&mut end);
             end.into()
         })
     }
 
-    fn end(&self, text: &mut Vec<u8>) {
+    fn write_trailer(&self, text: &mut Vec<u8>) {
         let next = Value::from(page_cursor(self.api.shared.hub.store_id(), self.next));
         text.extend_from_slice(format!("],\"next\":{next},\"total\":{}}}", self.total).as_bytes());
     }
 
     /// Counts a piece to the caller's share of memory until it is taken.
     fn charge(&self, text: Vec<u8>) -> Result<Bytes, Problem> {
-        Ok(self.api.shared.pools.memory.acquire(&self.caller, text.len())?.keep(text.into()))
+        Ok(self.api.shared.pools.memory.acquire(&self.caller, text.len())?.attach(text.into()))
     }
 }
 
@@ -135,7 +135,7 @@ pub(crate) async fn records<S: Service>(
     query: ListQuery,
 ) -> Result<Response, Problem> {
     let first = read_records(api, caller, kind, query.clone()).await?;
-    answer(from, "{", query.limit, first, more_records(from, kind, query))
+    page_response(from, "{", query.limit, first, more_records(from, kind, query))
 }
 
 /// Reads the pieces of a page of records after the first.
@@ -143,7 +143,7 @@ pub(crate) fn more_records<S: Service>(
     (api, caller): (&Api<S>, &Caller),
     kind: RecordKind,
     query: ListQuery,
-) -> ReadPiece {
+) -> ReadChunk {
     let (api, caller) = (api.clone(), caller.clone());
     Box::new(move |before, limit| {
         // A grouped list must know which items it has given already.
@@ -158,18 +158,18 @@ async fn read_records<S: Service>(
     caller: &Caller,
     kind: RecordKind,
     query: ListQuery,
-) -> Result<Piece, Problem> {
+) -> Result<Chunk, Problem> {
     let is_search = query.filter.needs_view();
-    let _place = is_search.then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
+    let _slot = is_search.then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
     let service = &api.shared.service;
     let page = if kind == RecordKind::Contact { service.contacts(query).await? } else { service.alerts(query).await? };
-    Ok(to_piece(page))
+    Ok(to_chunk(page))
 }
 
 /// The bytes of views as a piece.
-pub(crate) fn to_piece(page: Page<ViewJson>) -> Piece {
+pub(crate) fn to_chunk(page: Page<ViewJson>) -> Chunk {
     let items = page.items.into_iter().map(|view| Bytes::from_owner(view.json)).collect();
     Page { items, next: page.next, total: page.total }
 }
 
-const _: () = assert!(PAGE_PIECE_BYTES < PAGE_BYTES_MAX);
+const _: () = assert!(PAGE_CHUNK_BYTES < PAGE_BYTES_MAX);

@@ -21,11 +21,11 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    pub(crate) fn of(uri: &Uri) -> Result<Parameters, Problem> {
+    pub(crate) fn from_uri(uri: &Uri) -> Result<Parameters, Problem> {
         let query = Query::<Vec<(String, String)>>::try_from_uri(uri);
-        let Query(pairs) = query.map_err(|_| Problem::bad_request("the query string cannot be read"))?;
+        let Query(pairs) = query.map_err(|_| Problem::bad_request("malformed query string"))?;
         if pairs.len() > PARAMETERS_MAX {
-            let detail = format!("a query string has at most {PARAMETERS_MAX} parameters");
+            let detail = format!("query string has more than {PARAMETERS_MAX} parameters");
             return Err(Problem::bad_request(detail).with_limit(PARAMETERS_MAX as u64));
         }
         Ok(Parameters { pairs })
@@ -37,17 +37,17 @@ impl Parameters {
         let first = found.next();
         match found.next() {
             None => Ok(first),
-            Some(_) => Err(Problem::parameter(name, format!("{name} is given more than once"))),
+            Some(_) => Err(Problem::parameter(name, format!("{name} must not be given more than once"))),
         }
     }
 
     /// Takes a parameter that is a whole number, which fits the integers of all languages.
     pub(crate) fn take_number(&mut self, name: &str) -> Result<Option<u64>, Problem> {
         let Some(text) = self.take(name)? else { return Ok(None) };
-        let shown: String = text.chars().take(80).collect();
+        let excerpt: String = text.chars().take(80).collect();
         match text.parse() {
             Ok(number) if number <= i64::MAX as u64 => Ok(Some(number)),
-            _ => Err(Problem::parameter(name, format!("{name} is a whole number from 0, not {shown:?}"))),
+            _ => Err(Problem::parameter(name, format!("{name} must be a non-negative integer, not {excerpt:?}"))),
         }
     }
 
@@ -57,7 +57,7 @@ impl Parameters {
         let position = text.parse().ok().filter(|position| *position <= i64::MAX as u64);
         let since = position.map(|position| Since::Position(Position(position)));
         let since = since.or_else(|| WallMs::parse(&text).map(Since::Time));
-        let detail = "since is a position, which is a whole number from 0, or a time, as 2026-12-17T22:00:00Z";
+        let detail = "since must be a position (a non-negative integer) or a timestamp such as 2026-12-17T22:00:00Z";
         since.map(Some).ok_or_else(|| Problem::parameter("since", detail))
     }
 
@@ -66,7 +66,7 @@ impl Parameters {
         match self.take(name)?.as_deref() {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(Problem::parameter(name, format!("{name} is true or false"))),
+            Some(_) => Err(Problem::parameter(name, format!("{name} must be true or false"))),
         }
     }
 
@@ -82,7 +82,7 @@ impl Parameters {
             None => Ok(PAGE_ITEMS_DEFAULT),
             Some((_, Ok(limit))) if (1..=PAGE_ITEMS_MAX).contains(&limit) => Ok(limit),
             Some((limit, _)) => {
-                let detail = format!("limit is 1 to {PAGE_ITEMS_MAX}, not {limit}");
+                let detail = format!("limit must be 1 to {PAGE_ITEMS_MAX}, not {limit}");
                 Err(Problem::parameter("limit", detail).with_limit(PAGE_ITEMS_MAX as u64))
             }
         }
@@ -104,14 +104,14 @@ impl Parameters {
     /// Ends the reading: what nobody took is unknown here.
     pub(crate) fn finish(self, known: &[&str]) -> Result<(), Problem> {
         let Some((name, _)) = self.pairs.into_iter().next() else { return Ok(()) };
-        let shown: String = name.chars().take(80).collect();
-        let detail = format!("{shown:?} is no parameter of this route");
+        let excerpt: String = name.chars().take(80).collect();
+        let detail = format!("unknown parameter {excerpt:?}");
         let remedy = if known.is_empty() {
-            "this route has no parameters".to_owned()
+            "this route takes no parameters".to_owned()
         } else {
-            format!("known are {}", known.join(", "))
+            format!("supported parameters: {}", known.join(", "))
         };
-        Err(Problem::parameter(&shown, detail).with_remedy(remedy))
+        Err(Problem::parameter(&excerpt, detail).with_remedy(remedy))
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn page_cursor(store: StoreId, next: Option<Position>) -> Option<Stri
 impl<S: Service> Call<S> {
     /// The query string's parameters.
     pub(crate) fn parameters(&self) -> Result<Parameters, Problem> {
-        Parameters::of(self.request.uri())
+        Parameters::from_uri(self.request.uri())
     }
 
     /// Refuses any query parameter.
@@ -132,12 +132,12 @@ impl<S: Service> Call<S> {
     }
 
     /// The record that the path names.
-    pub(crate) fn record(&self) -> Result<RecordId, Problem> {
+    pub(crate) fn record_id(&self) -> Result<RecordId, Problem> {
         self.path_parameter("id").parse().map_err(|error: ParseIdError| Problem::parameter("id", error.to_string()))
     }
 
     /// The member that the path names.
-    pub(crate) fn member(&self) -> Result<MemberCode, Problem> {
+    pub(crate) fn member_code(&self) -> Result<MemberCode, Problem> {
         self.path_parameter("member")
             .parse()
             .map_err(|error: vatra_model::ids::ParseIdError| Problem::parameter("member", error.to_string()))
@@ -151,18 +151,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_begin_at_a_position_or_at_a_time() {
+    fn since_accepts_position_or_timestamp() {
         let since = |text: &str| parameters(text).take_since().map_err(|problem| format!("{problem:?}"));
         assert_eq!(since(""), Ok(None));
         assert_eq!(since("since=17"), Ok(Some(Since::Position(Position(17)))));
         assert_eq!(since("since=1970-01-01T00:00:01Z"), Ok(Some(Since::Time(WallMs(1000)))));
         for bad in ["since=", "since=-1", "since=yesterday", "since=99999999999999999999"] {
-            assert!(since(bad).unwrap_err().contains("since is a position"), "{bad}");
+            assert!(since(bad).unwrap_err().contains("since must be a position"), "{bad}");
         }
     }
 
     fn parameters(query: &str) -> Parameters {
-        Parameters::of(&format!("/x?{query}").parse().unwrap()).unwrap()
+        Parameters::from_uri(&format!("/x?{query}").parse().unwrap()).unwrap()
     }
 
     fn field(problem: Problem) -> String {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_taken_once_and_the_rest_is_refused_by_name() {
+    fn invalid_repeated_and_unknown_parameters_are_rejected_by_name() {
         let mut taken = parameters("limit=5&severity=severe&colour=red");
         assert_eq!(taken.take_limit().unwrap(), 5);
         assert!(!taken.take_filter().unwrap().is_empty());
@@ -182,14 +182,14 @@ mod tests {
         }
         for bad in ["since=x", "since=-1", "since=", "since=99999999999999999999"] {
             let problem = parameters(bad).take_number("since").unwrap_err();
-            assert!(format!("{problem:?}").contains("since is a whole number from 0, not "), "{problem:?}");
+            assert!(format!("{problem:?}").contains("since must be a non-negative integer, not "), "{problem:?}");
         }
         assert_eq!(field(parameters("severity=loud").take_filter().unwrap_err()), "severity");
         assert_eq!(parameters("").take_limit().unwrap(), PAGE_ITEMS_DEFAULT);
     }
 
     #[test]
-    fn page_cursors_belong_to_their_store() {
+    fn page_cursor_from_other_store_is_rejected() {
         let store = StoreId([7; 16]);
         let text = page_cursor(store, Some(Position(9))).unwrap();
         let mut good = parameters(&format!("cursor={text}"));
@@ -201,8 +201,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_query_string_is_read_or_refused(query in "[a-z%&=0-9+]{0,80}") {
-            if let Ok(mut parameters) = Parameters::of(&format!("/x?{query}").parse().unwrap()) {
+        fn query_parsing_never_panics(query in "[a-z%&=0-9+]{0,80}") {
+            if let Ok(mut parameters) = Parameters::from_uri(&format!("/x?{query}").parse().unwrap()) {
                 let _limit = parameters.take_limit();
                 let _filter = parameters.take_filter();
                 let _rest = parameters.finish(&[]);

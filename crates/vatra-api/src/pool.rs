@@ -17,20 +17,20 @@ use crate::problem::Problem;
 #[derive(Debug)]
 pub(crate) struct Pool {
     /// What it has, in the plural.
-    what: &'static str,
+    resource: &'static str,
     max: AtomicUsize,
-    taken: Mutex<Taken>,
+    usage: Mutex<Usage>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Usage {
     total: usize,
     by_caller: BTreeMap<Arc<str>, usize>,
 }
 
 impl Pool {
-    pub(crate) fn new(what: &'static str, max: usize) -> Arc<Pool> {
-        Arc::new(Pool { what, max: AtomicUsize::new(max), taken: Mutex::default() })
+    pub(crate) fn new(resource: &'static str, max: usize) -> Arc<Pool> {
+        Arc::new(Pool { resource, max: AtomicUsize::new(max), usage: Mutex::default() })
     }
 
     /// Has so much of it from now on; what is taken stays taken.
@@ -39,80 +39,83 @@ impl Pool {
     }
 
     /// Gives a caller some of it, or says that it has its share.
-    pub(crate) fn acquire(self: &Arc<Pool>, caller: &Caller, amount: usize) -> Result<Share, Problem> {
-        let mut share = Share { pool: Arc::clone(self), caller: caller.shared_name(), amount: 0 };
+    pub(crate) fn acquire(self: &Arc<Pool>, caller: &Caller, amount: usize) -> Result<Reservation, Problem> {
+        let mut share = Reservation { pool: Arc::clone(self), caller: caller.shared_name(), amount: 0 };
         share.grow(amount)?;
         Ok(share)
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn usage(&self) -> MutexGuard<'_, Usage> {
         // Nothing that holds the lock can panic half-way.
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// What a caller has of a pool; given back in the end.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct Reservation {
     pool: Arc<Pool>,
     caller: Arc<str>,
     amount: usize,
 }
 
-impl Share {
+impl Reservation {
     /// Whose it is.
-    pub(crate) fn is_of(&self, caller: &Caller) -> bool {
+    pub(crate) fn belongs_to(&self, caller: &Caller) -> bool {
         *self.caller == *caller.name()
     }
 
     /// Takes more.
     pub(crate) fn grow(&mut self, amount: usize) -> Result<(), Problem> {
-        let (what, max) = (self.pool.what, self.pool.max.load(Ordering::Relaxed));
-        let mut taken = self.pool.taken();
-        let held = taken.by_caller.get(&self.caller).copied().unwrap_or_default();
-        if held + amount > max.saturating_sub(taken.total) {
-            let detail = format!("{:?} has its share of the {max} {what}; the rest is kept for others", self.caller);
+        let (resource, max) = (self.pool.resource, self.pool.max.load(Ordering::Relaxed));
+        let mut usage = self.pool.usage();
+        let reserved = usage.by_caller.get(&self.caller).copied().unwrap_or_default();
+        if reserved + amount > max.saturating_sub(usage.total) {
+            let detail = format!(
+                "token {:?} has reached its share of the {max} {resource}; the remainder is reserved for other clients",
+                self.caller
+            );
             return Err(Problem::busy(detail).with_limit(max as u64));
         }
-        taken.total += amount;
-        taken.by_caller.insert(Arc::clone(&self.caller), held + amount);
-        drop(taken);
+        usage.total += amount;
+        usage.by_caller.insert(Arc::clone(&self.caller), reserved + amount);
+        drop(usage);
         self.amount += amount;
         Ok(())
     }
 }
 
-impl Share {
+impl Reservation {
     /// Gives a value back, for a closure that is to hold the share.
     pub(crate) fn while_held<T>(&self, value: T) -> T {
         value
     }
 
     /// Bytes that hold the share as long as any of them are there.
-    pub(crate) fn keep(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Kept { bytes, _share: self })
+    pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(ReservedBytes { bytes, _share: self })
     }
 }
 
-struct Kept {
+struct ReservedBytes {
     bytes: Bytes,
-    _share: Share,
+    _share: Reservation,
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut taken = self.pool.taken();
-        taken.total -= self.amount;
-        if let Some(held) = taken.by_caller.get_mut(&self.caller) {
-            *held -= self.amount;
-            if *held == 0 {
-                taken.by_caller.remove(&self.caller);
+        let mut usage = self.pool.usage();
+        usage.total -= self.amount;
+        if let Some(reserved) = usage.by_caller.get_mut(&self.caller) {
+            *reserved -= self.amount;
+            if *reserved == 0 {
+                usage.by_caller.remove(&self.caller);
             }
         }
     }
@@ -125,13 +128,13 @@ mod tests {
     use super::*;
     use crate::auth::Role;
 
-    fn take_all(pool: &Arc<Pool>, name: &str) -> Vec<Share> {
+    fn take_all(pool: &Arc<Pool>, name: &str) -> Vec<Reservation> {
         let caller = Caller::new(name, Role::Subscriber, Tlp::Clear);
         std::iter::from_fn(|| pool.acquire(&caller, 1).ok()).collect()
     }
 
     #[test]
-    fn there_is_always_something_left_for_the_next_caller() {
+    fn pool_leaves_capacity_for_next_client() {
         let pool = Pool::new("places", 1024);
         let mut shares = Vec::new();
         for (name, expected) in [("a", 512), ("b", 256), ("c", 128), ("d", 64)] {
@@ -141,18 +144,18 @@ mod tests {
         }
         assert!(take_all(&pool, "a").is_empty());
         shares.clear();
-        assert_eq!(take_all(&pool, "b").len(), 512, "what is dropped is free again");
+        assert_eq!(take_all(&pool, "b").len(), 512, "dropped reservations must be released");
     }
 
     #[test]
-    fn small_pools_serve_one_at_least() {
+    fn small_pool_admits_at_least_one_client() {
         for max in 1..4 {
             assert!(!take_all(&Pool::new("places", max), "a").is_empty(), "{max}");
         }
     }
 
     #[test]
-    fn what_is_refused_is_not_counted() {
+    fn failed_reservation_is_not_counted() {
         let pool = Pool::new("bytes", 100);
         let caller = Caller::new("a", Role::Subscriber, Tlp::Clear);
         let mut share = pool.acquire(&caller, 30).unwrap();
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_shrinks_takes_nothing_away() {
+    fn shrinking_pool_keeps_existing_reservations() {
         let pool = Pool::new("places", 10);
         let shares = take_all(&pool, "a");
         pool.set_max(shares.len() - 1);

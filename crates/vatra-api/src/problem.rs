@@ -15,7 +15,7 @@ use vatra_model::view::View;
 use vatra_stream::{CursorError, FilterError, SubscribeError};
 
 use crate::alerts::etag;
-use crate::error::{Refusal, RefusalKind};
+use crate::error::{ServiceError, ServiceErrorKind};
 
 /// Media type of a problem document.
 const PROBLEM_TYPE: &str = "application/problem+json";
@@ -24,12 +24,12 @@ const PROBLEM_TYPE: &str = "application/problem+json";
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
-pub struct Problem(Box<Parts>);
+pub struct Problem(Box<ProblemDetails>);
 
 /// Why a request was refused (RFC 9457). Unless it says otherwise, nothing was changed.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Problem")]
-struct Parts {
+struct ProblemDetails {
     #[serde(rename = "type", serialize_with = "write_type")]
     #[schemars(transform = describe_kinds)]
     slug: &'static str,
@@ -62,7 +62,7 @@ impl Problem {
     /// A problem of a kind. `slug` names the kind in its `type` for programs, `title` for people.
     #[must_use]
     pub fn new(status: StatusCode, slug: &'static str, title: &'static str, detail: impl Into<String>) -> Problem {
-        Problem(Box::new(Parts {
+        Problem(Box::new(ProblemDetails {
             status,
             slug,
             title,
@@ -78,20 +78,19 @@ impl Problem {
     /// The request cannot be read.
     #[must_use]
     pub fn bad_request(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, "bad-request", "The request cannot be read", detail)
+        Problem::new(StatusCode::BAD_REQUEST, "bad-request", "Malformed request", detail)
     }
 
     /// A part of the address is wrong: a query parameter, an id, a cursor.
     #[must_use]
     pub fn parameter(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, "bad-parameter", "A parameter is wrong", detail).with_field(name)
+        Problem::new(StatusCode::BAD_REQUEST, "bad-parameter", "Invalid parameter", detail).with_field(name)
     }
 
     /// A field of the body is wrong.
     #[must_use]
     pub fn field(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", "The content is not acceptable", detail)
-            .with_field(name)
+        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content", detail).with_field(name)
     }
 
     /// There is nothing under this name.
@@ -102,43 +101,43 @@ impl Problem {
 
     /// The body is too large.
     #[must_use]
-    pub fn too_large(what: &str, limit: u64) -> Problem {
-        let detail = format!("{what} is larger than {limit} bytes");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large", detail).with_limit(limit)
+    pub fn too_large(subject: &str, limit: u64) -> Problem {
+        let detail = format!("{subject} is larger than {limit} bytes");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail).with_limit(limit)
     }
 
     /// The caller is unknown.
     #[must_use]
     pub fn unauthorized(detail: impl Into<String>) -> Problem {
         let challenge = HeaderValue::from_static("Bearer realm=\"vatra\"");
-        Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", "A valid token is needed", detail)
+        Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", "Authentication required", detail)
             .with_header(WWW_AUTHENTICATE, challenge)
     }
 
     /// The caller may not do this.
     #[must_use]
     pub fn forbidden(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::FORBIDDEN, "forbidden", "Not allowed", detail)
+        Problem::new(StatusCode::FORBIDDEN, "forbidden", "Forbidden", detail)
     }
 
     /// There is no room now; later there will be.
     #[must_use]
     pub fn busy(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Not now", detail).with_retry_after(1)
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy", detail).with_retry_after(1)
     }
 
     /// Our own fault. Whether a write was taken is unknown.
     #[must_use]
     pub fn fault(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "fault", "The node failed", detail)
-            .with_remedy("repeat with the same Idempotency-Key; if it stays, tell the operator of the node")
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error", detail)
+            .with_remedy("retry with the same Idempotency-Key; if the error persists, contact the node's operator")
     }
 
     /// No such method here.
     #[must_use]
     pub fn method_not_allowed(allowed: &str) -> Problem {
-        let detail = format!("allowed here: {allowed}");
-        let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "No such method here", detail);
+        let detail = format!("allowed methods: {allowed}");
+        let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed", detail);
         match HeaderValue::from_str(allowed) {
             Ok(value) => problem.with_header(ALLOW, value),
             Err(_) => problem,
@@ -206,34 +205,34 @@ impl fmt::Display for Problem {
 
 /// Kinds of problems: the last part of `type`, and when it is met.
 const KINDS: &[(&str, &str)] = &[
-    ("bad-request", "400: the request cannot be read"),
-    ("bad-parameter", "400: `field` names a parameter or header that is wrong"),
+    ("bad-request", "400: the request is malformed"),
+    ("bad-parameter", "400: the parameter or header named in `field` is invalid"),
     ("unauthorized", "401: the token is missing or unknown"),
-    ("forbidden", "403: the token's role does not reach"),
-    ("not-owner", "403: the record belongs to another member"),
-    ("not-found", "404: it is not here, or the token may not read it"),
-    ("method-not-allowed", "405"),
-    ("timeout", "408: the request came too slowly"),
-    ("conflict", "409: it does not fit what is there"),
-    ("cursor", "409: the cursor belongs to another store"),
-    ("stale", "412: the record was changed since; `current` is what it is now"),
-    ("too-large", "413, 414, 431: `limit` is the bound"),
-    ("unsupported", "415: another media type is expected"),
-    ("invalid", "422: `field` is not acceptable"),
-    ("too-many-requests", "429: this token asks too much"),
-    ("fault", "500: whether a write was taken is unknown"),
-    ("busy", "503: try again soon"),
-    ("unavailable", "503: an operator has to look"),
-    ("not-ready", "503: only of the probe"),
+    ("forbidden", "403: the token's role or clearance is insufficient"),
+    ("not-owner", "403: the record is owned by another member"),
+    ("not-found", "404: the resource does not exist on this node, or the token may not read it"),
+    ("method-not-allowed", "405: the route does not support this method"),
+    ("timeout", "408: the request was not received in time"),
+    ("conflict", "409: the request conflicts with the current state"),
+    ("cursor", "409: the cursor was issued by another store"),
+    ("stale", "412: the record was modified; `current` has its current state"),
+    ("too-large", "413, 414, 431: the request exceeds the size given in `limit`"),
+    ("unsupported", "415: the media type is not supported"),
+    ("invalid", "422: the value of `field` is invalid"),
+    ("too-many-requests", "429: the token exceeded its rate limit"),
+    ("fault", "500: internal error; a write may or may not have been committed"),
+    ("busy", "503: the node is overloaded; retry shortly"),
+    ("unavailable", "503: the node requires operator action"),
+    ("not-ready", "503: the node is not ready (readiness probe only)"),
     ("store-full", "507: the disk is full"),
 ];
 
-fn type_of(kind: &str) -> String {
+fn type_uri(kind: &str) -> String {
     format!("urn:vatra:problem:{kind}")
 }
 
 fn write_type<S: Serializer>(kind: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&type_of(kind))
+    serializer.serialize_str(&type_uri(kind))
 }
 
 fn write_status<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
@@ -242,16 +241,19 @@ fn write_status<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S::
 
 /// Newer versions may know more kinds, so they are examples.
 fn describe_kinds(schema: &mut Schema) {
-    let kinds = KINDS.iter().map(|(kind, when)| format!("\n- `{}`: {when}", type_of(kind)));
-    schema.insert("description".to_owned(), format!("Its kind, for programs:{}", kinds.collect::<String>()).into());
+    let kinds = KINDS.iter().map(|(kind, when)| format!("\n- `{}`: {when}", type_uri(kind)));
+    schema.insert(
+        "description".to_owned(),
+        format!("Machine-readable problem type:{}", kinds.collect::<String>()).into(),
+    );
     schema.insert("format".to_owned(), "uri".into());
-    schema.insert("examples".to_owned(), KINDS.iter().map(|(kind, _)| type_of(kind)).collect());
+    schema.insert("examples".to_owned(), KINDS.iter().map(|(kind, _)| type_uri(kind)).collect());
 }
 
 impl Problem {
     /// All bytes of an answer after which the connection is closed.
-    pub(crate) fn into_last_answer(self) -> Bytes {
-        let body = serde_json::to_string(&self).expect("a problem has text keys and memory does not fail");
+    pub(crate) fn into_raw_response(self) -> Bytes {
+        let body = serde_json::to_string(&self).expect("problems have string keys, so serialisation cannot fail");
         let (status, length) = (self.status(), body.len());
         let text = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {PROBLEM_TYPE}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
@@ -262,7 +264,7 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let body = serde_json::to_vec(&self).expect("a problem has text keys and memory does not fail");
+        let body = serde_json::to_vec(&self).expect("problems have string keys, so serialisation cannot fail");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.0.status;
         let headers = response.headers_mut();
@@ -273,24 +275,24 @@ impl IntoResponse for Problem {
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Problem {
-        let (status, slug, title) = match refusal.kind {
-            RefusalKind::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "The content is not acceptable"),
-            RefusalKind::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
-            RefusalKind::NotCleared => (StatusCode::FORBIDDEN, "forbidden", "Not allowed"),
-            RefusalKind::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "This member may not write it"),
-            RefusalKind::Conflict => (StatusCode::CONFLICT, "conflict", "It does not fit what is there"),
-            RefusalKind::Stale => (StatusCode::PRECONDITION_FAILED, "stale", "It was changed since"),
-            RefusalKind::StoreFull => (StatusCode::INSUFFICIENT_STORAGE, "store-full", "The disk is full"),
-            RefusalKind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", "Not now"),
-            RefusalKind::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Not available"),
-            RefusalKind::Fault => (StatusCode::INTERNAL_SERVER_ERROR, "fault", "The node failed"),
+impl From<ServiceError> for Problem {
+    fn from(error: ServiceError) -> Problem {
+        let (status, slug, title) = match error.kind {
+            ServiceErrorKind::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content"),
+            ServiceErrorKind::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
+            ServiceErrorKind::NotCleared => (StatusCode::FORBIDDEN, "forbidden", "Forbidden"),
+            ServiceErrorKind::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Record owned by another member"),
+            ServiceErrorKind::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict with current state"),
+            ServiceErrorKind::Stale => (StatusCode::PRECONDITION_FAILED, "stale", "Record was modified"),
+            ServiceErrorKind::StoreFull => (StatusCode::INSUFFICIENT_STORAGE, "store-full", "Disk full"),
+            ServiceErrorKind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy"),
+            ServiceErrorKind::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Service unavailable"),
+            ServiceErrorKind::Fault => (StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error"),
         };
-        let mut problem = Problem::new(status, slug, title, refusal.detail);
-        problem.0.field = refusal.field;
-        problem.0.limit = refusal.limit;
-        problem.0.remedy = refusal.remedy;
+        let mut problem = Problem::new(status, slug, title, error.detail);
+        problem.0.field = error.field;
+        problem.0.limit = error.limit;
+        problem.0.remedy = error.remedy;
         if status == StatusCode::SERVICE_UNAVAILABLE {
             problem = problem.with_retry_after(1);
         }
@@ -324,14 +326,16 @@ impl From<FilterError> for Problem {
 impl From<CursorError> for Problem {
     fn from(error: CursorError) -> Problem {
         let remedy = match &error {
-            CursorError::Malformed { .. } => "send the cursor as it came, or from=start",
-            CursorError::ForeignStore { .. } => "go back to the node that gave it, or begin with from=start",
-            CursorError::BeyondEnd { .. } => "begin with from=start",
+            CursorError::Malformed { .. } => "send the cursor exactly as received, or use from=start",
+            CursorError::ForeignStore { .. } => {
+                "connect to the node that issued the cursor, or restart with from=start"
+            }
+            CursorError::BeyondEnd { .. } => "restart with from=start",
         };
         let problem = match error {
             CursorError::Malformed { .. } => Problem::parameter("cursor", error.to_string()),
             _ => {
-                let title = "The cursor cannot be used here";
+                let title = "Cursor not valid on this node";
                 Problem::new(StatusCode::CONFLICT, "cursor", title, error.to_string()).with_field("cursor")
             }
         };

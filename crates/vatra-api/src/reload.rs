@@ -11,7 +11,7 @@ use crate::service::Service;
 
 /// What became of a changed configuration. Keys are named as in `node.toml`, such as `limits.subscribers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Reloaded {
+pub struct ReloadResult {
     /// Keys whose new values are in force now.
     pub changed: Vec<String>,
     /// Keys whose new values are taken at the next start only.
@@ -22,14 +22,14 @@ pub struct Reloaded {
 
 pub(crate) async fn reload<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    call.no_fields().await?;
+    call.require_empty_body().await?;
     Ok(to_json_response(StatusCode::OK, &call.service().reload(&call.caller).await?))
 }
 
 pub(crate) async fn snapshot<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     call.receive_body().await?;
-    call.no_fields().await?;
+    call.require_empty_body().await?;
     call.service().write_snapshot().await?;
     Ok(to_json_response(StatusCode::OK, &serde_json::json!({})))
 }

@@ -9,14 +9,14 @@ use vatra_model::view::{AlertView, ContactView, View};
 use vatra_model::{MemberCode, Position, RecordId, WallMs};
 
 use crate::claims::Claim;
-use crate::desk::{ConflictWriters, MemberMark};
+use crate::desk::{ConflictWriters, MemberProgress};
 use crate::status::Status;
 
 /// A part of a list.
 #[derive(JsonSchema)]
 #[schemars(rename = "{T}Page")]
-#[expect(dead_code, reason = "pages are written piece by piece")]
-pub(crate) struct PageAnswer<T> {
+#[expect(dead_code, reason = "schema only: pages are streamed in chunks")]
+pub(crate) struct PageResponse<T> {
     /// The items; fewer than were asked for where they are large.
     pub(crate) items: Vec<T>,
     /// Where the next page begins: give it as `cursor`. Null at the end.
@@ -28,9 +28,9 @@ pub(crate) struct PageAnswer<T> {
 
 /// A record as it is at the moment of the answer.
 #[derive(JsonSchema)]
-#[schemars(rename = "Shown{T}")]
-#[expect(dead_code, reason = "the node writes its bytes")]
-pub(crate) struct Shown<T> {
+#[schemars(rename = "Stored{T}")]
+#[expect(dead_code, reason = "schema only: serialised by the node")]
+pub(crate) struct Stored<T> {
     #[schemars(flatten)]
     view: T,
     /// When this node stored it, by its own clock.
@@ -42,10 +42,10 @@ pub(crate) struct Shown<T> {
 
 /// An alert in a list.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "the node writes its bytes")]
-pub(crate) struct ListedAlert {
+#[expect(dead_code, reason = "schema only: serialised by the node")]
+pub(crate) struct AlertListItem {
     #[schemars(flatten)]
-    alert: Shown<AlertView>,
+    alert: Stored<AlertView>,
     /// With `grouped`: alerts of other owners about the same item.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     same_item: Vec<SameItem>,
@@ -53,20 +53,20 @@ pub(crate) struct ListedAlert {
 
 /// An alert on a board.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "the node writes its bytes")]
+#[expect(dead_code, reason = "schema only: serialised by the node")]
 pub(crate) struct BoardAlert {
     #[schemars(flatten)]
-    alert: Shown<AlertView>,
+    alert: Stored<AlertView>,
     /// Every member of the charter, with how far the alert has come there.
-    members: BTreeMap<MemberCode, MemberMark>,
+    members: BTreeMap<MemberCode, MemberProgress>,
 }
 
 /// An alert with who wrote what is still to be settled.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "the node writes its bytes")]
-pub(crate) struct ReadAlert {
+#[expect(dead_code, reason = "schema only: serialised by the node")]
+pub(crate) struct AlertDetail {
     #[schemars(flatten)]
-    alert: Shown<AlertView>,
+    alert: Stored<AlertView>,
     /// With `conflicts`: who wrote these values, and when.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     conflict_writers: ConflictWriters,
@@ -77,7 +77,7 @@ pub(crate) struct ReadAlert {
 
 /// What is told of an alert that another one stands for.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "the node writes its bytes")]
+#[expect(dead_code, reason = "schema only: serialised by the node")]
 struct SameItem {
     id: RecordId,
     owner: MemberCode,
@@ -89,26 +89,26 @@ struct SameItem {
 
 /// A page of a member's contacts.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "its bytes are put together from those of the views")]
+#[expect(dead_code, reason = "schema only: assembled from serialised views")]
 pub(crate) struct RosterPage {
     /// The member.
     member: MemberCode,
     /// When this node last heard of the member; null if it never did.
     heard_at: Option<WallMs>,
     #[schemars(flatten)]
-    page: PageAnswer<Shown<ContactView>>,
+    page: PageResponse<Stored<ContactView>>,
 }
 
 /// A place in this node's store.
 #[derive(JsonSchema)]
 #[schemars(inline)]
-#[expect(dead_code, reason = "cursors are written by the stream")]
+#[expect(dead_code, reason = "schema only: cursors are formatted by vatra-stream")]
 pub(crate) struct CursorText(#[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] String);
 
 /// How a node is.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Status")]
-pub(crate) struct StatusAnswer<'a> {
+pub(crate) struct StatusResponse<'a> {
     #[serde(flatten)]
     pub(crate) status: &'a Status,
     /// Subscribers of streams.
@@ -128,14 +128,14 @@ pub(crate) struct StreamsStatus {
 
 /// What the end of all cuts did.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Healed {
+pub(crate) struct HealResult {
     /// Cuts that were ended.
     pub(crate) healed: usize,
 }
 
 /// An event of a stream: CloudEvents 1.0.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "the stream writes its bytes")]
+#[expect(dead_code, reason = "schema only: serialised by vatra-stream")]
 pub(crate) struct Event {
     /// `1.0`.
     specversion: String,
@@ -168,7 +168,7 @@ pub(crate) struct Event {
 
 #[derive(JsonSchema)]
 #[schemars(untagged)]
-#[expect(dead_code, reason = "the stream writes its bytes")]
+#[expect(dead_code, reason = "schema only: serialised by vatra-stream")]
 enum EventData {
     /// The record as it is.
     Record(View),
@@ -188,7 +188,7 @@ enum EventData {
 
 fn event_types() -> Vec<String> {
     let types = vatra_stream::EventType::ALL.map(vatra_stream::EventType::as_str).into_iter();
-    let of_stream = [
+    let control_types = [
         "vatra.checkpoint",
         "vatra.lagged",
         "vatra.reset",
@@ -197,5 +197,10 @@ fn event_types() -> Vec<String> {
         "vatra.claims.changed",
     ];
     let types = types.chain(vatra_stream::EventType::LEFT);
-    types.clone().chain(of_stream).map(str::to_owned).chain(types.map(vatra_stream::EventType::in_exercise)).collect()
+    types
+        .clone()
+        .chain(control_types)
+        .map(str::to_owned)
+        .chain(types.map(vatra_stream::EventType::in_exercise))
+        .collect()
 }

@@ -16,15 +16,15 @@ pub enum Access {
 
 /// How long a request may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum RequestClass {
     /// It is answered at once, however much others ask.
     Probe,
     /// The request timeout counts, and so does the cap on concurrent requests.
-    Plain,
+    Standard,
     /// It lasts as long as its client wants; other bounds hold.
     Streaming,
     /// The same, of subscribers.
-    Following,
+    Subscription,
 }
 
 /// One route.
@@ -73,90 +73,90 @@ macro_rules! routes {
 }
 
 routes! {
-    POST "/api/v1/alerts" WRITE CreateAlert "Publish one alert"
-    POST "/api/v1/alerts/bulk" WRITE CreateAlerts "Publish many alerts, one JSON object per line"
-    GET "/api/v1/alerts" READ ListAlerts "List alerts, the newest arrival first"
+    POST "/api/v1/alerts" WRITE CreateAlert "Publish an alert"
+    POST "/api/v1/alerts/bulk" WRITE CreateAlerts "Publish alerts in bulk, one JSON object per line"
+    GET "/api/v1/alerts" READ ListAlerts "List alerts, most recently received first"
     PUT "/api/v1/alerts/by-external-id/{id}" WRITE PutAlert
-        "Publish an alert under an id of your own, or bring the one that has it up to date"
-    GET "/api/v1/alerts/{id}" READ ReadAlert "Read one alert"
-    PATCH "/api/v1/alerts/{id}" WRITE UpdateAlert "Change fields of an alert"
-    PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert "Give this member's answer to an alert"
+        "Create or update an alert by its external id"
+    GET "/api/v1/alerts/{id}" READ ReadAlert "Get an alert"
+    PATCH "/api/v1/alerts/{id}" WRITE UpdateAlert "Update fields of an alert"
+    PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert "Set this member's response to an alert"
     POST "/api/v1/alerts/{id}/cancel" WRITE CancelAlert "Withdraw an alert"
-    POST "/api/v1/alerts/{id}/resolve" WRITE ResolveAlert "Close an alert: what it warned of is over"
-    POST "/api/v1/alerts/{id}/readdress" WRITE ReaddressAlert "Give an alert to other readers: a new one takes its place"
-    POST "/api/v1/alerts/{id}/claim" WRITE ClaimAlert "Take an alert: nobody else of this site has it then"
-    DELETE "/api/v1/alerts/{id}/claim" WRITE ReleaseAlert "Let go of an alert"
-    GET "/api/v1/alerts/{id}/indicators" READ ReadAlertIndicators "Read all indicators of an alert"
-    GET "/api/v1/alerts/{id}/history" READ ReadAlertHistory "Read the changes of an alert, the oldest arrival first"
-    GET "/api/v1/alerts/{id}/reach" READ ReadAlertReach "See which members hold an alert"
-    GET "/api/v1/contacts" READ ListContacts "List contacts of all members"
+    POST "/api/v1/alerts/{id}/resolve" WRITE ResolveAlert "Resolve an alert because its threat or incident has ended"
+    POST "/api/v1/alerts/{id}/readdress" WRITE ReaddressAlert "Replace an alert with a copy for a different audience"
+    POST "/api/v1/alerts/{id}/claim" WRITE ClaimAlert "Claim an alert exclusively within this site"
+    DELETE "/api/v1/alerts/{id}/claim" WRITE ReleaseAlert "Release the claim on an alert"
+    GET "/api/v1/alerts/{id}/indicators" READ ReadAlertIndicators "List the indicators of an alert"
+    GET "/api/v1/alerts/{id}/history" READ ReadAlertHistory "List the changes to an alert, in order of arrival"
+    GET "/api/v1/alerts/{id}/reach" READ ReadAlertReach "Get the delivery state of an alert at each member"
+    GET "/api/v1/contacts" READ ListContacts "List the contacts of all members"
     POST "/api/v1/contacts" WRITE CreateContact "Add a contact to this member's roster"
-    GET "/api/v1/contacts/{id}" READ ReadContact "Read one contact"
-    PATCH "/api/v1/contacts/{id}" WRITE UpdateContact "Change fields of a contact"
-    DELETE "/api/v1/contacts/{id}" WRITE RemoveContact "Take a contact off the roster"
+    GET "/api/v1/contacts/{id}" READ ReadContact "Get a contact"
+    PATCH "/api/v1/contacts/{id}" WRITE UpdateContact "Update fields of a contact"
+    DELETE "/api/v1/contacts/{id}" WRITE RemoveContact "Remove a contact from the roster"
     GET "/api/v1/roster/{member}" READ ReadRoster "List the contacts of one member"
-    GET "/api/v1/me" READ ReadMe "See who calls, as the node knows the token"
-    GET "/api/v1/board" READ ReadBoard "List alerts in force, each with how far it has come at every member"
+    GET "/api/v1/me" READ ReadMe "Get the name, role and clearance of the current token"
+    GET "/api/v1/board" READ ReadBoard "List active alerts with their progress at each member"
     GET "/api/v1/duty" READ ReadDuty
-        "See what a duty desk has to know: what is new, not delivered, not answered, and whom to call"
-    GET "/api/v1/claims" READ ListClaims "See who of this site has which alert"
-    GET "/api/v1/audiences" READ ListAudiences "See the audiences that this node reads, with their digests"
-    GET "/api/v1/charter" READ ReadCharter "Read the charter in force"
-    GET "/api/v1/mesh" READ ReadMesh "See how the nodes of the mesh are linked"
+        "Get the shift report: new, undelivered and unacknowledged alerts, and on-call contacts"
+    GET "/api/v1/claims" READ ListClaims "List this site's claims on alerts"
+    GET "/api/v1/audiences" READ ListAudiences "List the audiences that this node can read, with their digests"
+    GET "/api/v1/charter" READ ReadCharter "Get the current charter"
+    GET "/api/v1/mesh" READ ReadMesh "Get the mesh topology"
     POST "/api/v1/login-codes" READ OfferLogin
-        "Get a code with which a browser signs in as this caller, once and within a minute"
-    POST "/login" OPEN Login "Change such a code for the token"
-    GET "/api/v1/stream" READ FollowStream "Follow the stream as server-sent events"
-    GET "/api/v1/stream.ndjson" READ FollowStreamLines "Follow the stream as NDJSON"
+        "Create a single-use console login code for the current token, valid for one minute"
+    POST "/login" OPEN Login "Exchange a login code for a token"
+    GET "/api/v1/stream" READ FollowStream "Stream events as server-sent events"
+    GET "/api/v1/stream.ndjson" READ FollowStreamLines "Stream events as NDJSON"
     GET "/api/v1/subscriptions" READ ListSubscriptions
-        "See the named subscriptions and sinks, and how far they have come"
-    PUT "/api/v1/subscriptions/{name}" ADMINISTER PutSubscription "Add a subscription or a sink"
+        "List named subscriptions and sinks with their progress"
+    PUT "/api/v1/subscriptions/{name}" ADMINISTER PutSubscription "Create or replace a subscription or sink"
     DELETE "/api/v1/subscriptions/{name}" OPERATE RemoveSubscription "Remove a subscription"
-    POST "/api/v1/subscriptions/{name}/acknowledge" READ AcknowledgeStream "Say how far you have come"
-    POST "/api/v1/subscriptions/{name}/pause" OPERATE PauseSubscription "Deliver nothing, and keep the place"
-    POST "/api/v1/subscriptions/{name}/resume" OPERATE ResumeSubscription "Go on at once, with dead letters first"
-    POST "/api/v1/subscriptions/{name}/replay" OPERATE ReplaySubscription "Deliver again from a time on"
-    POST "/api/v1/subscriptions/{name}/discard" OPERATE DiscardDeadLetters "Give up a sink's dead letters"
-    GET "/api/v1/inbox" WRITE ListSubmissions "See what tools have submitted over TAXII"
-    GET "/api/v1/inbox/{submission}" WRITE ReadSubmission "Read the drafts of a submission"
-    POST "/api/v1/inbox/{submission}/release" WRITE ReleaseSubmission "Publish them"
-    POST "/api/v1/inbox/{submission}/reject" WRITE RejectSubmission "Drop them, and tell the tool why"
-    POST "/api/v1/erasures/{id}" OPERATE Erase "Erase an alert or a contact of this member at every node"
-    GET "/api/v1/erasures/{id}" OPERATE ReadErasure "See which members have confirmed that"
-    GET "/api/v1/exercises" READ ListExercises "See the exercises in which this member takes part"
-    POST "/api/v1/exercises" OPERATE StartExercise "Start an exercise, as its controller"
-    POST "/api/v1/exercises/{exercise}/control" OPERATE ControlExercise "Run or pause its clock, skip a step, or stop it"
-    GET "/api/v1/status" READ ReadStatus "See how the node is"
-    GET "/api/v1/doctor" OPERATE Diagnose "See what is wrong with the node and what to do"
-    POST "/api/v1/reload" ADMINISTER Reload "Take over what was changed in the node's configuration, without a restart"
-    POST "/api/v1/snapshot" ADMINISTER WriteSnapshot "Write one moment of the store beside it, for `vatra node backup`"
-    GET "/api/v1/logs" OPERATE ListLogs "See how far this node holds which logs"
-    POST "/api/v1/links/cut" OPERATE CutLinks "Cut links for a drill"
-    POST "/api/v1/links/heal" OPERATE HealLinks "End every cut at once"
-    POST "/api/v1/bundle/export" OPERATE ExportBundle "Write entries as a file, to be carried by hand"
+    POST "/api/v1/subscriptions/{name}/acknowledge" READ AcknowledgeStream "Acknowledge events up to a cursor"
+    POST "/api/v1/subscriptions/{name}/pause" OPERATE PauseSubscription "Pause delivery, keeping the cursor"
+    POST "/api/v1/subscriptions/{name}/resume" OPERATE ResumeSubscription "Resume delivery, dead letters first"
+    POST "/api/v1/subscriptions/{name}/replay" OPERATE ReplaySubscription "Redeliver events from a given time"
+    POST "/api/v1/subscriptions/{name}/discard" OPERATE DiscardDeadLetters "Discard a sink's dead letters"
+    GET "/api/v1/inbox" WRITE ListSubmissions "List TAXII submissions"
+    GET "/api/v1/inbox/{submission}" WRITE ReadSubmission "Get the drafts of a submission"
+    POST "/api/v1/inbox/{submission}/release" WRITE ReleaseSubmission "Publish the drafts of a submission"
+    POST "/api/v1/inbox/{submission}/reject" WRITE RejectSubmission "Reject a submission with a reason"
+    POST "/api/v1/erasures/{id}" OPERATE Erase "Erase one of this member's alerts or contacts on every node"
+    GET "/api/v1/erasures/{id}" OPERATE ReadErasure "Get the members' confirmations of an erasure"
+    GET "/api/v1/exercises" READ ListExercises "List the exercises in which this member participates"
+    POST "/api/v1/exercises" OPERATE StartExercise "Start an exercise as its controller"
+    POST "/api/v1/exercises/{exercise}/control" OPERATE ControlExercise "Run, pause or stop an exercise, or skip a step"
+    GET "/api/v1/status" READ ReadStatus "Get the node status"
+    GET "/api/v1/doctor" OPERATE Diagnose "Run health checks and get suggested fixes"
+    POST "/api/v1/reload" ADMINISTER Reload "Reload the node's configuration without a restart"
+    POST "/api/v1/snapshot" ADMINISTER WriteSnapshot "Write a store snapshot for `vatra node backup`"
+    GET "/api/v1/logs" OPERATE ListLogs "List the stored logs and their heads"
+    POST "/api/v1/links/cut" OPERATE CutLinks "Cut links for a partition drill"
+    POST "/api/v1/links/heal" OPERATE HealLinks "End all link cuts"
+    POST "/api/v1/bundle/export" OPERATE ExportBundle "Export entries as a bundle for offline transfer"
     POST "/api/v1/bundle/import" OPERATE ImportBundle
-        "Take in a file of entries; all of it is checked before any of it is applied"
-    GET "/api/v1/bundle/frontier" OPERATE ReadFrontier "Get a signed file that says how far this node holds the logs"
-    GET "/api/v1/openapi.json" READ ReadOpenapi "Read this description"
-    GET "/metrics" READ ReadMetrics "Read the metrics for Prometheus"
-    GET "/livez" OPEN Live "See that the process runs"
-    GET "/readyz" OPEN Ready "See whether the node serves and how far behind it is"
+        "Import a bundle, verifying all of it before applying any entry"
+    GET "/api/v1/bundle/frontier" OPERATE ReadFrontier "Get a signed frontier file for this node"
+    GET "/api/v1/openapi.json" READ ReadOpenapi "Get this OpenAPI document"
+    GET "/metrics" READ ReadMetrics "Get Prometheus metrics"
+    GET "/livez" OPEN Live "Check that the process is running (liveness probe)"
+    GET "/readyz" OPEN Ready "Check that the node is serving, optionally within a maximum lag (readiness probe)"
 }
 
 /// Trees of paths that other specifications describe, with whatever method. They count on from the end of [`ROUTES`].
-pub(crate) const TREES: &[Route] = &[
-    tree("/taxii2", Operation::Taxii),
-    tree("/api/ops", Operation::Taxii),
-    tree("/api/exercise", Operation::Taxii),
-    tree("/feeds", Operation::Feed),
+pub(crate) const PREFIX_ROUTES: &[Route] = &[
+    prefix_route("/taxii2", Operation::Taxii),
+    prefix_route("/api/ops", Operation::Taxii),
+    prefix_route("/api/exercise", Operation::Taxii),
+    prefix_route("/feeds", Operation::Feed),
 ];
 
-const fn tree(path: &'static str, operation: Operation) -> Route {
+const fn prefix_route(path: &'static str, operation: Operation) -> Route {
     Route { method: Method::GET, path, access: READ, operation, summary: "" }
 }
 
 pub(crate) fn route(index: usize) -> &'static Route {
-    ROUTES.get(index).unwrap_or_else(|| &TREES[index - ROUTES.len()])
+    ROUTES.get(index).unwrap_or_else(|| &PREFIX_ROUTES[index - ROUTES.len()])
 }
 
 impl Operation {
@@ -168,14 +168,14 @@ impl Operation {
         chars.next().map_or_else(String::new, |first| first.to_lowercase().chain(chars).collect())
     }
 
-    pub(crate) fn pace(self) -> Pace {
+    pub(crate) fn request_class(self) -> RequestClass {
         match self {
-            Operation::Live | Operation::Ready => Pace::Probe,
-            Operation::FollowStream | Operation::FollowStreamLines => Pace::Following,
+            Operation::Live | Operation::Ready => RequestClass::Probe,
+            Operation::FollowStream | Operation::FollowStreamLines => RequestClass::Subscription,
             Operation::WriteSnapshot | Operation::CreateAlerts | Operation::ExportBundle | Operation::ImportBundle => {
-                Pace::Streaming
+                RequestClass::Streaming
             }
-            _ => Pace::Plain,
+            _ => RequestClass::Standard,
         }
     }
 }
@@ -187,18 +187,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_are_unique_and_only_probes_and_the_sign_in_are_open() {
+    fn routes_are_unique_and_only_probes_and_login_are_open() {
         let mut seen = BTreeSet::new();
         let mut operations = BTreeSet::new();
         for route in ROUTES {
-            assert!(seen.insert((route.path, route.method.as_str())), "{} {} twice", route.method, route.path);
-            assert!(operations.insert(route.operation.id()), "{:?} twice", route.operation);
+            assert!(
+                seen.insert((route.path, route.method.as_str())),
+                "duplicate route {} {}",
+                route.method,
+                route.path
+            );
+            assert!(operations.insert(route.operation.id()), "duplicate operation {:?}", route.operation);
             let is_open = matches!(route.operation, Operation::Live | Operation::Ready | Operation::Login);
             assert_eq!(route.access == Access::Open, is_open, "{}", route.path);
             // Who may read may say how far it has come.
-            let is_of_readers = matches!(route.operation, Operation::OfferLogin | Operation::AcknowledgeStream);
-            let writes = route.method != Method::GET && !is_of_readers;
-            assert!(!writes || route.access != READ, "{} {} writes", route.method, route.path);
+            let is_allowed_for_subscribers =
+                matches!(route.operation, Operation::OfferLogin | Operation::AcknowledgeStream);
+            let writes = route.method != Method::GET && !is_allowed_for_subscribers;
+            assert!(
+                !writes || route.access != READ,
+                "{} {} writes but requires only the subscriber role",
+                route.method,
+                route.path
+            );
         }
     }
 }

@@ -24,8 +24,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub(crate) use self::connections::Connection;
-use self::connections::Guests;
-use self::head_errors::Explained;
+use self::connections::UnauthenticatedConnections;
+use self::head_errors::HeadErrorRewriter;
 use self::stall::StallGuard;
 pub use self::tls::{Tls, TlsFiles};
 use crate::api::Api;
@@ -33,15 +33,15 @@ use crate::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
 use crate::service::Service;
 
 /// Pause after a failed accept, such as for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Longest time to tell a client why its connection is closed.
-const LAST_WORD_TIMEOUT: Duration = Duration::from_secs(1);
+const FINAL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bounds of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerConfig {
     /// Most connections that have shown no valid token; the oldest makes room for one more. Probes need one each.
-    pub guests_max: usize,
+    pub unauthenticated_max: usize,
     /// Longest time for the head of a request, also for an idle connection to ask again.
     pub head_timeout: Duration,
     /// A connection that takes nothing of what waits for it, and sends nothing, for this long is closed. It must be
@@ -54,7 +54,7 @@ pub struct ServerConfig {
 impl Default for ServerConfig {
     fn default() -> ServerConfig {
         ServerConfig {
-            guests_max: 512,
+            unauthenticated_max: 512,
             head_timeout: Duration::from_secs(20),
             stall_timeout: Duration::from_secs(90),
             drain_timeout: Duration::from_secs(3),
@@ -66,7 +66,7 @@ impl Default for ServerConfig {
 #[derive(Debug, Error)]
 pub enum ServeError {
     /// The listener cannot be used; an operator checks the address.
-    #[error("the API's listener cannot be used: {0}")]
+    #[error("failed to set up the API listener: {0}")]
     Listener(#[from] io::Error),
 }
 
@@ -85,7 +85,7 @@ pub async fn serve<S: Service>(
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let service = TowerToHyperService::new(api.router());
-    let guests = Guests::new(config.guests_max);
+    let unauthenticated = UnauthenticatedConnections::new(config.unauthenticated_max);
     let (stopping, stopped) = watch::channel(false);
     let mut connections = JoinSet::new();
     let mut stop = pin!(stop);
@@ -96,8 +96,8 @@ pub async fn serve<S: Service>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, _from)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection to the API could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "failed to accept API connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             },
@@ -105,23 +105,23 @@ pub async fn serve<S: Service>(
         let metrics = api.shared.metrics.clone();
         // Answers are small and awaited.
         let _best_effort = stream.set_nodelay(true);
-        let (connection, has_displaced) = guests.admit(tls.is_some());
-        if has_displaced {
-            metrics.connections_displaced.inc();
+        let (connection, has_evicted) = unauthenticated.register(tls.is_some());
+        if has_evicted {
+            metrics.connections_evicted.inc();
         }
         let (service, tls, mut stopped) = (service.clone(), tls.clone(), stopped.clone());
         connections.spawn(async move {
             metrics.connections.inc();
             match tls {
-                None => converse(stream, connection, service, config, stopped).await,
+                None => serve_connection(stream, connection, service, config, stopped).await,
                 Some(tls) => {
-                    let shaken = tokio::select! {
-                        shaken = tokio::time::timeout(config.head_timeout, tls.accept(stream)) => shaken.ok().flatten(),
-                        () = connection.must_end() => None,
+                    let handshake = tokio::select! {
+                        handshake = tokio::time::timeout(config.head_timeout, tls.accept(stream)) => handshake.ok().flatten(),
+                        () = connection.evicted() => None,
                         _changed = stopped.wait_for(|stopped| *stopped) => None,
                     };
-                    if let Some(stream) = shaken {
-                        converse(stream, connection, service, config, stopped).await;
+                    if let Some(stream) = handshake {
+                        serve_connection(stream, connection, service, config, stopped).await;
                     }
                 }
             }
@@ -134,23 +134,23 @@ pub async fn serve<S: Service>(
     stopping.send_replace(true);
     let drained = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(config.drain_timeout, drained).await.is_err() {
-        tracing::warn!(open = connections.len(), "requests were broken off at the end of the drain time");
+        tracing::warn!(open = connections.len(), "aborted in-flight requests after drain timeout");
     }
     Ok(())
 }
 
 /// One connection to its end.
-async fn converse(
+async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     connection: Connection,
     service: TowerToHyperService<axum::Router>,
     config: ServerConfig,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let mut io = StallGuard::new(TokioIo::new(Explained::new(stream)), config.stall_timeout);
-    let known = connection.clone();
+    let mut io = StallGuard::new(TokioIo::new(HeadErrorRewriter::new(stream)), config.stall_timeout);
+    let request_connection = connection.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(known.clone());
+        request.extensions_mut().insert(request_connection.clone());
         service.call(request)
     });
     let mut builder = http1::Builder::new();
@@ -162,25 +162,25 @@ async fn converse(
         .max_headers(HEADERS_MAX)
         .max_header_size(HEADER_BYTES_MAX)
         .max_buf_size(CONNECTION_BUFFER_BYTES);
-    let ended = {
-        let mut conversation = pin!(builder.serve_connection(&mut io, service));
-        let mut is_told = false;
+    let result = {
+        let mut serving = pin!(builder.serve_connection(&mut io, service));
+        let mut is_draining = false;
         loop {
             tokio::select! {
-                ended = conversation.as_mut() => break ended,
-                () = connection.must_end() => return,
-                _changed = stopped.wait_for(|stopped| *stopped), if !is_told => {
-                    conversation.as_mut().graceful_shutdown();
-                    is_told = true;
+                result = serving.as_mut() => break result,
+                () = connection.evicted() => return,
+                _changed = stopped.wait_for(|stopped| *stopped), if !is_draining => {
+                    serving.as_mut().graceful_shutdown();
+                    is_draining = true;
                 }
             }
         }
     };
     // A client that breaks the protocol was told, and one that goes away is its own affair.
-    if ended.is_err_and(|error| error.is_timeout()) {
+    if result.is_err_and(|error| error.is_timeout()) {
         let mut stream = io.into_inner().into_inner();
-        if let Some(answer) = stream.lateness() {
-            let _gone_or_told = tokio::time::timeout(LAST_WORD_TIMEOUT, stream.write_all(&answer)).await;
+        if let Some(response) = stream.timeout_response() {
+            let _best_effort = tokio::time::timeout(FINAL_RESPONSE_TIMEOUT, stream.write_all(&response)).await;
         }
     }
 }

@@ -14,19 +14,19 @@ use vatra_model::{
 };
 use vatra_stream::Filter;
 
-use crate::audiences::{AudienceStatus, Preview, ReaddressOrder, Readdressed};
+use crate::audiences::{AudienceStatus, Preview, ReaddressRequest, ReaddressResult};
 use crate::auth::Caller;
-use crate::bundles::{BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload};
-use crate::claims::{Claim, ClaimOrder, ClaimedAlert};
-use crate::desk::{CharterStatus, ConflictWriters, Duty, Identity, MeshStatus};
+use crate::bundles::{BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload};
+use crate::claims::{Claim, ClaimRequest, ClaimedAlert};
+use crate::desk::{CharterStatus, ConflictWriters, DutyReport, Identity, MeshStatus};
 use crate::doctor::Diagnosis;
-use crate::error::Refusal;
-use crate::indicators::{Indicators, IndicatorsQuery};
+use crate::error::ServiceError;
+use crate::indicators::{IndicatorPage, IndicatorsQuery};
 use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
-use crate::reload::Reloaded;
+use crate::reload::ReloadResult;
 use crate::status::Status;
-use crate::{Act, Archive, Erasure, ExerciseStatus, Subscriptions};
+use crate::{Archive, AuditEvent, Erasure, ExerciseStatus, Subscriptions};
 
 /// Longest idempotency key.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
@@ -34,16 +34,21 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Erasures, exercises and the audit log.
 pub trait Administration {
     /// Erases a record of this member; returns when the statement is on the disk.
-    fn erase(&self, caller: &Caller, id: RecordId, reason: String) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn erase(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        reason: String,
+    ) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// How far that has come; not found if the record is not erased.
-    fn erasure(&self, id: RecordId) -> impl Future<Output = Result<Erasure, Refusal>> + Send;
+    fn erasure(&self, id: RecordId) -> impl Future<Output = Result<Erasure, ServiceError>> + Send;
 
     /// The exercises that a reader may know of, the latest first.
-    fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, Refusal>> + Send;
+    fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, ServiceError>> + Send;
 
     /// Has an act written to the audit log soon; never waits.
-    fn audit(&self, act: Act);
+    fn audit(&self, event: AuditEvent);
 
     /// Waits, for a bounded time, until the acts so far are on the disk.
     fn flush_audit(&self) -> impl Future<Output = ()> + Send;
@@ -57,7 +62,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         caller: &Caller,
         alert: NewAlert,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Takes a group of an import, committed together where possible; one answer for each alert, in order. Single alerts
     /// overtake groups.
@@ -65,26 +70,26 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         &self,
         caller: &Caller,
         alerts: Vec<NewAlert>,
-    ) -> impl Future<Output = Vec<Result<Receipt, Refusal>>> + Send;
+    ) -> impl Future<Output = Vec<Result<Receipt, ServiceError>>> + Send;
 
     /// Who would be able to read an alert; writes nothing.
     fn preview_alert(
         &self,
         caller: &Caller,
         draft: AlertDraft,
-    ) -> impl Future<Output = Result<Preview, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Preview, ServiceError>> + Send;
 
     /// Makes an alert anew for other readers and ends the old one, in one batch.
     fn readdress_alert(
         &self,
         caller: &Caller,
         id: RecordId,
-        order: ReaddressOrder,
+        request: ReaddressRequest,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Readdressed, Refusal>> + Send;
+    ) -> impl Future<Output = Result<ReaddressResult, ServiceError>> + Send;
 
     /// The audiences of the records that a reader may know of.
-    fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, Refusal>> + Send;
+    fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, ServiceError>> + Send;
 
     /// Changes fields of an alert's core.
     fn update_alert(
@@ -93,7 +98,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         id: RecordId,
         patch: AlertPatch,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Gives this member's answer to an alert.
     fn respond(
@@ -101,24 +106,24 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         caller: &Caller,
         id: RecordId,
         response: ResponseDraft,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Cancels or resolves an alert; the reason, if any, joins its timeline.
     fn close_alert(
         &self,
         caller: &Caller,
         id: RecordId,
-        closing: Closing,
+        closing: CloseAction,
         reason: Option<String>,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Adds a contact to this member's roster.
     fn create_contact(
         &self,
         caller: &Caller,
         contact: NewContact,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Changes fields of a contact.
     fn update_contact(
@@ -127,7 +132,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         id: RecordId,
         patch: ContactPatch,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Takes a contact off the roster: it has left.
     fn remove_contact(
@@ -135,22 +140,23 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         caller: &Caller,
         id: RecordId,
         if_match: IfMatch,
-    ) -> impl Future<Output = Result<Receipt, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// The view of an alert; `None` when the record is not held or is no alert.
-    fn alert(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, Refusal>> + Send;
+    fn alert(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
     /// The view of a contact; `None` when the record is not held or is no contact.
-    fn contact(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, Refusal>> + Send;
+    fn contact(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
     /// Alerts that match, the newest arrival first.
-    fn alerts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, Refusal>> + Send;
+    fn alerts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Contacts that match, the newest arrival first.
-    fn contacts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, Refusal>> + Send;
+    fn contacts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Contacts of a member; the query's filter names it already. Not found when the charter has no such member.
-    fn roster(&self, member: MemberCode, query: ListQuery) -> impl Future<Output = Result<Roster, Refusal>> + Send;
+    fn roster(&self, member: MemberCode, query: ListQuery)
+    -> impl Future<Output = Result<Roster, ServiceError>> + Send;
 
     /// Indicators of an alert, in an order that stays; `None` when it is not held or its label is stricter than the
     /// query's clearance.
@@ -158,21 +164,25 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         &self,
         id: RecordId,
         query: IndicatorsQuery,
-    ) -> impl Future<Output = Result<Option<Indicators>, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Option<IndicatorPage>, ServiceError>> + Send;
 
     /// Changes of a record, the oldest arrival first; not found when the record is not held.
     fn history(
         &self,
         id: RecordId,
         query: HistoryQuery,
-    ) -> impl Future<Output = Result<Page<HistoryItem>, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Page<HistoryItem>, ServiceError>> + Send;
 
     /// Takes an alert for somebody, or renews a claim. In conflict when somebody else has it, unavailable while the site's
     /// nodes cannot agree.
-    fn claim_alert(&self, id: RecordId, order: ClaimOrder) -> impl Future<Output = Result<Claim, Refusal>> + Send;
+    fn claim_alert(
+        &self,
+        id: RecordId,
+        request: ClaimRequest,
+    ) -> impl Future<Output = Result<Claim, ServiceError>> + Send;
 
     /// Ends the claim with this token; not found when it is over.
-    fn release_alert(&self, id: RecordId, token: u64) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn release_alert(&self, id: RecordId, token: u64) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// Who has an alert, as far as this node has heard.
     fn claim_of(&self, id: RecordId) -> Option<Claim>;
@@ -184,71 +194,75 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
     fn archive(&self) -> Arc<dyn Archive>;
 
     /// Which members hold all of a record that this node holds, as far as this node knows.
-    fn reach(&self, id: RecordId) -> impl Future<Output = Result<Reach, Refusal>> + Send;
+    fn reach(&self, id: RecordId) -> impl Future<Output = Result<Reach, ServiceError>> + Send;
 
     /// How the node is, as far as the caller may know: records that it may not read are not counted.
-    fn status(&self, caller: &Caller) -> impl Future<Output = Result<Status, Refusal>> + Send;
+    fn status(&self, caller: &Caller) -> impl Future<Output = Result<Status, ServiceError>> + Send;
 
     /// What is wrong with the node, if anything, and what to do.
-    fn diagnosis(&self, caller: &Caller) -> impl Future<Output = Result<Diagnosis, Refusal>> + Send;
+    fn diagnosis(&self, caller: &Caller) -> impl Future<Output = Result<Diagnosis, ServiceError>> + Send;
 
     /// Takes over what was changed in the node's configuration; one with an error changes nothing.
-    fn reload(&self, caller: &Caller) -> impl Future<Output = Result<Reloaded, Refusal>> + Send;
+    fn reload(&self, caller: &Caller) -> impl Future<Output = Result<ReloadResult, ServiceError>> + Send;
 
     /// Writes one moment of the store beside it.
-    fn write_snapshot(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn write_snapshot(&self) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// How far this node holds logs, by log.
-    fn logs(&self, query: LogsQuery) -> impl Future<Output = Result<Vec<LogHead>, Refusal>> + Send;
+    fn logs(&self, query: LogsQuery) -> impl Future<Output = Result<Vec<LogHead>, ServiceError>> + Send;
 
     /// Which node it is.
     fn identity(&self) -> Identity;
 
     /// The charter in force.
-    fn charter(&self) -> impl Future<Output = Result<CharterStatus, Refusal>> + Send;
+    fn charter(&self) -> impl Future<Output = Result<CharterStatus, ServiceError>> + Send;
 
     /// How the nodes of the mesh are linked and what they lack.
-    fn mesh(&self) -> impl Future<Output = Result<MeshStatus, Refusal>> + Send;
+    fn mesh(&self) -> impl Future<Output = Result<MeshStatus, ServiceError>> + Send;
 
     /// As [`Service::alerts`], each with what is known of every member under `members`.
-    fn board(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, Refusal>> + Send;
+    fn board(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// What a duty desk has to know; alerts are new since its shift began, or for half a day.
-    fn duty(&self, caller: &Caller, since: Option<WallMs>) -> impl Future<Output = Result<Duty, Refusal>> + Send;
+    fn duty(
+        &self,
+        caller: &Caller,
+        since: Option<WallMs>,
+    ) -> impl Future<Output = Result<DutyReport, ServiceError>> + Send;
 
     /// Who wrote the values of an alert that nobody has settled yet.
     fn conflict_writers(
         &self,
         id: RecordId,
         clearance: Tlp,
-    ) -> impl Future<Output = Result<ConflictWriters, Refusal>> + Send;
+    ) -> impl Future<Output = Result<ConflictWriters, ServiceError>> + Send;
 
     /// Whether the node serves; asked often and without a token.
     fn readiness(&self) -> impl Future<Output = Readiness> + Send;
 
     /// Cuts links for a drill.
-    fn cut_links(&self, caller: &Caller, order: CutOrder) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn cut_links(&self, caller: &Caller, request: CutRequest) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// Ends every cut at once; says how many there were.
-    fn heal_links(&self, caller: &Caller) -> impl Future<Output = Result<usize, Refusal>> + Send;
+    fn heal_links(&self, caller: &Caller) -> impl Future<Output = Result<usize, ServiceError>> + Send;
 
     /// Writes entries as a file. What can be refused is refused before the first piece.
     fn export_bundle(
         &self,
         caller: &Caller,
-        order: BundleOrder,
-    ) -> impl Future<Output = Result<BundleDownload, Refusal>> + Send;
+        request: BundleRequest,
+    ) -> impl Future<Output = Result<BundleDownload, ServiceError>> + Send;
 
     /// Takes in a file of entries; returns when what was new is on the disk. Progress that nobody takes is dropped.
     fn import_bundle(
         &self,
         caller: &Caller,
         upload: BundleUpload,
-        progress: BundleProgress,
-    ) -> impl Future<Output = Result<BundleIntake, Refusal>> + Send;
+        progress: BundleProgressSender,
+    ) -> impl Future<Output = Result<BundleImportResult, ServiceError>> + Send;
 
     /// A signed file that says how far this node holds the logs.
-    fn frontier_file(&self, caller: &Caller) -> impl Future<Output = Result<Vec<u8>, Refusal>> + Send;
+    fn frontier_file(&self, caller: &Caller) -> impl Future<Output = Result<Vec<u8>, ServiceError>> + Send;
 }
 
 /// An alert to be created.
@@ -260,12 +274,12 @@ pub struct NewAlert {
     /// draft has an external id.
     pub nonce: Option<[u8; 16]>,
     /// What becomes of the alert if it is there already.
-    pub known: Known,
+    pub on_existing: OnExisting,
 }
 
 /// What a create does to an alert that is there already.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Known {
+pub enum OnExisting {
     /// It stays as it is; the answer is its receipt.
     #[default]
     Keep,
@@ -328,7 +342,7 @@ pub struct Receipt {
 
 /// How an alert ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Closing {
+pub enum CloseAction {
     /// It should not have been sent.
     Cancel,
     /// What it warned of is over.
@@ -392,8 +406,8 @@ pub struct ListQuery {
 impl ListQuery {
     /// Whether a record is wanted as far as its id and its summary tell.
     #[must_use]
-    pub fn wants(&self, record: RecordId, summary: &Summary) -> bool {
-        self.id.is_none_or(|id| id.begins(record)) && self.filter.matches_summary(summary)
+    pub fn matches_summary(&self, record: RecordId, summary: &Summary) -> bool {
+        self.id.is_none_or(|id| id.matches(record)) && self.filter.matches_summary(summary)
     }
 }
 
@@ -502,18 +516,18 @@ pub enum HistoryOp {
 impl HistoryOp {
     /// Whether it gave a field, or the element of a set that is named `set/key`, this value.
     #[must_use]
-    pub fn writes(&self, place: &str, value: &serde_json::Value) -> bool {
+    pub fn writes(&self, path: &str, value: &serde_json::Value) -> bool {
         // Views show times as text, changes as milliseconds.
         let is_same = |written: &serde_json::Value| {
-            let shown_time = value.as_str().and_then(WallMs::parse).map(|time| time.0);
-            written == value || (shown_time.is_some() && written.as_u64() == shown_time)
+            let time_ms = value.as_str().and_then(WallMs::parse).map(|time| time.0);
+            written == value || (time_ms.is_some() && written.as_u64() == time_ms)
         };
         match self {
-            HistoryOp::Set { field, value: written } => field == place && is_same(written),
+            HistoryOp::Set { field, value: written } => field == path && is_same(written),
             HistoryOp::Add { field, key, value: written } => {
-                place.split_once('/') == Some((field, key)) && is_same(written)
+                path.split_once('/') == Some((field, key)) && is_same(written)
             }
-            HistoryOp::Remove { field, key } => place.split_once('/') == Some((field, key)) && value.is_null(),
+            HistoryOp::Remove { field, key } => path.split_once('/') == Some((field, key)) && value.is_null(),
             HistoryOp::Unknown => false,
         }
     }
@@ -561,7 +575,7 @@ pub enum CutTarget {
 
 /// A drill that cuts links.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CutOrder {
+pub struct CutRequest {
     /// Whom to cut off.
     pub target: CutTarget,
     /// For how long, at most [`crate::limits::CUT_SECONDS_MAX`].

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use vatra_model::view::Digest;
 use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 
-use crate::doctor::{Gravity, RunState};
+use crate::doctor::{IssueSeverity, RunState};
 use crate::members::{ForkStatus, IncarnationStatus, MemberStatus, QuarantineStatus};
 
 /// How a node is.
@@ -42,11 +42,11 @@ pub struct Status {
     /// Links that are up or wanted.
     pub links: Vec<LinkStatus>,
     /// How far this node is behind each member, as far as it knows: zeros where nothing is missing.
-    pub behind: BTreeMap<MemberCode, Behind>,
+    pub behind: BTreeMap<MemberCode, ReplicationLag>,
     /// Every member of the federation, by code.
     pub members: Vec<MemberStatus>,
     /// The incarnations of the store that are remembered, the present one last.
-    pub lives: Vec<IncarnationStatus>,
+    pub incarnations: Vec<IncarnationStatus>,
     /// Forked logs, by id.
     pub forks: Vec<ForkStatus>,
     /// Changes held that have no effect.
@@ -66,7 +66,7 @@ pub struct Status {
     /// It is past its start and nothing needs a person, by the rules of `GET /api/v1/doctor`.
     pub healthy: bool,
     /// What does need one, the gravest first.
-    pub troubles: Vec<Trouble>,
+    pub issues: Vec<Issue>,
     /// What is held of all logs.
     pub frontier: FrontierStatus,
 }
@@ -132,7 +132,7 @@ pub enum LinkState {
 
 /// Distance to a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Behind {
+pub struct ReplicationLag {
     /// Entries that its logs have and this node lacks.
     pub entries: u64,
     /// For how long this node has lacked any.
@@ -188,13 +188,13 @@ pub struct CutStatus {
 
 /// A finding of the doctor that needs a person, without what to do: that may name paths on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Trouble {
+pub struct Issue {
     /// How grave it is.
-    pub severity: Gravity,
+    pub severity: IssueSeverity,
     /// Its kind, for programs.
     pub code: &'static str,
     /// What is, in a sentence.
-    pub what: String,
+    pub message: String,
     /// Since when, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<WallMs>,

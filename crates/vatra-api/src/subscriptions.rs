@@ -15,7 +15,7 @@ use vatra_stream::{Cursor, Filter, Start};
 
 use crate::api::{Call, to_json_response};
 use crate::responses::CursorText;
-use crate::{Caller, Problem, Refusal, Role, Service};
+use crate::{Caller, Problem, Role, Service, ServiceError};
 
 /// Bytes of a name.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
@@ -29,8 +29,8 @@ pub trait Subscriptions {
     fn put_subscription(
         &self,
         name: String,
-        order: SubscriptionOrder,
-    ) -> impl Future<Output = Result<NamedSubscription, Refusal>> + Send;
+        request: SubscriptionRequest,
+    ) -> impl Future<Output = Result<NamedSubscription, ServiceError>> + Send;
 
     /// Lets a program follow one; an unknown name is added, and begins at `start`.
     fn open_subscription(
@@ -38,19 +38,19 @@ pub trait Subscriptions {
         caller: &Caller,
         name: String,
         start: Start,
-    ) -> impl Future<Output = Result<Opened, Refusal>> + Send;
+    ) -> impl Future<Output = Result<OpenedSubscription, ServiceError>> + Send;
 
     /// Changes one.
-    fn steer_subscription(
+    fn control_subscription(
         &self,
         caller: &Caller,
         name: String,
-        steering: Steering,
-    ) -> impl Future<Output = Result<NamedSubscription, Refusal>> + Send;
+        action: SubscriptionAction,
+    ) -> impl Future<Output = Result<NamedSubscription, ServiceError>> + Send;
 }
 
 /// A subscription that a program is about to follow.
-pub struct Opened {
+pub struct OpenedSubscription {
     /// Where it goes on.
     pub start: Start,
     /// Its conditions.
@@ -61,7 +61,7 @@ pub struct Opened {
 
 /// What is done to a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Steering {
+pub enum SubscriptionAction {
     /// Its program is done with everything up to a place of this store.
     Acknowledge(Cursor),
     /// Nothing is delivered; its place stays.
@@ -130,7 +130,7 @@ pub(crate) struct SubscriptionList {
 /// The settings of a subscription.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub struct SubscriptionOrder {
+pub struct SubscriptionRequest {
     /// Conditions such as `sector=energy`, which must all hold.
     pub filter: Vec<String>,
     /// The name of the token that follows it; this or `sink` is given.
@@ -160,79 +160,82 @@ pub(crate) struct ReplayBody {
     since: Option<WallMs>,
 }
 
-pub(crate) fn checked_name(name: &str) -> Result<String, Problem> {
+pub(crate) fn validate_name(name: &str) -> Result<String, Problem> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(name.to_owned());
     }
-    let detail = format!("a subscription's name is 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'");
+    let detail = format!("subscription name must be 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'");
     Err(Problem::parameter("name", detail).with_limit(NAME_BYTES_MAX as u64))
 }
 
 /// Dead letters name records, which a caller with less clearance than the sink may not know of.
-fn as_seen_by(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
+fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
     if let Some(sink) = subscription.sink.as_mut().filter(|sink| sink.tlp > caller.clearance()) {
-        let unnamed = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
-        sink.dead_letters = unnamed.zip(std::mem::take(&mut sink.dead_letters).into_values()).collect();
+        let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
+        sink.dead_letters = placeholders.zip(std::mem::take(&mut sink.dead_letters).into_values()).collect();
     }
     subscription
 }
 
 pub(crate) fn list<S: Service>(call: &Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let is_known = |item: &NamedSubscription| {
+    let is_visible = |item: &NamedSubscription| {
         call.caller.role() >= Role::Operator || item.token.as_deref() == Some(call.caller.name())
     };
     let items = call
         .service()
         .subscriptions()
         .into_iter()
-        .filter(is_known)
-        .map(|item| as_seen_by(&call.caller, item))
+        .filter(is_visible)
+        .map(|item| redact_for(&call.caller, item))
         .collect();
     Ok(to_json_response(StatusCode::OK, &SubscriptionList { items }))
 }
 
 pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let name = checked_name(call.path_parameter("name"))?;
-    let mut order: SubscriptionOrder = json::read(&call.json_body().await?, &[])?;
-    Filter::default().with(&order.filter).map_err(|error| Problem::field("filter", error.to_string()))?;
-    if order.token.is_some() == order.sink.is_some() {
-        return Err(Problem::field("token", "token or sink is expected, and not both"));
+    let name = validate_name(call.path_parameter("name"))?;
+    let mut request: SubscriptionRequest = json::parse(&call.json_body().await?, &[])?;
+    Filter::default().with(&request.filter).map_err(|error| Problem::field("filter", error.to_string()))?;
+    if request.token.is_some() == request.sink.is_some() {
+        return Err(Problem::field("token", "exactly one of token and sink is required"));
     }
-    if let Some(sink) = &order.sink {
+    if let Some(sink) = &request.sink {
         if sink.tlp > call.caller.clearance() {
             return Err(Problem::forbidden(format!(
-                "tlp is {}, and the token is cleared for {}",
+                "sink tlp {} exceeds the token's clearance of {}",
                 sink.tlp,
                 call.caller.clearance()
             ))
             .with_field("tlp"));
         }
         Sink::new(sink, "")?;
-        if sink.kind == SinkKind::Email && order.filter.is_empty() {
-            order.filter.push("class=flash".to_owned());
+        if sink.kind == SinkKind::Email && request.filter.is_empty() {
+            request.filter.push("class=flash".to_owned());
         }
     }
-    Ok(to_json_response(StatusCode::OK, &as_seen_by(&call.caller, call.service().put_subscription(name, order).await?)))
+    Ok(to_json_response(
+        StatusCode::OK,
+        &redact_for(&call.caller, call.service().put_subscription(name, request).await?),
+    ))
 }
 
 pub(crate) async fn acknowledge<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    let body: AcknowledgeBody = json::read(&call.json_body().await?, &[])?;
+    let body: AcknowledgeBody = json::parse(&call.json_body().await?, &[])?;
     let cursor: Cursor = body.cursor.parse()?;
     cursor.resolve(call.api.shared.hub.store_id(), call.api.shared.hub.last_position())?;
-    steer(call, Steering::Acknowledge(cursor)).await
+    control(call, SubscriptionAction::Acknowledge(cursor)).await
 }
 
 pub(crate) async fn replay<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
-    let body: ReplayBody = json::read(&call.json_body().await?, &[])?;
-    steer(call, Steering::Replay(body.since)).await
+    let body: ReplayBody = json::parse(&call.json_body().await?, &[])?;
+    control(call, SubscriptionAction::Replay(body.since)).await
 }
 
-pub(crate) async fn steer<S: Service>(call: Call<S>, steering: Steering) -> Result<Response, Problem> {
+pub(crate) async fn control<S: Service>(call: Call<S>, action: SubscriptionAction) -> Result<Response, Problem> {
     call.no_parameters()?;
-    let name = checked_name(call.path_parameter("name"))?;
-    let steered = call.service().steer_subscription(&call.caller, name, steering).await?;
-    Ok(to_json_response(StatusCode::OK, &as_seen_by(&call.caller, steered)))
+    let name = validate_name(call.path_parameter("name"))?;
+    let subscription = call.service().control_subscription(&call.caller, name, action).await?;
+    Ok(to_json_response(StatusCode::OK, &redact_for(&call.caller, subscription)))
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use vatra_formats::export::named_uuid;
 use vatra_model::exercise::TITLE_PREFIX;
 
-use self::objects::{Contents, Resource};
+use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::api::Call;
 use crate::archive::blocking;
@@ -21,17 +21,17 @@ const TAXII: &str = "application/taxii+json;version=2.1";
 const STIX: &str = "application/stix+json;version=2.1";
 
 struct Collection {
-    of_exercises: bool,
+    is_exercise: bool,
     alias: String,
     title: String,
     /// `None` for the inbox.
-    contents: Option<Contents>,
+    contents: Option<CollectionKind>,
 }
 
 impl Collection {
     /// The same at every node.
     fn id(&self) -> String {
-        named_uuid(&[if self.of_exercises { b"exercise" } else { b"ops" }, self.alias.as_bytes()]).to_string()
+        named_uuid(&[if self.is_exercise { b"exercise" } else { b"ops" }, self.alias.as_bytes()]).to_string()
     }
 
     fn resource(&self) -> Value {
@@ -43,55 +43,59 @@ impl Collection {
 }
 
 async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collection>, Problem> {
-    let of_exercises = root == "exercise";
-    let prefix = if of_exercises { TITLE_PREFIX } else { "" };
+    let is_exercise = root == "exercise";
+    let prefix = if is_exercise { TITLE_PREFIX } else { "" };
     let collection = |alias: &str, title: &str, contents| Collection {
-        of_exercises,
+        is_exercise,
         alias: alias.to_owned(),
         title: format!("{prefix}{title}"),
         contents,
     };
     let mut all = vec![
-        collection("alerts", "Alerts", Some(Contents::Alerts(None))),
-        collection("responses", "Answers of members", Some(Contents::Responses)),
-        collection("sightings", "Sightings", Some(Contents::Sightings)),
-        collection("roster", "Contacts", Some(Contents::Roster)),
-        collection("inbox", "Drafts for a person to release", None),
+        collection("alerts", "Alerts", Some(CollectionKind::Alerts(None))),
+        collection("responses", "Member responses", Some(CollectionKind::Responses)),
+        collection("sightings", "Sightings", Some(CollectionKind::Sightings)),
+        collection("roster", "Contacts", Some(CollectionKind::Roster)),
+        collection("inbox", "Inbox for manual review", None),
     ];
     let groups =
         service.charter().await?.groups.into_iter().filter(|(_, members)| members.contains(service.identity().member));
     all.extend(groups.map(|(name, members)| {
         collection(
             &format!("alerts-{name}"),
-            &format!("Alerts for {name} alone"),
-            Some(Contents::Alerts(Some(members))),
+            &format!("Alerts addressed only to {name}"),
+            Some(CollectionKind::Alerts(Some(members))),
         )
     }));
-    all.retain(|known| {
-        !of_exercises
-            || matches!(known.contents, Some(Contents::Alerts(None) | Contents::Responses | Contents::Sightings))
+    all.retain(|candidate| {
+        !is_exercise
+            || matches!(
+                candidate.contents,
+                Some(CollectionKind::Alerts(None) | CollectionKind::Responses | CollectionKind::Sightings)
+            )
     });
     all.sort_by_cached_key(Collection::id);
     Ok(all)
 }
 
-fn answer(status: StatusCode, json: String) -> Response {
+fn taxii_response(status: StatusCode, json: String) -> Response {
     (status, [("content-type", TAXII), ("cache-control", "no-store")], json).into_response()
 }
 
 /// A refusal as the error resource of section 3.6.1.
-pub(crate) fn error(problem: Problem) -> Response {
-    let said = json!(problem);
-    let description = Vec::from_iter(["detail", "remedy"].iter().filter_map(|field| said[field].as_str())).join("; ");
+pub(crate) fn error_response(problem: Problem) -> Response {
+    let details = json!(problem);
+    let description =
+        Vec::from_iter(["detail", "remedy"].iter().filter_map(|field| details[field].as_str())).join("; ");
     let resource =
-        json!({"title": said["title"], "description": description, "http_status": problem.status().as_str()});
+        json!({"title": details["title"], "description": description, "http_status": problem.status().as_str()});
     let mut response = problem.into_response().map(|_| resource.to_string().into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TAXII));
     response
 }
 
 /// Whether a media range is one of these types, in version 2.1 or any (section 1.6.8).
-fn names(range: &str, types: &[&str]) -> bool {
+fn matches_media_type(range: &str, types: &[&str]) -> bool {
     let range = range.to_ascii_lowercase().replace([' ', '\t', '"'], "");
     let mut parts = range.split(';');
     parts.next().is_some_and(|name| types.contains(&name))
@@ -105,10 +109,15 @@ fn names(range: &str, types: &[&str]) -> bool {
 fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
     let mut ranges =
         headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    if ranges.any(|range| names(range, &["application/taxii+json", "application/*", "*/*"])) {
+    if ranges.any(|range| matches_media_type(range, &["application/taxii+json", "application/*", "*/*"])) {
         return Ok(());
     }
-    Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "unsupported", "Not acceptable", format!("send Accept: {TAXII}")))
+    Err(Problem::new(
+        StatusCode::NOT_ACCEPTABLE,
+        "unsupported",
+        "Not acceptable",
+        format!("Accept must include {TAXII}"),
+    ))
 }
 
 pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
@@ -134,56 +143,66 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             let found = collections(call.service(), root)
                 .await?
                 .into_iter()
-                .find(|known| known.alias == *name || known.id() == *name);
-            let collection = found.ok_or_else(|| Problem::not_found("there is no such collection"))?;
+                .find(|candidate| candidate.alias == *name || candidate.id() == *name);
+            let collection = found.ok_or_else(|| Problem::not_found("collection not found"))?;
             if !rest.is_empty() {
-                return within(call, collection, rest).await;
+                return serve_collection(call, collection, rest).await;
             }
             collection.resource()
         }
-        _ => return Err(Problem::not_found("there is no such resource").with_remedy("begin at /taxii2/")),
+        _ => {
+            return Err(Problem::not_found("TAXII resource not found")
+                .with_remedy("start from the discovery endpoint /taxii2/"));
+        }
     };
     if call.request.method() != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
     }
-    Ok(answer(StatusCode::OK, resource.to_string()))
+    Ok(taxii_response(StatusCode::OK, resource.to_string()))
 }
 
-async fn within<S: Service>(mut call: Call<S>, collection: Collection, path: &[&str]) -> Result<Response, Problem> {
+async fn serve_collection<S: Service>(
+    mut call: Call<S>,
+    collection: Collection,
+    path: &[&str],
+) -> Result<Response, Problem> {
     let (resource, id, methods) = match *path {
         ["manifest"] => (Resource::Manifest, None, "GET"),
         ["objects"] => (Resource::Envelope, None, "GET, POST"),
         ["objects", id] => (Resource::Envelope, Some(id), "GET, DELETE"),
         ["objects", id, "versions"] => (Resource::Versions, Some(id), "GET"),
-        _ => return Err(Problem::not_found("a collection has manifest/ and objects/")),
+        _ => return Err(Problem::not_found("resource not found: a collection has only manifest/ and objects/")),
     };
     let method = call.request.method().clone();
     if !methods.split(", ").any(|allowed| allowed == method) {
         return Err(Problem::method_not_allowed(methods));
     }
-    let turn = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     match (method, collection.contents) {
         (Method::GET, Some(contents)) => {
-            let query = Query::read(call.parameters()?, id, call.api.shared.hub.store_id())?;
+            let query = Query::parse(call.parameters()?, id, call.api.shared.hub.store_id())?;
             let clearance = call.caller.clearance();
             blocking(call.service().archive(), move |archive| {
-                turn.while_held(objects::page(archive, &contents, collection.of_exercises, clearance, &query, resource))
+                slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, &query, resource))
             })
             .await
         }
         (Method::POST, None) => {
             let media_type = call.request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-            if !media_type.is_some_and(|given| names(given, &["application/taxii+json"])) {
+            if !media_type.is_some_and(|given| matches_media_type(given, &["application/taxii+json"])) {
                 return Err(Problem::new(
                     StatusCode::UNSUPPORTED_MEDIA_TYPE,
                     "unsupported",
-                    "Not understood",
-                    format!("send Content-Type: {TAXII}"),
+                    "Unsupported media type",
+                    format!("Content-Type must be {TAXII}"),
                 ));
             }
             let envelope = call.raw_body().await?;
-            Ok(answer(StatusCode::ACCEPTED, inbox::submit(&call.api, &call.caller, envelope).await?.to_string()))
+            Ok(taxii_response(
+                StatusCode::ACCEPTED,
+                inbox::submit(&call.api, &call.caller, envelope).await?.to_string(),
+            ))
         }
-        _ => Err(Problem::forbidden("the inbox can only be added to, and the other collections only be read")),
+        _ => Err(Problem::forbidden("the inbox is write-only, and all other collections are read-only")),
     }
 }

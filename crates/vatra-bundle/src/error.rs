@@ -10,75 +10,75 @@ use vatra_model::{EntryError, LogId, VerifyError};
 /// A bundle is refused. Nothing of it was believed after the place that the error names; a caller that applies
 /// nothing before the whole bundle was read has changed nothing.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ReadError {
     /// The stream could not be read. Trying again may help.
-    #[error("the bundle could not be read: {0}")]
+    #[error("failed to read the bundle: {0}")]
     Io(#[source] io::Error),
     /// It is another kind of file, or one that was sent in text mode.
-    #[error("this is no bundle")]
+    #[error("the file is not a bundle")]
     NotABundle,
     /// It was written by a newer version.
-    #[error("the bundle's format is version {found}, this program reads version 1")]
+    #[error("unsupported bundle format version {found} (this release supports version 1)")]
     Version { found: u8 },
     /// It ends too early: it was cut off while it was written or carried.
-    #[error("the bundle is cut off after {offset} bytes")]
-    CutOff {
+    #[error("the bundle is truncated after {offset} bytes")]
+    Truncated {
         /// Where it ends.
         offset: u64,
     },
     /// A section is longer than allowed.
-    #[error("section {kind} at byte {offset} claims {found} bytes, at most {limit} are allowed")]
+    #[error("section {kind} at byte {offset} declares {found} bytes, but the maximum is {limit}")]
     TooLong { offset: u64, kind: u8, found: u32, limit: usize },
     /// A section that a reader must know, of a newer version.
-    #[error("section {kind} at byte {offset} is not known to this version")]
+    #[error("section {kind} at byte {offset} is not supported by this release")]
     UnknownSection { offset: u64, kind: u8 },
     /// A section where it must not be, such as a second manifest.
-    #[error("section {kind} at byte {offset} is out of place")]
+    #[error("unexpected section {kind} at byte {offset}")]
     Misplaced { offset: u64, kind: u8 },
     /// The bytes are not those that were written.
-    #[error("the bundle is damaged at byte {offset} or in the section that begins there")]
-    Damaged { offset: u64 },
+    #[error("the bundle is corrupt: hash mismatch in the section at byte {offset}")]
+    Corrupt { offset: u64 },
     /// A section cannot be read although its bytes are those that were written.
     #[error("the section at byte {offset} is malformed: {what}")]
     Malformed { offset: u64, what: String },
     /// Unpacked, it is larger than the reader's bound.
-    #[error("the bundle unpacks to more than {limit} bytes")]
-    Inflates { limit: u64 },
+    #[error("the bundle decompresses to more than {limit} bytes")]
+    DecompressedTooLarge { limit: u64 },
     /// Bytes follow the end.
-    #[error("bytes follow the bundle's end at byte {offset}")]
+    #[error("unexpected data after the end of the bundle at byte {offset}")]
     Trailing {
         /// Where the bundle ends.
         offset: u64,
     },
     /// The manifest or the end was not signed by the node that they name.
-    #[error("the signature of the {what} does not hold: {source}")]
+    #[error("invalid signature on the {what}: {source}")]
     Signature {
         what: &'static str,
         #[source]
         source: VerifyError,
     },
     /// The end does not speak of what was read.
-    #[error("the end names other {what} than were read")]
-    OtherContent {
+    #[error("the bundle does not match its signed manifest or trailer (mismatched {what})")]
+    ContentMismatch {
         /// What differs.
         what: &'static str,
     },
     /// It was made in another federation.
-    #[error("the bundle is of another federation (founding hash {found})")]
+    #[error("the bundle belongs to another federation (founding hash {found})")]
     OtherFederation {
         /// First characters of its founding hash.
         found: String,
     },
     /// Its charter and the reader's have grown apart.
-    #[error("the bundle's charter and this node's charter differ from each other before the end of either")]
+    #[error("the bundle's charter has diverged from this node's charter")]
     CharterDiverged,
     /// Its charter does not verify.
-    #[error("the bundle's charter does not hold: {0}")]
+    #[error("the bundle's charter is invalid: {0}")]
     Charter(#[source] CharterError),
     /// The charter does not admit the node that made the bundle.
-    #[error("the bundle's maker is not admitted: {0}")]
-    Maker(#[source] AdmitError),
+    #[error("the node that exported the bundle is not admitted: {0}")]
+    Exporter(#[source] AdmitError),
     /// The charter admits no such origin.
     #[error("the origin of log {log} is not admitted: {source}")]
     Origin {
@@ -87,17 +87,17 @@ pub enum ReadError {
         source: AdmitError,
     },
     /// Entries of a log that was not described before.
-    #[error("the section at byte {offset} has entries of log {log}, which was not described")]
+    #[error("the section at byte {offset} contains entries of log {log}, which has no descriptor")]
     UndescribedLog { offset: u64, log: LogId },
     /// A proof of a fork proves nothing.
-    #[error("a proof of a fork of log {log}: {source}")]
+    #[error("invalid fork proof for log {log}: {source}")]
     Fork {
         log: LogId,
         #[source]
         source: ForkError,
     },
     /// An entry does not hold.
-    #[error("entry {seq} of log {log}: {source}")]
+    #[error("invalid entry {seq} of log {log}: {source}")]
     Entry {
         log: LogId,
         seq: u64,
@@ -111,63 +111,67 @@ impl ReadError {
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
-            ReadError::Io(_) => "look at the medium and try again",
-            ReadError::NotABundle => "give a file that `vatra bundle export` wrote; copy it in binary mode",
+            ReadError::Io(_) => "check the storage medium and try again",
+            ReadError::NotABundle => "use a file written by `vatra bundle export`, and copy it in binary mode",
             ReadError::Version { .. } | ReadError::UnknownSection { .. } => {
-                "update this node, or export with the older version"
+                "upgrade this node, or export the bundle with the older release"
             }
-            ReadError::CutOff { .. } => "copy the rest of the file, then import it again",
-            ReadError::Damaged { .. } | ReadError::TooLong { .. } | ReadError::Trailing { .. } => {
-                "copy the file again and compare its SHA-256 with the original's"
+            ReadError::Truncated { .. } => "copy the complete file, then import it again",
+            ReadError::Corrupt { .. } | ReadError::TooLong { .. } | ReadError::Trailing { .. } => {
+                "copy the file again and compare its SHA-256 checksum with that of the original"
             }
-            ReadError::Inflates { .. } => "export less at once, with --since or --for, or raise limits.bundle_mib",
-            ReadError::OtherFederation { .. } => "bundles are only taken within a federation",
+            ReadError::DecompressedTooLarge { .. } => {
+                "export a smaller bundle with --since or --for, or raise limits.bundle_mib"
+            }
+            ReadError::OtherFederation { .. } => "use a bundle that was exported in this node's federation",
             ReadError::CharterDiverged | ReadError::Charter(_) => {
-                "compare both charters with `vatra charter show`; a federation has only one"
+                "compare the two charters with `vatra charter show`; a federation must have a single charter"
             }
-            ReadError::Maker(source) => maker_remedy(source),
-            ReadError::Origin { .. } => NOT_YET_KNOWN,
+            ReadError::Exporter(source) => signer_remedy(source),
+            ReadError::Origin { .. } => UNKNOWN_MEMBER_REMEDY,
             ReadError::Misplaced { .. }
             | ReadError::Malformed { .. }
             | ReadError::Signature { .. }
-            | ReadError::OtherContent { .. }
+            | ReadError::ContentMismatch { .. }
             | ReadError::UndescribedLog { .. }
             | ReadError::Fork { .. }
-            | ReadError::Entry { .. } => "do not trust the file; ask its maker for another one by telephone",
+            | ReadError::Entry { .. } => {
+                "do not trust this file; telephone the exporting member and request a new bundle"
+            }
         }
     }
 }
 
 /// What to do where a charter does not know somebody.
-const NOT_YET_KNOWN: &str = "if its member joined lately, install the newer charter first";
+const UNKNOWN_MEMBER_REMEDY: &str = "if the member joined recently, install the newer charter first";
 
 /// What to do about a bundle or receipt whose maker is not admitted.
 #[must_use]
-pub fn maker_remedy(why: &AdmitError) -> &'static str {
-    match why {
+pub fn signer_remedy(error: &AdmitError) -> &'static str {
+    match error {
         AdmitError::Revoked(_) => {
-            "take nothing that was made with this key: the charter revoked it as stolen or lost; ask its member for a \
-             file that another node of it made"
+            "do not accept files signed with this key: the charter revoked it as stolen or lost; request a file \
+                 from another node of the same member"
         }
-        AdmitError::UnknownMember(_) | AdmitError::Certificate(_) => NOT_YET_KNOWN,
+        AdmitError::UnknownMember(_) | AdmitError::Certificate(_) => UNKNOWN_MEMBER_REMEDY,
     }
 }
 
 /// A receipt or frontier file is refused.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ReceiptError {
     /// It is another kind of file.
-    #[error("this is no receipt or frontier file")]
+    #[error("the file is not a receipt or frontier file")]
     NotAReceipt,
     /// It was written by a newer version.
-    #[error("the receipt's format is version {found}, this program reads version 1")]
+    #[error("unsupported receipt format version {found} (this release supports version 1)")]
     Version { found: u8 },
     /// It is damaged or too long.
     #[error("the receipt is malformed: {what}")]
     Malformed { what: &'static str },
     /// It was not signed by the node that it names.
-    #[error("the receipt's signature does not hold: {0}")]
+    #[error("invalid signature on the receipt: {0}")]
     Signature(#[source] VerifyError),
 }
 
@@ -178,15 +182,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revoked_maker_is_not_taken_for_one_that_is_not_yet_known() {
-        let revoked = ReadError::Maker(AdmitError::Revoked(NodeKey([1; 32])));
+    fn revoked_exporter_and_unknown_member_get_different_remedies() {
+        let revoked = ReadError::Exporter(AdmitError::Revoked(NodeKey([1; 32])));
         assert!(revoked.to_string().contains("is revoked"), "{revoked}");
         assert!(
             revoked.remedy().contains("revoked it") && !revoked.remedy().contains("joined"),
             "{}",
             revoked.remedy()
         );
-        let code: MemberCode = "EE".parse().expect("a code");
-        assert_eq!(ReadError::Maker(AdmitError::UnknownMember(code)).remedy(), NOT_YET_KNOWN);
+        let code: MemberCode = "EE".parse().expect("valid member code");
+        assert_eq!(ReadError::Exporter(AdmitError::UnknownMember(code)).remedy(), UNKNOWN_MEMBER_REMEDY);
     }
 }

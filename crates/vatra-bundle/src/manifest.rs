@@ -17,7 +17,7 @@ pub const SOFTWARE_BYTES_MAX: usize = 64;
 /// First item of a signed manifest; no end can pass for one.
 const KIND_MANIFEST: u64 = 1;
 /// First item of a signed end.
-const KIND_END: u64 = 2;
+const KIND_TRAILER: u64 = 2;
 
 /// Names a bundle: SHA-256 of its manifest's signed bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -96,7 +96,7 @@ impl Manifest {
     pub(crate) fn sign(&self, secret: &Secret) -> (Vec<u8>, BundleId) {
         let body = self.encode();
         let id = BundleId(Sha256::digest(&body).into());
-        (seal(&body, LABEL_BUNDLE, secret), id)
+        (sign_statement(&body, LABEL_BUNDLE, secret), id)
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -112,7 +112,7 @@ impl Manifest {
             }
             Ok(())
         })();
-        written.expect("writing to memory does not fail");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -144,7 +144,7 @@ impl Manifest {
         }
         cbor::end(&d, bytes.len())?;
         if !logs.is_sorted_by(|a, b| a.log < b.log) {
-            return Err(Malformed("order of logs"));
+            return Err(Malformed("logs are not sorted"));
         }
         Ok(Manifest { founding, certificate, created, charter_epoch, charter_hash, software, receiver, logs })
     }
@@ -154,7 +154,7 @@ impl SignedManifest {
     /// Reads a manifest and checks that the node that it names has signed it. Whether that node is admitted, a
     /// charter says.
     pub(crate) fn open(bytes: &[u8]) -> Result<SignedManifest, StatementError> {
-        let (body, signature) = unseal(bytes)?;
+        let (body, signature) = split_statement(bytes)?;
         let manifest = Manifest::decode(body)?;
         let certificate = SignedCertificate::decode(&manifest.certificate).map_err(|_| Malformed("certificate"))?;
         let public = Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
@@ -165,7 +165,7 @@ impl SignedManifest {
 
 /// What the maker says after the last entry: the bundle is whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct Trailer {
     pub(crate) id: BundleId,
     /// Hash over all sections before this one.
     pub(crate) chain: [u8; 32],
@@ -175,50 +175,50 @@ pub(crate) struct End {
     pub(crate) entries: u64,
 }
 
-impl End {
+impl Trailer {
     pub(crate) fn sign(&self, secret: &Secret) -> Vec<u8> {
         let mut body = Vec::with_capacity(128);
         let mut e = Encoder::new(&mut body);
         e.array(5)
-            .and_then(|e| e.u64(KIND_END))
+            .and_then(|e| e.u64(KIND_TRAILER))
             .and_then(|e| e.bytes(&self.id.0))
             .and_then(|e| e.bytes(&self.chain))
             .and_then(|e| e.u64(self.sections))
             .and_then(|e| e.u64(self.entries))
-            .expect("writing to memory does not fail");
-        seal(&body, LABEL_BUNDLE, secret)
+            .expect("writing to a Vec cannot fail");
+        sign_statement(&body, LABEL_BUNDLE, secret)
     }
 
-    pub(crate) fn open(bytes: &[u8], maker: &Public) -> Result<End, StatementError> {
-        let (body, signature) = unseal(bytes)?;
+    pub(crate) fn open(bytes: &[u8], exporter: &Public) -> Result<Trailer, StatementError> {
+        let (body, signature) = split_statement(bytes)?;
         let mut d = Decoder::new(body);
-        cbor::array(&mut d, "end", 5)?;
-        if cbor::unsigned(&mut d, "kind")? != KIND_END {
+        cbor::array(&mut d, "trailer", 5)?;
+        if cbor::unsigned(&mut d, "kind")? != KIND_TRAILER {
             return Err(StatementError::Malformed("kind"));
         }
         let id = BundleId(cbor::fixed(&mut d, "bundle id")?);
-        let chain = cbor::fixed(&mut d, "hash of sections")?;
+        let chain = cbor::fixed(&mut d, "chain hash")?;
         let sections = cbor::unsigned(&mut d, "number of sections")?;
         let entries = cbor::unsigned(&mut d, "number of entries")?;
         cbor::end(&d, body.len())?;
-        maker.verify(LABEL_BUNDLE, body, &signature).map_err(StatementError::Signature)?;
-        Ok(End { id, chain, sections, entries })
+        exporter.verify(LABEL_BUNDLE, body, &signature).map_err(StatementError::Signature)?;
+        Ok(Trailer { id, chain, sections, entries })
     }
 }
 
 /// A statement and its signature: `[body bytes, signature]`.
-pub(crate) fn seal(body: &[u8], label: &str, secret: &Secret) -> Vec<u8> {
+pub(crate) fn sign_statement(body: &[u8], label: &str, secret: &Secret) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(body.len() + 80);
     let mut e = Encoder::new(&mut bytes);
     e.array(2)
         .and_then(|e| e.bytes(body))
         .and_then(|e| e.bytes(&secret.sign(label, body)))
-        .expect("writing to memory does not fail");
+        .expect("writing to a Vec cannot fail");
     bytes
 }
 
 /// The body and the signature of a statement, which nobody has checked yet.
-pub(crate) fn unseal(bytes: &[u8]) -> Result<(&[u8], SignatureBytes), Malformed> {
+pub(crate) fn split_statement(bytes: &[u8]) -> Result<(&[u8], SignatureBytes), Malformed> {
     let mut d = Decoder::new(bytes);
     cbor::array(&mut d, "statement", 2)?;
     let body = cbor::bytes(&mut d, "body", usize::MAX)?;

@@ -14,10 +14,10 @@ use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq};
 
 use crate::error::ReadError;
-use crate::manifest::{BundleId, End, Manifest, SignedManifest, StatementError};
+use crate::manifest::{BundleId, Manifest, SignedManifest, StatementError, Trailer};
 use crate::section::{
-    CHUNK_INFLATED_BYTES_MAX, OPTIONAL_BIT, SECTION_CHARTER, SECTION_END, SECTION_ENTRIES, SECTION_FORK_PROOFS,
-    SECTION_MANIFEST, Section, SectionReader,
+    CHUNK_INFLATED_BYTES_MAX, OPTIONAL_BIT, SECTION_CHARTER, SECTION_ENTRIES, SECTION_FORK_PROOFS, SECTION_MANIFEST,
+    SECTION_TRAILER, Section, SectionReader,
 };
 
 /// Bounds on one reading.
@@ -30,7 +30,7 @@ pub struct ReadLimits {
 
 /// A log that a bundle has entries of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamedLog {
+pub struct DescribedLog {
     /// Its id.
     pub id: LogId,
     /// What the bundle says of it.
@@ -43,7 +43,7 @@ pub struct NamedLog {
 #[derive(Clone, Debug, Default)]
 pub struct Chunk {
     /// Logs that are named here for the first time.
-    pub logs: Vec<NamedLog>,
+    pub logs: Vec<DescribedLog>,
     /// The entries, in the order of the bundle.
     pub entries: Vec<Arc<CheckedEntry>>,
     /// Bytes of the chunk, unpacked.
@@ -52,8 +52,8 @@ pub struct Chunk {
 
 /// What follows the charter.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
-pub enum Part {
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
+pub enum BundleItem {
     /// Entries.
     Entries(Chunk),
     /// Proofs of forks, each checked against its log's origin.
@@ -70,12 +70,12 @@ pub struct BundleReader<R> {
     packer: Packer,
     manifest: SignedManifest,
     charter_bytes: Vec<u8>,
-    in_force: Charter,
-    brings_newer_charter: bool,
+    charter: Charter,
+    has_newer_charter: bool,
     logs: BTreeMap<LogId, (LogDescriptor, Public)>,
     inflated_bytes: u64,
     entries: u64,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<R: Read> BundleReader<R> {
@@ -87,48 +87,49 @@ impl<R: Read> BundleReader<R> {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub fn open(input: R, ours: Option<&Charter>, limits: ReadLimits) -> Result<BundleReader<R>, ReadError> {
+    pub fn open(input: R, local: Option<&Charter>, limits: ReadLimits) -> Result<BundleReader<R>, ReadError> {
         let mut sections = SectionReader::open(input)?;
-        let first = expect(&mut sections, SECTION_MANIFEST)?;
-        let manifest = SignedManifest::open(&first.payload).map_err(|error| statement(error, "manifest", &first))?;
+        let first = expect_section(&mut sections, SECTION_MANIFEST)?;
+        let manifest =
+            SignedManifest::open(&first.payload).map_err(|error| statement_error(error, "manifest", &first))?;
         let founding = manifest.manifest.founding;
         let other = |founding: [u8; 32]| ReadError::OtherFederation { found: hex::encode(&founding[..4]) };
         // A foreign bundle is told before its charter is read.
-        if ours.is_some_and(|ours| ours.founding_hash() != founding) {
+        if local.is_some_and(|local| local.founding_hash() != founding) {
             return Err(other(founding));
         }
-        let second = expect(&mut sections, SECTION_CHARTER)?;
+        let second = expect_section(&mut sections, SECTION_CHARTER)?;
         if <[u8; 32]>::from(Sha256::digest(&second.payload)) != manifest.manifest.charter_hash {
-            return Err(ReadError::OtherContent { what: "charter" });
+            return Err(ReadError::ContentMismatch { what: "charter" });
         }
-        let theirs = Charter::decode(&second.payload).map_err(ReadError::Charter)?;
-        if theirs.founding_hash() != founding {
-            return Err(other(theirs.founding_hash()));
+        let enclosed = Charter::decode(&second.payload).map_err(ReadError::Charter)?;
+        if enclosed.founding_hash() != founding {
+            return Err(other(enclosed.founding_hash()));
         }
-        let (in_force, brings_newer_charter) = match ours {
-            None => (theirs, true),
-            Some(ours) => {
-                let merged = ours.merged(&second.payload).map_err(ReadError::Charter)?;
+        let (effective, has_newer_charter) = match local {
+            None => (enclosed, true),
+            Some(local) => {
+                let merged = local.merged(&second.payload).map_err(ReadError::Charter)?;
                 if merged.diverged.is_some() {
                     return Err(ReadError::CharterDiverged);
                 }
                 let is_newer = merged.charter.is_some();
-                (merged.charter.unwrap_or_else(|| ours.clone()), is_newer)
+                (merged.charter.unwrap_or_else(|| local.clone()), is_newer)
             }
         };
-        in_force.admit(&manifest.certificate).map_err(ReadError::Maker)?;
+        effective.admit(&manifest.certificate).map_err(ReadError::Exporter)?;
         Ok(BundleReader {
             sections,
             limits,
             packer: Packer::new(),
             manifest,
             charter_bytes: second.payload,
-            in_force,
-            brings_newer_charter,
+            charter: effective,
+            has_newer_charter,
             logs: BTreeMap::new(),
             inflated_bytes: 0,
             entries: 0,
-            is_over: false,
+            is_finished: false,
         })
     }
 
@@ -146,20 +147,20 @@ impl<R: Read> BundleReader<R> {
 
     /// The maker, whom the charter in force admits.
     #[must_use]
-    pub fn maker(&self) -> &NodeCertificate {
+    pub fn exporter(&self) -> &NodeCertificate {
         self.manifest.certificate.certificate()
     }
 
     /// The charter that the bundle is checked against.
     #[must_use]
     pub fn charter(&self) -> &Charter {
-        &self.in_force
+        &self.charter
     }
 
     /// The bundle's charter as it came, if it is newer than the reader's.
     #[must_use]
     pub fn newer_charter(&self) -> Option<&[u8]> {
-        self.brings_newer_charter.then_some(self.charter_bytes.as_slice())
+        self.has_newer_charter.then_some(self.charter_bytes.as_slice())
     }
 
     /// Entries given out so far; after the end, all of them.
@@ -178,36 +179,36 @@ impl<R: Read> BundleReader<R> {
     ///
     /// # Errors
     /// [`ReadError`] at the first thing that does not hold. Nothing more can be read then.
-    pub fn next_part(&mut self) -> Result<Option<Part>, ReadError> {
-        if self.is_over {
+    pub fn next_item(&mut self) -> Result<Option<BundleItem>, ReadError> {
+        if self.is_finished {
             return Ok(None);
         }
         let section = self.sections.read()?;
         match section.kind {
-            SECTION_ENTRIES => Ok(Some(Part::Entries(self.open_chunk(&section)?))),
-            SECTION_FORK_PROOFS => Ok(Some(Part::Forks(self.open_proofs(&section)?))),
-            SECTION_END => {
-                self.check_end(&section)?;
-                self.is_over = true;
+            SECTION_ENTRIES => Ok(Some(BundleItem::Entries(self.open_chunk(&section)?))),
+            SECTION_FORK_PROOFS => Ok(Some(BundleItem::Forks(self.open_proofs(&section)?))),
+            SECTION_TRAILER => {
+                self.verify_trailer(&section)?;
+                self.is_finished = true;
                 Ok(None)
             }
-            kind if kind & OPTIONAL_BIT != 0 => Ok(Some(Part::Optional { kind, payload: section.payload })),
+            kind if kind & OPTIONAL_BIT != 0 => Ok(Some(BundleItem::Optional { kind, payload: section.payload })),
             kind => Err(ReadError::Misplaced { offset: section.offset, kind }),
         }
     }
 
-    fn check_end(&mut self, section: &Section) -> Result<(), ReadError> {
-        let end =
-            End::open(&section.payload, &self.manifest.public).map_err(|error| statement(error, "end", section))?;
-        let differs = |what| Err(ReadError::OtherContent { what });
+    fn verify_trailer(&mut self, section: &Section) -> Result<(), ReadError> {
+        let end = Trailer::open(&section.payload, &self.manifest.public)
+            .map_err(|error| statement_error(error, "trailer", section))?;
+        let mismatch = |what| Err(ReadError::ContentMismatch { what });
         if end.id != self.manifest.id {
-            return differs("bundle");
+            return mismatch("bundle");
         }
         if end.chain != self.sections.chain_before || end.sections != self.sections.count - 1 {
-            return differs("sections");
+            return mismatch("sections");
         }
         if end.entries != self.entries {
-            return differs("entries");
+            return mismatch("entries");
         }
         self.sections.finish()
     }
@@ -222,15 +223,15 @@ impl<R: Read> BundleReader<R> {
         let limit = self.limits.inflated_bytes_max;
         self.inflated_bytes += plain.len() as u64;
         if self.inflated_bytes > limit {
-            return Err(ReadError::Inflates { limit });
+            return Err(ReadError::DecompressedTooLarge { limit });
         }
         let frame: EntriesFrame = codec::decode(&plain, "a chunk").map_err(|error| malformed(error.to_string()))?;
         if frame.request.is_some() || frame.runs.is_empty() || frame.runs.iter().any(|run| run.entries.is_empty()) {
-            return Err(malformed("a chunk holds entries and answers nobody".into()));
+            return Err(malformed("a chunk must contain entries and must not carry a request id".into()));
         }
         let mut chunk = Chunk { inflated_bytes: plain.len(), ..Chunk::default() };
         for descriptor in &frame.logs {
-            chunk.logs.extend(self.name_log(offset, descriptor)?);
+            chunk.logs.extend(self.register_log(offset, descriptor)?);
         }
         for run in frame.runs {
             self.open_run(offset, run, &mut chunk.entries)?;
@@ -241,7 +242,7 @@ impl<R: Read> BundleReader<R> {
 
     fn open_proofs(&mut self, section: &Section) -> Result<Vec<ForkProof>, ReadError> {
         let offset = section.offset;
-        let proofs: Vec<ForkProof> = codec::decode(&section.payload, "proofs of forks")
+        let proofs: Vec<ForkProof> = codec::decode(&section.payload, "fork proofs")
             .map_err(|error| ReadError::Malformed { offset, what: error.to_string() })?;
         for proof in &proofs {
             let (log, public) = self.admit_log(offset, &proof.log)?;
@@ -250,13 +251,13 @@ impl<R: Read> BundleReader<R> {
         Ok(proofs)
     }
 
-    fn name_log(&mut self, offset: u64, descriptor: &LogDescriptor) -> Result<Option<NamedLog>, ReadError> {
+    fn register_log(&mut self, offset: u64, descriptor: &LogDescriptor) -> Result<Option<DescribedLog>, ReadError> {
         let (log, public) = self.admit_log(offset, descriptor)?;
         if self.logs.contains_key(&log.id) {
             return Ok(None);
         }
         if self.logs.len() >= LOGS_MAX {
-            let what = format!("it names more than {LOGS_MAX} logs");
+            let what = format!("the bundle describes more than {LOGS_MAX} logs");
             return Err(ReadError::Malformed { offset, what });
         }
         self.logs.insert(log.id, (descriptor.clone(), public));
@@ -264,28 +265,28 @@ impl<R: Read> BundleReader<R> {
     }
 
     /// Whose log it is, if an epoch of the charter admits that.
-    fn admit_log(&self, offset: u64, descriptor: &LogDescriptor) -> Result<(NamedLog, Public), ReadError> {
+    fn admit_log(&self, offset: u64, descriptor: &LogDescriptor) -> Result<(DescribedLog, Public), ReadError> {
         let malformed = |what: String| ReadError::Malformed { offset, what };
         let signed =
             SignedCertificate::decode(&descriptor.certificate).map_err(|error| malformed(error.to_string()))?;
         let certificate = signed.certificate().clone();
         let id = certificate.described_log(descriptor);
-        let refused = |source: AdmitError| ReadError::Origin { log: id, source };
-        self.in_force.admit_log(&signed).map_err(refused)?;
+        let rejected = |source: AdmitError| ReadError::Origin { log: id, source };
+        self.charter.admit_log(&signed).map_err(rejected)?;
         let public = Public::new(&certificate.key.0).map_err(|error| malformed(error.to_string()))?;
-        Ok((NamedLog { id, descriptor: descriptor.clone(), certificate }, public))
+        Ok((DescribedLog { id, descriptor: descriptor.clone(), certificate }, public))
     }
 
     fn open_run(&self, offset: u64, run: Run, entries: &mut Vec<Arc<CheckedEntry>>) -> Result<(), ReadError> {
         let log = run.log;
         let (descriptor, public) = self.logs.get(&log).ok_or(ReadError::UndescribedLog { offset, log })?;
-        let refuse = |(seq, source): (Seq, EntryError)| ReadError::Entry { log, seq: seq.0, source };
-        entries.extend(run.check(descriptor.realm, public).map_err(refuse)?);
+        let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry { log, seq: seq.0, source };
+        entries.extend(run.check(descriptor.realm, public).map_err(reject)?);
         Ok(())
     }
 }
 
-fn expect<R: Read>(sections: &mut SectionReader<R>, kind: u8) -> Result<Section, ReadError> {
+fn expect_section<R: Read>(sections: &mut SectionReader<R>, kind: u8) -> Result<Section, ReadError> {
     let section = sections.read()?;
     if section.kind == kind {
         Ok(section)
@@ -294,7 +295,7 @@ fn expect<R: Read>(sections: &mut SectionReader<R>, kind: u8) -> Result<Section,
     }
 }
 
-fn statement(error: StatementError, what: &'static str, section: &Section) -> ReadError {
+fn statement_error(error: StatementError, what: &'static str, section: &Section) -> ReadError {
     match error {
         StatementError::Malformed(part) => {
             ReadError::Malformed { offset: section.offset, what: format!("{what}: {part}") }

@@ -9,7 +9,7 @@ use vatra_model::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs};
 
 use crate::cbor::{self, Malformed};
 use crate::error::ReceiptError;
-use crate::manifest::{BundleId, StatementError, seal, unseal};
+use crate::manifest::{BundleId, StatementError, sign_statement, split_statement};
 use crate::section::FORMAT_VERSION;
 
 /// What a receipt begins with.
@@ -19,15 +19,15 @@ pub const RECEIPT_BYTES_MAX: usize = 512 * 1024;
 
 /// What became of the entries of a bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Intake {
+pub struct ImportCounts {
     /// The bundle.
     pub bundle: BundleId,
     /// Entries that were new.
     pub new: u64,
     /// Entries that were held already.
-    pub held: u64,
+    pub duplicate: u64,
     /// Entries that were refused.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// How far a node holds the logs.
@@ -38,11 +38,11 @@ pub struct Receipt {
     /// The node's signed certificate.
     pub certificate: Vec<u8>,
     /// When it was given, by the node's clock; informative.
-    pub given: WallMs,
+    pub issued: WallMs,
     /// What the node held then, durably and without gaps.
     pub frontier: Frontier,
     /// The import that it was given for; `None` in a frontier file.
-    pub intake: Option<Intake>,
+    pub import: Option<ImportCounts>,
 }
 
 /// A receipt that the node that it names has signed. Whether that node is admitted, a charter says.
@@ -56,7 +56,7 @@ impl Receipt {
     /// What people call the file: without an intake it only says how far its giver holds the logs.
     #[must_use]
     pub fn name(&self) -> &'static str {
-        if self.intake.is_some() { "receipt" } else { "frontier file" }
+        if self.import.is_some() { "receipt" } else { "frontier file" }
     }
 
     /// The file of this receipt.
@@ -64,7 +64,7 @@ impl Receipt {
     pub fn sign(&self, secret: &Secret) -> Vec<u8> {
         let mut bytes = RECEIPT_MAGIC.to_vec();
         bytes.push(FORMAT_VERSION);
-        bytes.extend(seal(&self.encode(), LABEL_RECEIPT, secret));
+        bytes.extend(sign_statement(&self.encode(), LABEL_RECEIPT, secret));
         bytes
     }
 
@@ -72,20 +72,20 @@ impl Receipt {
         let mut bytes = Vec::with_capacity(512 + self.frontier.0.len() * 72);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(5)?.bytes(&self.founding)?.bytes(&self.certificate)?.u64(self.given.0)?;
+            e.array(5)?.bytes(&self.founding)?.bytes(&self.certificate)?.u64(self.issued.0)?;
             e.array(self.frontier.0.len() as u64)?;
             for (log, head) in &self.frontier.0 {
                 e.array(3)?.bytes(&log.0)?.u64(head.height)?.bytes(&head.head.0)?;
             }
-            match &self.intake {
+            match &self.import {
                 None => e.null()?,
-                Some(intake) => {
-                    e.array(4)?.bytes(&intake.bundle.0)?.u64(intake.new)?.u64(intake.held)?.u64(intake.refused)?
+                Some(counts) => {
+                    e.array(4)?.bytes(&counts.bundle.0)?.u64(counts.new)?.u64(counts.duplicate)?.u64(counts.rejected)?
                 }
             };
             Ok(())
         })();
-        written.expect("writing to memory does not fail");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -94,7 +94,7 @@ impl Receipt {
         cbor::array(&mut d, "receipt", 5)?;
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
-        let given = WallMs(cbor::unsigned(&mut d, "time")?);
+        let issued = WallMs(cbor::unsigned(&mut d, "time")?);
         let mut frontier = Frontier::default();
         let mut last = None;
         for _ in 0..cbor::list(&mut d, "logs", LOGS_MAX)? {
@@ -103,23 +103,23 @@ impl Receipt {
             let height = cbor::unsigned(&mut d, "height")?;
             let head = EntryHash(cbor::fixed(&mut d, "head")?);
             if last.replace(log).is_some_and(|last| last >= log) {
-                return Err(Malformed("order of logs"));
+                return Err(Malformed("logs are not sorted"));
             }
             frontier.0.insert(log, Head { height, head });
         }
-        let intake = if cbor::is_null(&mut d, "import")? { None } else { Some(decode_intake(&mut d)?) };
+        let counts = if cbor::is_null(&mut d, "import")? { None } else { Some(decode_import_counts(&mut d)?) };
         cbor::end(&d, bytes.len())?;
-        Ok(Receipt { founding, certificate, given, frontier, intake })
+        Ok(Receipt { founding, certificate, issued, frontier, import: counts })
     }
 }
 
-fn decode_intake(d: &mut Decoder<'_>) -> Result<Intake, Malformed> {
+fn decode_import_counts(d: &mut Decoder<'_>) -> Result<ImportCounts, Malformed> {
     cbor::array(d, "import", 4)?;
-    Ok(Intake {
+    Ok(ImportCounts {
         bundle: BundleId(cbor::fixed(d, "bundle id")?),
         new: cbor::unsigned(d, "new entries")?,
-        held: cbor::unsigned(d, "held entries")?,
-        refused: cbor::unsigned(d, "refused entries")?,
+        duplicate: cbor::unsigned(d, "duplicate entries")?,
+        rejected: cbor::unsigned(d, "rejected entries")?,
     })
 }
 
@@ -137,14 +137,14 @@ impl SignedReceipt {
         if bytes.len() > RECEIPT_BYTES_MAX {
             return Err(ReceiptError::Malformed { what: "too long" });
         }
-        Self::open_sealed(rest).map_err(|error| match error {
+        Self::open_statement(rest).map_err(|error| match error {
             StatementError::Malformed(what) => ReceiptError::Malformed { what },
             StatementError::Signature(source) => ReceiptError::Signature(source),
         })
     }
 
-    fn open_sealed(sealed: &[u8]) -> Result<SignedReceipt, StatementError> {
-        let (body, signature) = unseal(sealed)?;
+    fn open_statement(statement: &[u8]) -> Result<SignedReceipt, StatementError> {
+        let (body, signature) = split_statement(statement)?;
         let receipt = Receipt::decode(body)?;
         let certificate = SignedCertificate::decode(&receipt.certificate).map_err(|_| Malformed("certificate"))?;
         let public = Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;

@@ -24,7 +24,7 @@ pub(crate) const SECTION_CHARTER: u8 = 2;
 /// A packed chunk of entries.
 pub(crate) const SECTION_ENTRIES: u8 = 3;
 /// The signed end, last.
-pub(crate) const SECTION_END: u8 = 4;
+pub(crate) const SECTION_TRAILER: u8 = 4;
 /// Kinds with this bit may be skipped by a reader that does not know them.
 pub(crate) const OPTIONAL_BIT: u8 = 0x80;
 /// Proofs of forks.
@@ -41,13 +41,13 @@ pub const CHUNK_INFLATED_BYTES_MAX: usize = FRAME_INFLATED_BYTES_MAX;
 /// Longest optional section in bytes.
 pub const OPTIONAL_SECTION_BYTES_MAX: usize = 1024 * 1024;
 /// Longest end in bytes.
-const END_BYTES_MAX: usize = 512;
+const TRAILER_BYTES_MAX: usize = 512;
 
 /// A hash over all sections up to one.
 type Chain = [u8; 32];
 
 /// What every chain begins with.
-fn first_link() -> Chain {
+fn initial_hash() -> Chain {
     let mut hash = Sha256::new();
     hash.update(LABEL_BUNDLE.as_bytes());
     hash.update(BUNDLE_MAGIC);
@@ -55,7 +55,7 @@ fn first_link() -> Chain {
     hash.finalize().into()
 }
 
-fn next_link(chain: &Chain, head: &[u8; 5], payload: &[u8]) -> Chain {
+fn next_hash(chain: &Chain, head: &[u8; 5], payload: &[u8]) -> Chain {
     let mut hash = Sha256::new();
     hash.update(chain);
     hash.update(head);
@@ -69,7 +69,7 @@ fn bytes_max(kind: u8) -> Option<usize> {
         SECTION_MANIFEST => Some(MANIFEST_BYTES_MAX),
         SECTION_CHARTER => Some(CHARTER_SECTION_BYTES_MAX),
         SECTION_ENTRIES => Some(CHUNK_BYTES_MAX),
-        SECTION_END => Some(END_BYTES_MAX),
+        SECTION_TRAILER => Some(TRAILER_BYTES_MAX),
         _ if kind & OPTIONAL_BIT != 0 => Some(OPTIONAL_SECTION_BYTES_MAX),
         _ => None,
     }
@@ -88,16 +88,16 @@ impl<W: Write> SectionWriter<W> {
     pub(crate) fn begin(mut out: W) -> io::Result<SectionWriter<W>> {
         out.write_all(&BUNDLE_MAGIC)?;
         out.write_all(&[FORMAT_VERSION])?;
-        Ok(SectionWriter { out, chain: first_link(), count: 0, bytes: BUNDLE_MAGIC.len() as u64 + 1 })
+        Ok(SectionWriter { out, chain: initial_hash(), count: 0, bytes: BUNDLE_MAGIC.len() as u64 + 1 })
     }
 
     /// Writes a section. The caller keeps to the bound of its kind.
     pub(crate) fn write(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        assert!(bytes_max(kind).is_some_and(|max| payload.len() <= max), "section {kind} is within its bound");
-        let len = u32::try_from(payload.len()).expect("all bounds are below 4 GiB");
+        assert!(bytes_max(kind).is_some_and(|max| payload.len() <= max), "section {kind} exceeds its size limit");
+        let len = u32::try_from(payload.len()).expect("section size limits are below 4 GiB");
         let mut head = [kind, 0, 0, 0, 0];
         head[1..].copy_from_slice(&len.to_le_bytes());
-        self.chain = next_link(&self.chain, &head, payload);
+        self.chain = next_hash(&self.chain, &head, payload);
         self.out.write_all(&head)?;
         self.out.write_all(payload)?;
         self.out.write_all(&self.chain)?;
@@ -133,11 +133,11 @@ pub(crate) struct SectionReader<R> {
 
 impl<R: Read> SectionReader<R> {
     pub(crate) fn open(input: R) -> Result<SectionReader<R>, ReadError> {
-        let chain = first_link();
+        let chain = initial_hash();
         let mut reader = SectionReader { input, chain_before: chain, chain, count: 0, offset: 0 };
         let mut head = [0; BUNDLE_MAGIC.len() + 1];
         match reader.fill(&mut head) {
-            Err(ReadError::CutOff { .. }) => return Err(ReadError::NotABundle),
+            Err(ReadError::Truncated { .. }) => return Err(ReadError::NotABundle),
             filled => filled?,
         }
         let (magic, version) = head.split_at(BUNDLE_MAGIC.len());
@@ -163,11 +163,11 @@ impl<R: Read> SectionReader<R> {
         }
         let mut payload = vec![0; len];
         self.fill(&mut payload)?;
-        let mut told = [0; 32];
-        self.fill(&mut told)?;
-        let chain = next_link(&self.chain, &head, &payload);
-        if chain != told {
-            return Err(ReadError::Damaged { offset });
+        let mut stored = [0; 32];
+        self.fill(&mut stored)?;
+        let chain = next_hash(&self.chain, &head, &payload);
+        if chain != stored {
+            return Err(ReadError::Corrupt { offset });
         }
         self.chain_before = std::mem::replace(&mut self.chain, chain);
         self.count += 1;
@@ -178,7 +178,7 @@ impl<R: Read> SectionReader<R> {
     pub(crate) fn finish(&mut self) -> Result<(), ReadError> {
         let offset = self.offset;
         match self.fill(&mut [0]) {
-            Err(ReadError::CutOff { .. }) => Ok(()),
+            Err(ReadError::Truncated { .. }) => Ok(()),
             Err(error) => Err(error),
             Ok(()) => Err(ReadError::Trailing { offset }),
         }
@@ -187,7 +187,7 @@ impl<R: Read> SectionReader<R> {
     fn fill(&mut self, mut bytes: &mut [u8]) -> Result<(), ReadError> {
         while !bytes.is_empty() {
             match self.input.read(bytes) {
-                Ok(0) => return Err(ReadError::CutOff { offset: self.offset }),
+                Ok(0) => return Err(ReadError::Truncated { offset: self.offset }),
                 Ok(count) => {
                     self.offset += count as u64;
                     bytes = &mut bytes[count..];

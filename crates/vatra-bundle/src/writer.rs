@@ -11,11 +11,11 @@ use vatra_model::pack::Packer;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_model::{Entry, ForkProof, LogId, Secret};
 
-use crate::manifest::{BundleId, End, Manifest};
+use crate::manifest::{BundleId, Manifest, Trailer};
 use crate::section::{
     CHARTER_SECTION_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_INFLATED_BYTES_MAX, MANIFEST_BYTES_MAX, OPTIONAL_BIT,
-    OPTIONAL_SECTION_BYTES_MAX, SECTION_CHARTER, SECTION_END, SECTION_ENTRIES, SECTION_FORK_PROOFS, SECTION_MANIFEST,
-    SectionWriter,
+    OPTIONAL_SECTION_BYTES_MAX, SECTION_CHARTER, SECTION_ENTRIES, SECTION_FORK_PROOFS, SECTION_MANIFEST,
+    SECTION_TRAILER, SectionWriter,
 };
 
 /// Unpacked bytes of entries that one chunk takes before it is closed.
@@ -32,19 +32,19 @@ const _: () = assert!(PROOFS_PER_SECTION * (ENTRY_OVERHEAD_BYTES + 2 * SIGNED_HE
 
 /// A bundle could not be written. What was written is no bundle; begin again.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum WriteError {
     /// The stream took no more.
-    #[error("the bundle could not be written: {0}")]
+    #[error("failed to write the bundle: {0}")]
     Io(#[from] io::Error),
     /// A part is larger than a bundle can hold.
-    #[error("the {what} has {found} bytes, at most {limit} fit a bundle")]
+    #[error("the {what} is {found} bytes long, but a bundle allows at most {limit}")]
     TooLong { what: &'static str, found: usize, limit: usize },
 }
 
 /// What was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteSummary {
     /// The bundle's name.
     pub id: BundleId,
     /// Entries in it.
@@ -62,10 +62,10 @@ pub struct BundleWriter<'s, W> {
     secret: &'s Secret,
     packer: Packer,
     id: BundleId,
-    told: BTreeSet<LogId>,
+    described: BTreeSet<LogId>,
     logs: Vec<LogDescriptor>,
-    group: Vec<Entry>,
-    group_bytes: usize,
+    pending: Vec<Entry>,
+    pending_bytes: usize,
     entries: u64,
 }
 
@@ -81,8 +81,8 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         charter: &[u8],
     ) -> Result<BundleWriter<'s, W>, WriteError> {
         let (signed, id) = manifest.sign(secret);
-        bounded("manifest", &signed, MANIFEST_BYTES_MAX)?;
-        bounded("charter", charter, CHARTER_SECTION_BYTES_MAX)?;
+        check_size("manifest", &signed, MANIFEST_BYTES_MAX)?;
+        check_size("charter", charter, CHARTER_SECTION_BYTES_MAX)?;
         let mut sections = SectionWriter::begin(out)?;
         sections.write(SECTION_MANIFEST, &signed)?;
         sections.write(SECTION_CHARTER, charter)?;
@@ -91,10 +91,10 @@ impl<'s, W: Write> BundleWriter<'s, W> {
             secret,
             packer: Packer::new(),
             id,
-            told: BTreeSet::new(),
+            described: BTreeSet::new(),
             logs: Vec::new(),
-            group: Vec::new(),
-            group_bytes: 0,
+            pending: Vec::new(),
+            pending_bytes: 0,
             entries: 0,
         })
     }
@@ -104,14 +104,14 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     /// # Errors
     /// [`WriteError`].
     pub fn add(&mut self, entry: Entry, descriptor: &LogDescriptor) -> Result<(), WriteError> {
-        if self.told.insert(entry.header.log) {
-            self.group_bytes += descriptor.certificate.len();
+        if self.described.insert(entry.header.log) {
+            self.pending_bytes += descriptor.certificate.len();
             self.logs.push(descriptor.clone());
         }
-        self.group_bytes += entry.header.changes_len as usize + entry.changes.len() * 36 + 128;
-        self.group.push(entry);
+        self.pending_bytes += entry.header.changes_len as usize + entry.changes.len() * 36 + 128;
+        self.pending.push(entry);
         self.entries += 1;
-        if self.group_bytes >= CHUNK_BYTES { self.close_chunk() } else { Ok(()) }
+        if self.pending_bytes >= CHUNK_BYTES { self.flush_chunk() } else { Ok(()) }
     }
 
     /// Adds proofs of forks; best before the entries that they are about.
@@ -121,7 +121,7 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     pub fn add_fork_proofs(&mut self, proofs: &[ForkProof]) -> Result<(), WriteError> {
         proofs
             .chunks(PROOFS_PER_SECTION)
-            .try_for_each(|some| self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&some.to_vec())))
+            .try_for_each(|batch| self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec())))
     }
 
     /// Adds a section that readers may skip.
@@ -133,8 +133,8 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     /// If the kind is not optional.
     pub fn add_optional(&mut self, kind: u8, payload: &[u8]) -> Result<(), WriteError> {
         assert!(kind & OPTIONAL_BIT != 0, "section {kind} is not optional");
-        bounded("optional section", payload, OPTIONAL_SECTION_BYTES_MAX)?;
-        self.close_chunk()?;
+        check_size("optional section", payload, OPTIONAL_SECTION_BYTES_MAX)?;
+        self.flush_chunk()?;
         Ok(self.sections.write(kind, payload)?)
     }
 
@@ -142,25 +142,25 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     ///
     /// # Errors
     /// [`WriteError`].
-    pub fn finish(mut self) -> Result<(W, Written), WriteError> {
-        self.close_chunk()?;
+    pub fn finish(mut self) -> Result<(W, WriteSummary), WriteError> {
+        self.flush_chunk()?;
         let (id, sections, entries) = (self.id, self.sections.count, self.entries);
-        let end = End { id, chain: self.sections.chain, sections, entries };
-        self.sections.write(SECTION_END, &end.sign(self.secret))?;
+        let end = Trailer { id, chain: self.sections.chain, sections, entries };
+        self.sections.write(SECTION_TRAILER, &end.sign(self.secret))?;
         let bytes = self.sections.bytes;
         let mut out = self.sections.into_inner();
         out.flush()?;
-        Ok((out, Written { id, entries, sections, bytes }))
+        Ok((out, WriteSummary { id, entries, sections, bytes }))
     }
 
-    fn close_chunk(&mut self) -> Result<(), WriteError> {
-        if self.group.is_empty() {
+    fn flush_chunk(&mut self) -> Result<(), WriteError> {
+        if self.pending.is_empty() {
             return Ok(());
         }
         let logs = std::mem::take(&mut self.logs);
-        let frame = EntriesFrame { request: None, logs, runs: runs_of(&self.group) };
-        self.group.clear();
-        self.group_bytes = 0;
+        let frame = EntriesFrame { request: None, logs, runs: runs_of(&self.pending) };
+        self.pending.clear();
+        self.pending_bytes = 0;
         let packed = self.packer.pack_tight(&codec::encode(&frame));
         Ok(self.sections.write(SECTION_ENTRIES, &packed)?)
     }
@@ -172,9 +172,9 @@ fn runs_of(entries: &[Entry]) -> Vec<Run> {
         a.header.log == b.header.log && a.header.seq.next() == Some(b.header.seq) && a.header.hash() == b.header.prev
     };
     let groups = entries.chunk_by(follows).map(|group| Run::of(&group.iter().collect::<Vec<_>>()));
-    groups.map(|run| run.expect("no group is empty")).collect()
+    groups.map(|run| run.expect("chunk_by yields non-empty groups")).collect()
 }
 
-fn bounded(what: &'static str, bytes: &[u8], limit: usize) -> Result<(), WriteError> {
+fn check_size(what: &'static str, bytes: &[u8], limit: usize) -> Result<(), WriteError> {
     if bytes.len() <= limit { Ok(()) } else { Err(WriteError::TooLong { what, found: bytes.len(), limit }) }
 }

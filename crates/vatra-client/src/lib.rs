@@ -31,10 +31,10 @@ pub use tokio_rustls::rustls;
 use url::{Url, form_urlencoded};
 
 /// A node that is silent for so long is gone: a stream has a checkpoint every 5 s.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const IO_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a publication is tried.
-const PUBLISH_WITHIN: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(250);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Bytes of an answer or an event.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -48,14 +48,14 @@ pub enum Error {
     Usage(String),
     /// The node has refused; the same call would be refused again.
     #[error("HTTP {status}: {}", problem["detail"])]
-    Refused {
+    Rejected {
         /// The HTTP status.
         status: u16,
         /// The problem document (RFC 9457), with `field` and `remedy`.
         problem: Value,
     },
     /// No node has served the call. A publication may have been taken: repeat it with the same key.
-    #[error("no node serves: {0}")]
+    #[error("no node is available: {0}")]
     Unavailable(Cause),
 }
 
@@ -94,7 +94,7 @@ impl Client {
             addresses.iter().map(|text| Url::parse(text).ok().filter(|url| url.scheme() == scheme)).collect();
         let nodes = nodes
             .filter(|nodes| !nodes.is_empty())
-            .ok_or_else(|| Error::Usage(format!("addresses like {scheme}://HOST:PORT are expected")))?;
+            .ok_or_else(|| Error::Usage(format!("expected one or more addresses of the form {scheme}://HOST:PORT")))?;
         Ok(Client { nodes, token: token.to_owned(), tls: tls.map(TlsConnector::from) })
     }
 
@@ -104,12 +104,12 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn publish(&self, key: &str, alert: &Value) -> Result<Value, Error> {
-        let (began, mut node) = (Instant::now(), 0);
+        let (started, mut node) = (Instant::now(), 0);
         loop {
             let request = Request::post("/api/v1/alerts").header("idempotency-key", key);
-            match async { read(self.send(node, request, Some(alert)).await?).await }.await {
-                Err(Error::Unavailable(_)) if began.elapsed() < PUBLISH_WITHIN => sleep(PAUSE).await,
-                done => return done,
+            match async { read_json(self.send(node, request, Some(alert)).await?).await }.await {
+                Err(Error::Unavailable(_)) if started.elapsed() < PUBLISH_TIMEOUT => sleep(RETRY_DELAY).await,
+                result => return result,
             }
             node += 1;
         }
@@ -137,7 +137,7 @@ impl Client {
             .header("content-type", "application/json")
             .body(body.map(Value::to_string).unwrap_or_default().into());
         let request = request.map_err(|error| Error::Usage(error.to_string()))?;
-        let answer = in_time(async {
+        let response = with_timeout(async {
             let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
             let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await?;
             match &self.tls {
@@ -145,11 +145,11 @@ impl Client {
                 None => exchange(stream, request).await,
             }
         });
-        let (head, body) = answer.await?.into_parts();
+        let (head, body) = response.await?.into_parts();
         match head.status.as_u16() {
             200..300 => Ok(body),
-            429 | 500.. => Err(Error::Unavailable(read(body).await?["detail"].to_string().into())),
-            status => Err(Error::Refused { status, problem: read(body).await.unwrap_or_default() }),
+            429 | 500.. => Err(Error::Unavailable(read_json(body).await?["detail"].to_string().into())),
+            status => Err(Error::Rejected { status, problem: read_json(body).await.unwrap_or_default() }),
         }
     }
 }
@@ -163,12 +163,13 @@ async fn exchange(
     Ok(sender.send_request(request).await?)
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Cause>>) -> Result<T, Error> {
-    timeout(SILENCE_MAX, work).await.unwrap_or_else(|late| Err(late.into())).map_err(Error::Unavailable)
+async fn with_timeout<T>(work: impl Future<Output = Result<T, Cause>>) -> Result<T, Error> {
+    timeout(IO_TIMEOUT, work).await.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(Error::Unavailable)
 }
 
-async fn read(body: Incoming) -> Result<Value, Error> {
-    in_time(async { Ok(serde_json::from_slice(&Limited::new(body, BYTES_MAX).collect().await?.to_bytes())?) }).await
+async fn read_json(body: Incoming) -> Result<Value, Error> {
+    with_timeout(async { Ok(serde_json::from_slice(&Limited::new(body, BYTES_MAX).collect().await?.to_bytes())?) })
+        .await
 }
 
 /// The events of a subscription: each at least once, and in order for each record.
@@ -200,7 +201,7 @@ impl Events {
                     // An event that broke off comes again, whole.
                     self.buffer.clear();
                     (self.body, self.node) = (None, self.node + 1);
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -219,10 +220,10 @@ impl Events {
                 self.body = Some(self.client.send(self.node, request, None).await?);
                 continue;
             };
-            let frame = in_time(async { Ok(body.frame().await.ok_or("the stream has ended")??) }).await?;
+            let frame = with_timeout(async { Ok(body.frame().await.ok_or("event stream closed")??) }).await?;
             self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
             if self.buffer.len() > BYTES_MAX {
-                return Err(Error::Unavailable("an event has no end".into()));
+                return Err(Error::Unavailable("event exceeds the maximum size".into()));
             }
         }
     }
@@ -236,7 +237,7 @@ impl Events {
         let request = Request::post(format!("/api/v1/subscriptions/{}/acknowledge", self.name));
         match self.client.send(self.node, request, Some(&json!({"cursor": event.cursor}))).await {
             Ok(_) => Ok(true),
-            Err(Error::Unavailable(_) | Error::Refused { status: 409, .. }) => Ok(false),
+            Err(Error::Unavailable(_) | Error::Rejected { status: 409, .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -37,46 +37,46 @@ const EXTRACTS: &[&str] = &[
 /// Samples longer than this teach their own content rather than the form.
 const SAMPLE_BYTES_MAX: usize = 8 * 1024;
 
-#[expect(clippy::disallowed_methods, reason = "a tool for developers, not part of the library")]
+#[expect(clippy::disallowed_methods, reason = "developer tool, not part of the library")]
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (Some(output), Some(extracts), inputs) = (arguments.next(), arguments.next(), arguments.collect::<Vec<_>>())
     else {
         bail!("usage: train_dictionary OUTPUT|- EXTRACTS INPUT...");
     };
-    let read = |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+    let read = |path: &Path| std::fs::read(path).with_context(|| format!("failed to read {}", path.display()));
     let mut held_out = BTreeMap::new();
     for extract in EXTRACTS {
-        changes_of(&read(&Path::new(&extracts).join(extract))?, extract, &mut held_out)?;
+        collect_changes(&read(&Path::new(&extracts).join(extract))?, extract, &mut held_out)?;
     }
     let mut inputs = inputs.split(|input| input == "--");
     let mut alerts = BTreeMap::new();
     for input in inputs.next().unwrap_or_default() {
-        changes_of(&read(Path::new(input))?, input, &mut alerts)?;
+        collect_changes(&read(Path::new(input))?, input, &mut alerts)?;
     }
     alerts.retain(|external_id, _| !held_out.contains_key(external_id));
-    let mut samples = forms();
+    let mut samples = synthetic_changes();
     samples.extend(alerts.into_values());
     let trained_on: Vec<&[u8]> = samples.iter().map(|sample| &sample[..sample.len().min(SAMPLE_BYTES_MAX)]).collect();
     let dictionary = zstd::dict::from_samples(&trained_on, DICTIONARY_BYTES)?;
-    println!("dictionary of {} bytes from {} changes", dictionary.len(), trained_on.len());
+    println!("trained a dictionary of {} bytes on {} changes", dictionary.len(), trained_on.len());
     if output != "-" {
-        std::fs::write(Path::new(&output), &dictionary).with_context(|| format!("cannot write {output}"))?;
+        std::fs::write(Path::new(&output), &dictionary).with_context(|| format!("failed to write {output}"))?;
     }
     let (catalogue, events): (Vec<_>, Vec<_>) = held_out.iter().partition(|(id, _)| id.starts_with("kev:"));
     measure("held-out catalogue entries", &catalogue, &dictionary)?;
     measure("held-out events and reports", &events, &dictionary)?;
     for input in inputs.next().unwrap_or_default() {
         let mut changes = BTreeMap::new();
-        changes_of(&read(Path::new(input))?, input, &mut changes)?;
+        collect_changes(&read(Path::new(input))?, input, &mut changes)?;
         measure(input, &changes.iter().collect::<Vec<_>>(), &dictionary)?;
     }
     Ok(())
 }
 
 /// The changes that the alerts of a file make, by external id.
-fn changes_of(bytes: &[u8], name: &str, changes: &mut BTreeMap<String, Vec<u8>>) -> Result<()> {
-    let format = detect(bytes, name).with_context(|| format!("{name} is of no known format"))?;
+fn collect_changes(bytes: &[u8], name: &str, changes: &mut BTreeMap<String, Vec<u8>>) -> Result<()> {
+    let format = detect(bytes, name).with_context(|| format!("failed to detect the format of {name}"))?;
     let defaults = ImportDefaults { unlabelled_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
     for imported in import(bytes, format, &defaults) {
         let Ok(ImportedItem::Alert(mut draft)) = imported.result else { continue };
@@ -96,7 +96,7 @@ fn member(number: usize) -> MemberCode {
 }
 
 /// Alerts with every field and word, so that the dictionary knows the form as well as the texts.
-fn forms() -> Vec<Vec<u8>> {
+fn synthetic_changes() -> Vec<Vec<u8>> {
     let mut changes = Vec::new();
     let kinds = ["incident", "outage", "threat", "vulnerability", "campaign", "advisory", "request"];
     let severities = ["extreme", "severe", "moderate", "minor", "unknown"];
@@ -123,15 +123,16 @@ fn forms() -> Vec<Vec<u8>> {
             pick(&["domain", "ip-dst", "sha256", "url", "ipv4-addr"]),
             pick(&["patch", "isolate", "monitor", "report-sightings"]),
         );
-        let draft = vatra_model::draft::AlertDraft::from_json(line.as_bytes()).expect("the form is a valid draft");
-        let create = draft.into_create(member(number), [number as u8; 16]).expect("the form fits");
+        let draft = vatra_model::draft::AlertDraft::from_json(line.as_bytes()).expect("the synthetic draft is valid");
+        let create =
+            draft.into_create(member(number), [number as u8; 16]).expect("the synthetic draft fits in one change");
         changes.push(Change::Create(create).encode());
     }
     changes
 }
 
 /// Prints what the changes take one by one, with the dictionary, and in batches.
-fn measure(what: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Result<()> {
+fn measure(name: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
     }
@@ -151,7 +152,8 @@ fn measure(what: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Re
     }
     let average = |bytes: usize| bytes / changes.len();
     println!(
-        "{what}: {} changes, {} bytes each; alone {}, with dictionary {}, in batches of 100 {}, batches with dictionary {}",
+        "{name}: {} changes, mean size {} bytes; compressed {}, with dictionary {}, in batches of 100 {}, in \
+             batches with dictionary {}",
         changes.len(),
         average(raw),
         average(alone),

@@ -77,7 +77,7 @@ impl From<&str> for Attribute {
 
 /// An event breaks the specification. Its sender corrects it; nothing was read or written.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum EventError {
     /// An attribute that must be there is empty, or one that may be absent is there and empty.
     #[error("{attribute} is empty")]
@@ -96,7 +96,7 @@ pub enum EventError {
     #[error("{attribute} is not a URI")]
     NotUri { attribute: String },
     /// An extension's name is not made of 1 to 20 lower-case letters and digits, or is one of the core names.
-    #[error("{name:?} cannot name an extension: use 1 to {NAME_CHARS_MAX} of a-z and 0-9, and no core attribute")]
+    #[error("invalid extension name {name:?}: use 1 to {NAME_CHARS_MAX} of a-z and 0-9, and avoid core names")]
     Name {
         /// The name, cut to 40 characters.
         name: String,
@@ -105,14 +105,14 @@ pub enum EventError {
     #[error("the event has {found} extensions, the limit is {EXTENSIONS_MAX}")]
     TooMany { found: usize },
     /// Another version of the specification.
-    #[error("specversion is {found:?}, only {SPEC_VERSION:?} is known")]
+    #[error("unsupported specversion {found:?}: expected {SPEC_VERSION:?}")]
     Version {
         /// The version, cut to 40 characters.
         found: String,
     },
     /// Not JSON of this shape.
-    #[error("not a CloudEvent in JSON: {why}")]
-    Json { why: String },
+    #[error("invalid CloudEvent JSON: {reason}")]
+    Json { reason: String },
 }
 
 impl<D> CloudEvent<D> {
@@ -160,7 +160,7 @@ impl<D> CloudEvent<D> {
     /// [`EventError`] names the first attribute that breaks the specification or a bound.
     pub fn check(&self) -> Result<(), EventError> {
         if self.specversion != SPEC_VERSION {
-            return Err(EventError::Version { found: cut(&self.specversion, 40) });
+            return Err(EventError::Version { found: truncate_chars(&self.specversion, 40) });
         }
         let required = [("id", &self.id), ("source", &self.source), ("type", &self.kind)];
         for (name, text) in required {
@@ -190,8 +190,8 @@ impl<D: for<'de> Deserialize<'de>> CloudEvent<D> {
     /// # Errors
     /// [`EventError`] if it is not JSON of this shape, or breaks the specification.
     pub fn from_json(bytes: &[u8]) -> Result<CloudEvent<D>, EventError> {
-        let event: CloudEvent<D> =
-            serde_json::from_slice(bytes).map_err(|error| EventError::Json { why: cut(&error.to_string(), 200) })?;
+        let event: CloudEvent<D> = serde_json::from_slice(bytes)
+            .map_err(|error| EventError::Json { reason: truncate_chars(&error.to_string(), 200) })?;
         event.check()?;
         Ok(event)
     }
@@ -219,7 +219,7 @@ fn check_uri(attribute: &str, text: &str) -> Result<(), EventError> {
 fn check_extension(name: &str, value: &Attribute) -> Result<(), EventError> {
     let letters = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     if name.is_empty() || name.len() > NAME_CHARS_MAX || !letters || CORE.contains(&name) {
-        return Err(EventError::Name { name: cut(name, 40) });
+        return Err(EventError::Name { name: truncate_chars(name, 40) });
     }
     match value {
         Attribute::Text(text) => check_text(name, text),
@@ -227,7 +227,7 @@ fn check_extension(name: &str, value: &Attribute) -> Result<(), EventError> {
     }
 }
 
-fn cut(text: &str, chars_max: usize) -> String {
+fn truncate_chars(text: &str, chars_max: usize) -> String {
     text.chars().take(chars_max).collect()
 }
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_written_as_the_json_format_says() {
+    fn event_round_trips_in_json_format() {
         let written = serde_json::to_value(event()).expect("serialises");
         assert_eq!(
             written,
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_the_specification_is_named() {
+    fn check_reports_invalid_attribute() {
         type Change = fn(&mut CloudEvent<Value>);
         let broken = |change: Change| {
             let mut event = event();
@@ -286,11 +286,11 @@ mod tests {
             (|e| e.dataschema = Some("relative".into()), "dataschema is not a URI"),
             (
                 |e| drop(e.extensions.insert("myExt".into(), Attribute::Bool(true))),
-                "\"myExt\" cannot name an extension: use 1 to 20 of a-z and 0-9, and no core attribute",
+                "invalid extension name \"myExt\": use 1 to 20 of a-z and 0-9, and avoid core names",
             ),
             (
                 |e| drop(e.extensions.insert("data_base64".into(), "AA==".into())),
-                "\"data_base64\" cannot name an extension: use 1 to 20 of a-z and 0-9, and no core attribute",
+                "invalid extension name \"data_base64\": use 1 to 20 of a-z and 0-9, and avoid core names",
             ),
             (
                 |e| e.extensions = (0..33).map(|n| (format!("e{n}"), Attribute::Integer(n))).collect(),
@@ -303,10 +303,10 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_and_shapes_are_refused() {
+    fn unsupported_version_and_structure_are_rejected() {
         let read = |json: Value| CloudEvent::<Value>::from_json(json.to_string().as_bytes()).map_err(|e| e.to_string());
         let version = read(json!({"specversion": "2.0", "id": "1", "source": "/", "type": "t"}));
-        assert_eq!(version, Err("specversion is \"2.0\", only \"1.0\" is known".to_owned()));
+        assert_eq!(version, Err("unsupported specversion \"2.0\": expected \"1.0\"".to_owned()));
         let missing = read(json!({"specversion": "1.0", "source": "/", "type": "t"}));
         assert!(missing.is_err_and(|error| error.contains("missing field `id`")));
         let nested = read(json!({"specversion": "1.0", "id": "1", "source": "/", "type": "t", "ext": {"a": 1}}));
@@ -317,7 +317,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_passes_the_check_survives_json(
+        fn valid_events_round_trip_through_json(
             id in ".{0,40}", source in "[ -~]{0,20}", name in "[a-z0-9A-Z_]{0,22}", text in ".{0,20}", number: i32,
         ) {
             let event = CloudEvent::new(id, source, "t", json!([number])).with(&name, text.as_str());
@@ -328,7 +328,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = CloudEvent::<Value>::from_json(&bytes);
         }
     }

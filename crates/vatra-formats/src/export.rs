@@ -52,7 +52,7 @@ pub struct History {
 }
 
 impl History {
-    fn revised(&self) -> WallMs {
+    fn last_revision(&self) -> WallMs {
         self.revisions.last().copied().unwrap_or(self.created)
     }
 }
@@ -74,7 +74,7 @@ impl Publication<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        self.history.is_expired || self.alert.status.is_ending()
+        self.history.is_expired || self.alert.status.is_terminal()
     }
 
     fn is_cancelled(&self) -> bool {
@@ -103,17 +103,17 @@ impl Publication<'_> {
     }
 
     fn uuid(&self, set: &str, key: &str) -> Uuid {
-        uuid_of(self.alert.id, set, key)
+        element_uuid(self.alert.id, set, key)
     }
 }
 
 /// The UUID of a record itself: that of its STIX report and of its MISP event.
 pub fn record_uuid(record: RecordId) -> Uuid {
-    uuid_of(record, "", "")
+    element_uuid(record, "", "")
 }
 
 /// The UUID of an element of a record; the same at every node.
-fn uuid_of(record: RecordId, set: &str, key: &str) -> Uuid {
+fn element_uuid(record: RecordId, set: &str, key: &str) -> Uuid {
     let mut bytes = named_uuid(&[&record.0, set.as_bytes(), key.as_bytes()]).into_bytes();
     bytes[..RECORD_PREFIX_BYTES].copy_from_slice(&record.0[..RECORD_PREFIX_BYTES]);
     Uuid::from_bytes(bytes)
@@ -125,36 +125,36 @@ pub fn named_uuid(name: &[&[u8]]) -> Uuid {
         .iter()
         .fold(Sha256::new_with_prefix("vatra uuid v1"), |hash, part| hash.chain_update([0]).chain_update(part))
         .finalize();
-    Builder::from_random_bytes(std::array::from_fn(|place| hash[place])).into_uuid()
+    Builder::from_random_bytes(std::array::from_fn(|index| hash[index])).into_uuid()
 }
 
 /// STIX and CSAF allow no nulls and nothing empty.
-fn pruned(mut value: Value) -> Value {
-    fn says_something(value: &mut Value) -> bool {
+fn strip_empty(mut value: Value) -> Value {
+    fn strip_in_place(value: &mut Value) -> bool {
         match value {
             Value::Null => false,
             Value::String(text) => !text.is_empty(),
             Value::Array(items) => {
-                items.retain_mut(says_something);
+                items.retain_mut(strip_in_place);
                 !items.is_empty()
             }
             Value::Object(fields) => {
-                fields.retain(|_, field| says_something(field));
+                fields.retain(|_, field| strip_in_place(field));
                 !fields.is_empty()
             }
             Value::Bool(_) | Value::Number(_) => true,
         }
     }
-    says_something(&mut value);
+    strip_in_place(&mut value);
     value
 }
 
-fn label(tlp: Tlp) -> String {
+fn tlp_label(tlp: Tlp) -> String {
     format!("TLP:{}", tlp.as_str().to_uppercase())
 }
 
 /// The first characters of a time in RFC 3339: 10 for the day, 19 for the second.
-fn time_to(chars: usize, at: WallMs) -> String {
+fn timestamp_prefix(chars: usize, at: WallMs) -> String {
     at.to_string().chars().take(chars).collect()
 }
 
@@ -165,7 +165,7 @@ fn is_cve(id: &str) -> bool {
 }
 
 /// An address with only the characters that RFC 3986 allows, and without commas, at which some readers of vCards cut it.
-fn uri(address: &str) -> String {
+fn encode_uri(address: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>\\^`{|},".contains(&byte);
     address
         .bytes()
@@ -174,7 +174,7 @@ fn uri(address: &str) -> String {
 }
 
 /// A sector in STIX (section 10.11), in the MISP taxonomy `nis2`, and as a category of CAP.
-fn sector_words(sector: Sector) -> (Option<&'static str>, Option<&'static str>, &'static str) {
+fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, &'static str) {
     match sector {
         Sector::Energy => (Some("energy"), Some("energy"), "Infra"),
         Sector::Transport => (Some("transportation"), Some("transport"), "Transport"),

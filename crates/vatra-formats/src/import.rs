@@ -94,7 +94,7 @@ impl fmt::Display for Format {
 
 /// A text names no format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a format is ndjson, kev, misp, stix or csaf")]
+#[error("unknown format: expected ndjson, kev, misp, stix or csaf")]
 pub struct ParseFormatError;
 
 impl std::str::FromStr for Format {
@@ -127,7 +127,7 @@ pub struct ImportDefaults {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {
     /// Where it stands in the file.
-    pub place: ItemLocation,
+    pub location: ItemLocation,
     /// Its external id; empty where a problem hides it.
     pub external_id: String,
     /// When the source last changed the item, as it says itself. `None` where it says nothing.
@@ -204,15 +204,15 @@ pub enum ProblemCause {
     /// It belongs to an exercise.
     Exercise,
     /// Its external id stood in the file before.
-    Repeated,
+    Duplicate,
     /// It cannot be read, lacks what an alert needs, or breaks a limit.
-    Unusable,
+    Invalid,
 }
 
 impl ImportProblem {
     /// A problem of a field that only the source's author can mend.
     pub(crate) fn new(field: impl Into<String>, detail: impl Into<String>) -> ImportProblem {
-        ImportProblem { field: field.into(), detail: detail.into(), cause: ProblemCause::Unusable, remedy: None }
+        ImportProblem { field: field.into(), detail: detail.into(), cause: ProblemCause::Invalid, remedy: None }
     }
 
     pub(crate) fn caused_by(self, cause: ProblemCause) -> ImportProblem {
@@ -230,9 +230,9 @@ impl ImportProblem {
 #[must_use]
 pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults) -> Importer<'a> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let source: Box<dyn Source + 'a> = if bytes.len() > INPUT_BYTES_MAX {
+    let source: Box<dyn FormatReader + 'a> = if bytes.len() > INPUT_BYTES_MAX {
         let detail = format!("has {} bytes, the limit is {INPUT_BYTES_MAX}", bytes.len());
-        Box::new(std::iter::once(Imported::refused(ItemLocation::File, ImportProblem::new("", detail))))
+        Box::new(std::iter::once(Imported::rejected(ItemLocation::File, ImportProblem::new("", detail))))
     } else {
         match format {
             Format::Ndjson => Box::new(ndjson::read(bytes, defaults)),
@@ -242,21 +242,21 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             Format::Csaf => Box::new(csaf::read(bytes, defaults)),
         }
     };
-    Importer { source, left_out: BTreeMap::new(), seen: BTreeMap::new() }
+    Importer { source, skipped: BTreeMap::new(), seen: BTreeMap::new() }
 }
 
 /// The items of a file, in order. See [`import`].
 pub struct Importer<'a> {
-    source: Box<dyn Source + 'a>,
-    left_out: BTreeMap<String, usize>,
+    source: Box<dyn FormatReader + 'a>,
+    skipped: BTreeMap<String, usize>,
     /// Hash of each external id met, with where it stood.
     seen: BTreeMap<[u8; 16], ItemLocation>,
 }
 
 /// A format's reader.
-pub(crate) trait Source {
+pub(crate) trait FormatReader {
     /// The next item. Counts by type what the source has beside its items and no alert holds.
-    fn next_item(&mut self, left_out: &mut BTreeMap<String, usize>) -> Option<Imported>;
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported>;
 
     /// See [`Importer::catalogue`].
     fn catalogue(&self) -> Option<Catalogue> {
@@ -264,7 +264,7 @@ pub(crate) trait Source {
     }
 }
 
-impl<I: Iterator<Item = Imported>> Source for I {
+impl<I: Iterator<Item = Imported>> FormatReader for I {
     fn next_item(&mut self, _: &mut BTreeMap<String, usize>) -> Option<Imported> {
         self.next()
     }
@@ -274,18 +274,18 @@ impl Iterator for Importer<'_> {
     type Item = Imported;
 
     fn next(&mut self) -> Option<Imported> {
-        let mut imported = self.source.next_item(&mut self.left_out)?;
+        let mut imported = self.source.next_item(&mut self.skipped)?;
         if let Ok(item) = &imported.result {
-            let repeats = self.earlier(&imported.external_id, imported.place);
+            let duplicate_of = self.record_external_id(&imported.external_id, imported.location);
             let checked = match item {
                 ImportedItem::Alert(draft) => draft.check(),
                 ImportedItem::Withdrawn { .. } => Ok(()),
             };
             if let Err(error) = checked {
                 imported.result = Err(ImportProblem::new(error.field, error.problem).with_remedy(error.remedy));
-            } else if let Some(earlier) = repeats {
-                let detail = format!("{} stands at {earlier} already", text::shown(&imported.external_id));
-                let problem = ImportProblem::new("external_id", detail).caused_by(ProblemCause::Repeated);
+            } else if let Some(earlier) = duplicate_of {
+                let detail = format!("{} is a duplicate of {earlier}", text::excerpt(&imported.external_id));
+                let problem = ImportProblem::new("external_id", detail).caused_by(ProblemCause::Duplicate);
                 imported.result = Err(problem);
             }
         }
@@ -297,8 +297,8 @@ impl Importer<'_> {
     /// Objects and attributes of the items read so far that no alert holds, by the source's type. Nothing is
     /// dropped without being counted here or in the body of an alert.
     #[must_use]
-    pub fn left_out(&self) -> &BTreeMap<String, usize> {
-        &self.left_out
+    pub fn skipped(&self) -> &BTreeMap<String, usize> {
+        &self.skipped
     }
 
     /// For a format whose file is always the whole catalogue: what the external ids of its items begin with
@@ -309,11 +309,11 @@ impl Importer<'_> {
     }
 
     /// Where the external id stood before, if it did.
-    fn earlier(&mut self, external_id: &str, place: ItemLocation) -> Option<ItemLocation> {
+    fn record_external_id(&mut self, external_id: &str, location: ItemLocation) -> Option<ItemLocation> {
         let mut hash = [0; 16];
         hash.copy_from_slice(&Sha256::digest(external_id)[..16]);
         let earlier = self.seen.get(&hash).copied();
-        self.seen.entry(hash).or_insert(place);
+        self.seen.entry(hash).or_insert(location);
         earlier
     }
 }
@@ -325,18 +325,18 @@ impl fmt::Debug for Importer<'_> {
 }
 
 impl Imported {
-    pub(crate) fn refused(place: ItemLocation, problem: ImportProblem) -> Imported {
-        Imported { place, external_id: String::new(), source_modified: None, result: Err(problem) }
+    pub(crate) fn rejected(location: ItemLocation, problem: ImportProblem) -> Imported {
+        Imported { location, external_id: String::new(), source_modified: None, result: Err(problem) }
     }
 
     /// An item that became an alert, or did not.
     pub(crate) fn new(
-        place: ItemLocation,
+        location: ItemLocation,
         external_id: String,
         source_modified: Option<WallMs>,
         result: Result<AlertDraft, ImportProblem>,
     ) -> Imported {
         let result = result.map(|draft| ImportedItem::Alert(Box::new(draft)));
-        Imported { place, external_id, source_modified, result }
+        Imported { location, external_id, source_modified, result }
     }
 }

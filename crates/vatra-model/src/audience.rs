@@ -12,7 +12,7 @@ use crate::draft::DraftError;
 use crate::exercise::Exercise;
 use crate::ids::{MemberCode, Realm, digest16};
 use crate::limits::MEMBERS_MAX;
-use crate::schema::check::{self, Checked};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::Tlp;
 
 /// Names every member and observer of today; the record is sealed for them.
@@ -21,7 +21,7 @@ pub const ALL: &str = "@all";
 pub const FEDERATION: &str = "@federation";
 
 const FIELD: &str = "audience";
-const NAME_READERS: &str = "name members, a group of the charter, or @all";
+const AUDIENCE_REMEDY: &str = "specify member codes, a charter group, or @all";
 
 /// The members that may read a sealed record: 1 to 64 codes, sorted, each once. In an exercise the same members are
 /// another audience.
@@ -31,7 +31,7 @@ pub struct Audience(Arc<[MemberCode]>, Option<Arc<Exercise>>);
 
 /// A list of codes is no audience.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("an audience has 1 to {MEMBERS_MAX} members")]
+#[error("an audience must have 1 to {MEMBERS_MAX} members")]
 pub struct AudienceError;
 
 impl Audience {
@@ -44,35 +44,45 @@ impl Audience {
         if names == [FEDERATION] {
             return Ok(None);
         }
-        let everybody = || epoch.members.iter().map(|member| member.code);
+        let all_codes = || epoch.members.iter().map(|member| member.code);
         let mut members = vec![owner];
         for name in names {
             let group = name.strip_prefix('@').and_then(|group| epoch.groups.get(group));
-            match (group, everybody().find(|code| code.as_str() == name)) {
-                _ if name == ALL => members.extend(everybody()),
+            match (group, all_codes().find(|code| code.as_str() == name)) {
+                _ if name == ALL => members.extend(all_codes()),
                 (Some(group), _) => members.extend(group.members()),
                 (None, Some(code)) => members.push(code),
                 (None, None) => {
                     let groups = epoch.groups.keys().map(|group| format!("@{group}"));
-                    let known: Vec<String> = everybody().map(|code| code.to_string()).chain(groups).collect();
-                    let problem = format!("names {name:?}, which is no member or group of the charter");
+                    let known: Vec<String> = all_codes().map(|code| code.to_string()).chain(groups).collect();
+                    let problem = format!("contains {name:?}, which is not a member or group in the charter");
                     return Err(DraftError::new(FIELD, problem, format!("choose from {}, {ALL}", known.join(", "))));
                 }
             }
         }
-        Audience::try_from(members).map(Some).map_err(|error| DraftError::new(FIELD, error.to_string(), NAME_READERS))
+        Audience::try_from(members)
+            .map(Some)
+            .map_err(|error| DraftError::new(FIELD, error.to_string(), AUDIENCE_REMEDY))
     }
 
     /// The audience of a draft whose groups are resolved; all writers must be in it.
-    pub(crate) fn of_draft(codes: Option<Vec<String>>, writers: &[MemberCode]) -> Result<Option<Audience>, DraftError> {
+    pub(crate) fn from_draft(
+        codes: Option<Vec<String>>,
+        writers: &[MemberCode],
+    ) -> Result<Option<Audience>, DraftError> {
         let Some(codes) = codes else { return Ok(None) };
         let members: Option<Vec<MemberCode>> = codes.iter().map(|code| code.parse().ok()).collect();
         let audience = members.and_then(|members| Audience::try_from(members).ok());
-        let audience = audience.ok_or_else(|| DraftError::new(FIELD, "is no list of members", NAME_READERS))?;
+        let audience =
+            audience.ok_or_else(|| DraftError::new(FIELD, "is not a valid list of member codes", AUDIENCE_REMEDY))?;
         match writers.iter().find(|writer| !audience.contains(**writer)) {
             Some(writer) => {
-                let problem = format!("names {writer}, which is not in the audience");
-                Err(DraftError::new("writers", problem, format!("add {writer} to the audience, or leave it out")))
+                let problem = format!("contains {writer}, which is not in the audience");
+                Err(DraftError::new(
+                    "writers",
+                    problem,
+                    format!("add {writer} to the audience, or remove it from writers"),
+                ))
             }
             None => Ok(Some(audience)),
         }
@@ -80,7 +90,7 @@ impl Audience {
 
     /// The same members in an exercise, or outside any.
     #[must_use]
-    pub fn within(self, exercise: Option<Exercise>) -> Audience {
+    pub fn with_exercise(self, exercise: Option<Exercise>) -> Audience {
         Audience(self.0, exercise.map(Arc::new))
     }
 
@@ -126,11 +136,11 @@ impl Audience {
 }
 
 /// Checks what can be told of a draft's audience without a charter.
-pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> Checked {
+pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> CheckResult {
     match names.filter(|names| *names != [FEDERATION]) {
         None if tlp <= Tlp::Green => Ok(()),
-        None => Err(DraftError::new(FIELD, format!("needs readers, because tlp is {tlp}"), NAME_READERS)),
-        Some([]) => Err(DraftError::new(FIELD, "needs readers: an empty one is nobody", NAME_READERS)),
+        None => Err(DraftError::new(FIELD, format!("is required when tlp is {tlp}"), AUDIENCE_REMEDY)),
+        Some([]) => Err(DraftError::new(FIELD, "must not be empty", AUDIENCE_REMEDY)),
         Some(names) => check::each_up_to(FIELD, names, MEMBERS_MAX, |name| check::token("", name, 64)),
     }
 }

@@ -42,7 +42,7 @@ pub struct SignedCertificate {
 
 /// Bytes are not a certificate, or not one by this root. The node is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum CertificateError {
     /// Malformed, too long, or with trailing bytes.
     #[error("malformed certificate: {what}")]
@@ -55,7 +55,7 @@ pub enum CertificateError {
         found: String,
     },
     /// The signature is not the root's, or the node key is unacceptable.
-    #[error("certificate of {member}: {source}")]
+    #[error("invalid certificate for {member}: {source}")]
     Verify {
         /// The member that it claims.
         member: MemberCode,
@@ -80,8 +80,8 @@ impl From<ChangeError> for CertificateError {
 /// # Errors
 /// [`CertificateError::Name`] with what was found.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), CertificateError> {
-    let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
-    if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.chars().all(good) {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
+    if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.chars().all(is_allowed) {
         return Err(CertificateError::Name { what, found: name.chars().take(80).collect() });
     }
     Ok(())
@@ -120,7 +120,7 @@ impl NodeCertificate {
             e.bytes(&self.key.0)?.u64(self.not_before.0)?.u64(self.serial)?;
             Ok(())
         })();
-        written.expect("writing to memory does not fail");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -160,9 +160,11 @@ impl SignedCertificate {
     /// [`CertificateError::Verify`].
     pub fn verify(&self, root: &RootKey) -> Result<(), CertificateError> {
         let member = self.certificate.member;
-        let with = |source| CertificateError::Verify { member, source };
-        Public::new(&self.certificate.key.0).map_err(with)?;
-        Public::new(&root.0).and_then(|root| root.verify(LABEL_CERTIFICATE, &self.body, &self.signature)).map_err(with)
+        let to_error = |source| CertificateError::Verify { member, source };
+        Public::new(&self.certificate.key.0).map_err(to_error)?;
+        Public::new(&root.0)
+            .and_then(|root| root.verify(LABEL_CERTIFICATE, &self.body, &self.signature))
+            .map_err(to_error)
     }
 
     /// The certificate as CBOR: `[body bytes, signature bytes]`.
@@ -173,7 +175,7 @@ impl SignedCertificate {
         e.array(2)
             .and_then(|e| e.bytes(&self.body))
             .and_then(|e| e.bytes(&self.signature))
-            .expect("writing to memory does not fail");
+            .expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -206,7 +208,7 @@ mod tests {
 
     fn certificate() -> NodeCertificate {
         NodeCertificate {
-            member: "UA".parse().expect("a code"),
+            member: "UA".parse().expect("valid member code"),
             site: "kyiv".into(),
             node: "kyiv-1".into(),
             key: Secret::from_seed(&[1; 32]).node_key(),
@@ -216,10 +218,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_root_that_signed_verifies() {
+    fn certificate_verifies_only_with_signing_root() {
         let root = Secret::from_seed(&[2; 32]);
-        let signed = certificate().sign(&root).expect("good names");
-        let read = SignedCertificate::decode(&signed.encode()).expect("what was encoded");
+        let signed = certificate().sign(&root).expect("valid names");
+        let read = SignedCertificate::decode(&signed.encode()).expect("valid encoding");
         assert_eq!(read, signed);
         assert_eq!(read.verify(&root.root_key()), Ok(()));
         assert!(read.verify(&Secret::from_seed(&[3; 32]).root_key()).is_err());
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked() {
+    fn invalid_names_are_rejected() {
         let root = Secret::from_seed(&[2; 32]);
         for bad in ["", "Kyiv", "a b", &"x".repeat(65), "kyiv\n"] {
             let named = NodeCertificate { node: bad.to_owned(), ..certificate() };
@@ -237,11 +239,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_bytes_never_verify(place in 0..160_usize, bit in 0..8_u32) {
+        fn corrupt_certificate_never_verifies(offset in 0..160_usize, bit in 0..8_u32) {
             let root = Secret::from_seed(&[2; 32]);
-            let mut bytes = certificate().sign(&root).expect("good names").encode();
-            let place = place % bytes.len();
-            bytes[place] ^= 1 << bit;
+            let mut bytes = certificate().sign(&root).expect("valid names").encode();
+            let offset = offset % bytes.len();
+            bytes[offset] ^= 1 << bit;
             let verified = SignedCertificate::decode(&bytes).is_ok_and(|read| read.verify(&root.root_key()).is_ok());
             prop_assert!(!verified);
         }

@@ -13,7 +13,7 @@ use std::fmt;
 use minicbor::{Decoder, Encoder};
 use thiserror::Error;
 
-use decode::Parts;
+use decode::RawChange;
 use encode::{encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 
@@ -81,7 +81,7 @@ pub enum SectionId {
 
 /// What makes a created record's id unique.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Naming {
+pub enum IdSource {
     /// Random bytes: a record made here.
     Nonce([u8; 16]),
     /// The id that the record has elsewhere, such as a STIX or MISP id: importing twice makes one record.
@@ -96,7 +96,7 @@ pub struct Create {
     /// Members that may write its core, sorted, at least one; the creating node's member is among them.
     pub writers: Vec<MemberCode>,
     /// What makes its id unique.
-    pub naming: Naming,
+    pub id_source: IdSource,
     /// First values.
     pub ops: Vec<Op>,
     /// The audience of its log; `None` for the federation. It is not encoded: see [`Change::within`].
@@ -120,7 +120,7 @@ pub struct Edit {
 
 /// One step of a create or an edit, on a flat key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Op {
     /// Gives a register a value; `Null` clears it.
     Set { field: String, value: Value },
@@ -187,19 +187,19 @@ pub struct PreviousLog {
 
 /// Bytes are not a change that this version accepts. The entry is kept and relayed; the change has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ChangeError {
     /// Not CBOR of the expected type.
     #[error("malformed change: {what}")]
     Malformed { what: &'static str },
     /// A part exceeds its bound, or has not the length it must have.
-    #[error("{what} of a change has length {found}, the limit is {limit}")]
+    #[error("invalid change: {what} has length {found}, but the limit is {limit}")]
     TooLong { what: &'static str, limit: usize, found: usize },
     /// A part that must be there is not.
-    #[error("a change lacks {what}")]
+    #[error("invalid change: missing {what}")]
     Missing { what: &'static str },
     /// A list that must be sorted and free of repeats is not.
-    #[error("{what} of a change must be sorted and without repeats")]
+    #[error("invalid change: {what} must be sorted and free of duplicates")]
     Unsorted { what: &'static str },
 }
 
@@ -212,9 +212,9 @@ pub enum ChangeError {
 #[must_use]
 pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     let writers: Vec<u8> = create.writers.iter().flat_map(MemberCode::padded).collect();
-    let (tag, naming) = match &create.naming {
-        Naming::Nonce(nonce) => (0, nonce.as_slice()),
-        Naming::External(text) => (1, text.as_bytes()),
+    let (tag, source) = match &create.id_source {
+        IdSource::Nonce(nonce) => (0, nonce.as_slice()),
+        IdSource::External(text) => (1, text.as_bytes()),
     };
     let count = u8::try_from(create.writers.len()).unwrap_or(u8::MAX);
     let head = [create.kind as u8];
@@ -222,7 +222,7 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
         None => ("vatra record v1", Vec::new()),
         Some(audience) => ("vatra record v2", audience.name().to_vec()),
     };
-    RecordId(digest16(label, &[&name, &head, &owner.padded(), &[count], &writers, &[tag], naming]))
+    RecordId(digest16(label, &[&name, &head, &owner.padded(), &[count], &writers, &[tag], source]))
 }
 
 /// The time that a register's value is; `None` for other values.
@@ -237,9 +237,9 @@ pub fn wall_time(value: &Value) -> Option<WallMs> {
 impl Change {
     /// The change as it counts in a log of this audience.
     #[must_use]
-    pub fn within(mut self, of_log: &Audience) -> Change {
+    pub fn with_audience(mut self, log_audience: &Audience) -> Change {
         if let Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) = &mut self {
-            *audience = Some(of_log.clone());
+            *audience = Some(log_audience.clone());
         }
         self
     }
@@ -255,21 +255,21 @@ impl Change {
 
     /// When the change was made, by its maker's clock, given the stamp of its entry.
     #[must_use]
-    pub fn made_at(&self, stamp: Hlc) -> WallMs {
+    pub fn authored_at(&self, hlc: Hlc) -> WallMs {
         let (ops, register) = match self {
             Change::Create(create) => (&create.ops, ISSUED_AT),
             Change::Edit(edit) => (&edit.ops, MODIFIED_AT),
-            Change::Open(_) | Change::Unknown { .. } => return stamp.wall(),
+            Change::Open(_) | Change::Unknown { .. } => return hlc.wall(),
         };
-        let said = ops.iter().find_map(|op| match op {
+        let explicit = ops.iter().find_map(|op| match op {
             Op::Set { field, value } if field == register => wall_time(value),
             _ => None,
         });
-        said.unwrap_or(stamp.wall())
+        explicit.unwrap_or(hlc.wall())
     }
 
     /// Lets the change say when it was made, for an entry whose stamp will be ahead of the clock.
-    pub fn say_made_at(&mut self, at: WallMs) {
+    pub fn set_authored_at(&mut self, at: WallMs) {
         let (ops, register) = match self {
             Change::Create(create) => (&mut create.ops, ISSUED_AT),
             Change::Edit(edit) => (&mut edit.ops, MODIFIED_AT),
@@ -290,7 +290,7 @@ impl Change {
             Change::Open(open) => encode_open(&mut e, open),
             Change::Unknown { kind } => e.map(1).and_then(|e| e.u64(KEY_TYPE)).and_then(|e| e.u64(*kind)).map(|_| ()),
         }
-        .expect("writing to memory does not fail");
+        .expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -300,10 +300,10 @@ impl Change {
     /// [`ChangeError`] names the first part that is malformed, missing or out of bounds.
     pub fn decode(bytes: &[u8]) -> Result<Change, ChangeError> {
         if bytes.len() > CHANGE_BYTES_MAX {
-            return Err(ChangeError::TooLong { what: "all", limit: CHANGE_BYTES_MAX, found: bytes.len() });
+            return Err(ChangeError::TooLong { what: "the encoding", limit: CHANGE_BYTES_MAX, found: bytes.len() });
         }
         let mut d = Decoder::new(bytes);
-        let parts = Parts::read(&mut d)?;
+        let parts = RawChange::read(&mut d)?;
         if d.position() != bytes.len() {
             return Err(ChangeError::Malformed { what: "trailing bytes" });
         }

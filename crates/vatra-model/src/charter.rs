@@ -14,13 +14,13 @@ use minicbor::Encoder;
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
-use self::own_revocation::Room;
+use self::own_revocation::Insertion;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
 use crate::ids::{LogId, MemberCode, NodeKey};
 
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
-pub use merge::Merged;
+pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
 pub use revoked::LogEnd;
 
@@ -52,18 +52,19 @@ pub struct Charter {
     /// What members revoked alone and no epoch says yet, in order.
     own: Vec<OwnRevocation>,
     /// What all of these say of revoked keys, together.
-    ended: revoked::Ended,
+    revoked: revoked::RevokedKeys,
     /// Sealing keys that members named alone, in order.
     rekeys: Vec<rekey::Rekey>,
 }
 
 /// A charter or a change to it does not hold. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum CharterError {
     /// An epoch replaces only one of the two keys of a member.
     #[error(
-        "{member} must get a new root key and a new sealing key together; `vatra member rekey` replaces the sealing key alone"
+        "an epoch must replace the root key and the sealing key of {member} together; use `vatra member rekey` to \
+         replace only the sealing key"
     )]
     OneKeyReplaced { member: MemberCode },
     /// Malformed bytes.
@@ -73,7 +74,7 @@ pub enum CharterError {
     #[error("charter epoch {epoch}: {problem}")]
     Rule { epoch: u64, problem: String },
     /// Not enough roots have signed.
-    #[error("charter epoch {epoch} has {have} of the {need} signatures that it needs")]
+    #[error("charter epoch {epoch} has {have} of the {need} required signatures")]
     Threshold {
         epoch: u64,
         /// Valid signatures of entitled roots.
@@ -82,7 +83,7 @@ pub enum CharterError {
         need: usize,
     },
     /// A signature that is not the root's.
-    #[error("charter epoch {epoch}: the signature by root {root} does not verify")]
+    #[error("charter epoch {epoch}: invalid signature by root key {root}")]
     Signature {
         epoch: u64,
         /// First characters of the root key.
@@ -96,13 +97,13 @@ pub enum CharterError {
         found: u64,
     },
     /// A revocation that a member signed alone does not hold.
-    #[error("revocation by {member}: {problem}")]
+    #[error("invalid revocation by {member}: {problem}")]
     Own { member: MemberCode, problem: String },
     /// A sealing key that a member named alone does not hold.
-    #[error("the new sealing key of {member} is not signed by the root key that the charter gives it")]
+    #[error("the new sealing key of {member} is not signed by that member's root key in the charter")]
     Rekey { member: MemberCode },
     /// The chain has another epoch in a place than the one that is known.
-    #[error("charter epoch {epoch} is another than the one in force here")]
+    #[error("charter epoch {epoch} differs from the local epoch with the same number")]
     Diverged {
         /// The first epoch that differs.
         epoch: u64,
@@ -125,14 +126,14 @@ impl Charter {
     ///
     /// # Errors
     /// [`CharterError`] if it is not epoch 1 or not signed by more than half of its own full members.
-    pub fn found(first: SignedEpoch) -> Result<Charter, CharterError> {
+    pub fn from_first_epoch(first: SignedEpoch) -> Result<Charter, CharterError> {
         if first.epoch.epoch != 1 || first.epoch.previous != [0; 32] {
             return Err(CharterError::Chain { expected_after: 0, found: first.epoch.epoch });
         }
         check_votes(&first, &first.epoch)?;
-        let mut ended = revoked::Ended::default();
-        ended.add(&first.epoch);
-        Ok(Charter { epochs: vec![first], own: Vec::new(), ended, rekeys: Vec::new() })
+        let mut revoked = revoked::RevokedKeys::default();
+        revoked.add(&first.epoch);
+        Ok(Charter { epochs: vec![first], own: Vec::new(), revoked, rekeys: Vec::new() })
     }
 
     /// Appends the next epoch.
@@ -149,16 +150,16 @@ impl Charter {
         check_votes(&next, &last.epoch)?;
         // A member's own new sealing keys count as long as its root does. A new root alone would bring back a key that was
         // replaced, and a new sealing key alone might not count.
-        let is_half_new = |new: &&CharterMember| {
+        let replaces_one_key = |new: &&CharterMember| {
             last.epoch.member(new.code).is_some_and(|old| (old.root == new.root) != (old.sealing == new.sealing))
         };
-        if let Some(member) = next.epoch.members.iter().find(is_half_new) {
+        if let Some(member) = next.epoch.members.iter().find(replaces_one_key) {
             return Err(CharterError::OneKeyReplaced { member: member.code });
         }
-        self.ended.add(&next.epoch);
+        self.revoked.add(&next.epoch);
         self.epochs.push(next);
         self.keep_valid_rekeys(self.rekeys.clone());
-        self.own.retain(|own| !self.ended.covers(&own.revocation, Some(own.member)));
+        self.own.retain(|own| !self.revoked.covers(&own.revocation, Some(own.member)));
         Ok(())
     }
 
@@ -168,32 +169,34 @@ impl Charter {
     /// [`CharterError::Own`] if the epoch in force does not name the member, its root key has not signed, or the member
     /// has [`OWN_REVOCATIONS_MAX`] already.
     pub fn revoke(&mut self, own: OwnRevocation) -> Result<bool, CharterError> {
-        let problem = "the charter does not name it".to_owned();
+        let problem = "the member is not in the charter".to_owned();
         let member = self.current().member(own.member).ok_or(CharterError::Own { member: own.member, problem })?;
-        match self.room_for(&own) {
-            Room::NotNeeded => return Ok(false),
-            Room::Full => {
-                let problem =
-                    format!("{OWN_REVOCATIONS_MAX} stand already; the next epoch of the charter takes them in");
+        match self.insertion_for(&own) {
+            Insertion::Redundant => return Ok(false),
+            Insertion::Full => {
+                let problem = format!(
+                    "the member already has {OWN_REVOCATIONS_MAX} unilateral revocations; include them in the \
+                         next charter epoch"
+                );
                 return Err(CharterError::Own { member: own.member, problem });
             }
-            Room::There => {}
+            Insertion::Allowed => {}
         }
         own.verify(self.founding_hash(), member)?;
         self.add_own(own);
         Ok(true)
     }
 
-    fn room_for(&self, own: &OwnRevocation) -> Room {
-        if self.ended.covers(&own.revocation, Some(own.member)) {
-            Room::NotNeeded
+    fn insertion_for(&self, own: &OwnRevocation) -> Insertion {
+        if self.revoked.covers(&own.revocation, Some(own.member)) {
+            Insertion::Redundant
         } else {
-            own_revocation::room(&self.own, own)
+            own_revocation::check_insertion(&self.own, own)
         }
     }
 
     fn add_own(&mut self, own: OwnRevocation) {
-        self.ended.add_own(&own);
+        self.revoked.add_own(&own);
         own_revocation::add(&mut self.own, own);
     }
 
@@ -205,16 +208,16 @@ impl Charter {
 
     /// The same as the next epoch says it.
     #[must_use]
-    pub fn own_for_epoch(&self) -> Vec<Revocation> {
+    pub fn own_revocations_for_epoch(&self) -> Vec<Revocation> {
         let scoped = |own: &OwnRevocation| Revocation { only_of: Some(own.member), ..own.revocation.clone() };
-        merged_by_place(self.own.iter().map(scoped))
+        merged_by_scope(self.own.iter().map(scoped))
     }
 
     /// All that any epoch or member has revoked, by key.
     #[must_use]
     pub fn revocations(&self) -> Vec<Revocation> {
         let by_epochs = self.epochs.iter().flat_map(|epoch| epoch.epoch.revocations.iter().cloned());
-        merged_by_place(by_epochs.chain(self.own_for_epoch()))
+        merged_by_scope(by_epochs.chain(self.own_revocations_for_epoch()))
     }
 
     /// The epoch in force.
@@ -238,7 +241,7 @@ impl Charter {
 
     /// First bytes of the state hash.
     #[must_use]
-    pub fn short_state(&self) -> [u8; 8] {
+    pub fn short_state_hash(&self) -> [u8; 8] {
         self.state_hash().first_chunk().copied().unwrap_or_default()
     }
 
@@ -261,7 +264,7 @@ impl Charter {
     /// Hash of the first epoch: what two federations differ in.
     #[must_use]
     pub fn founding_hash(&self) -> [u8; 32] {
-        self.epochs.first().expect("a charter has a first epoch").hash()
+        self.epochs.first().expect("a charter has at least one epoch").hash()
     }
 
     /// All epochs, oldest first.
@@ -271,7 +274,7 @@ impl Charter {
     }
 
     fn last(&self) -> &SignedEpoch {
-        self.epochs.last().expect("a charter has a first epoch")
+        self.epochs.last().expect("a charter has at least one epoch")
     }
 
     /// Checks that a certificate is a current member's and its key not revoked.
@@ -296,17 +299,17 @@ impl Charter {
     /// [`AdmitError`] if no epoch names the member, or the root it had does not verify the certificate.
     pub fn admit_log(&self, certificate: &SignedCertificate) -> Result<MemberRole, AdmitError> {
         let code = certificate.certificate().member;
-        let mut refused = AdmitError::UnknownMember(code);
+        let mut rejection = AdmitError::UnknownMember(code);
         let mut tried = None;
         for epoch in self.epochs.iter().rev() {
             let Some(member) = epoch.epoch.member(code).filter(|member| tried != Some(member.root)) else { continue };
             tried = Some(member.root);
             match certificate.verify(&member.root) {
                 Ok(()) => return Ok(self.log_role(code)),
-                Err(error) => refused = AdmitError::Certificate(error),
+                Err(error) => rejection = AdmitError::Certificate(error),
             }
         }
-        Err(refused)
+        Err(rejection)
     }
 
     /// What a member's logs may hold: entries if any epoch has it as a full member. An entry does not tell of which epoch
@@ -321,21 +324,21 @@ impl Charter {
 
     /// Whether any node key is revoked.
     #[must_use]
-    pub fn revokes(&self) -> bool {
-        !self.ended.is_empty()
+    pub fn has_revocations(&self) -> bool {
+        !self.revoked.is_empty()
     }
 
     /// Whether the key of a member's node is revoked, by any epoch or by the member alone: it is for good.
     #[must_use]
     pub fn is_revoked(&self, member: MemberCode, key: &NodeKey) -> bool {
-        self.ended.is_revoked(member, key)
+        self.revoked.is_revoked(member, key)
     }
 
     /// Where a log of a member's revoked key ends: the lowest place that anybody entitled named. `None` if the key is not
     /// revoked.
     #[must_use]
-    pub fn end_of(&self, member: MemberCode, key: &NodeKey, log: &LogId) -> Option<LogEnd> {
-        self.ended.end_of(member, key, log)
+    pub fn log_end(&self, member: MemberCode, key: &NodeKey, log: &LogId) -> Option<LogEnd> {
+        self.revoked.log_end(member, key, log)
     }
 
     /// The charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
@@ -353,12 +356,12 @@ impl Charter {
 }
 
 /// Revocations sorted by place, with those of one place made one.
-fn merged_by_place(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocation> {
+fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocation> {
     let mut all: Vec<Revocation> = Vec::new();
     for revocation in revocations {
-        match all.binary_search_by_key(&revocation.place(), Revocation::place) {
-            Ok(known) => all[known].lower(&revocation),
-            Err(place) => all.insert(place, revocation),
+        match all.binary_search_by_key(&revocation.scope(), Revocation::scope) {
+            Ok(existing) => all[existing].merge_earliest(&revocation),
+            Err(index) => all.insert(index, revocation),
         }
     }
     all
@@ -368,7 +371,7 @@ fn encoded(
     write: impl FnOnce(&mut Encoder<&mut Vec<u8>>) -> Result<(), minicbor::encode::Error<std::convert::Infallible>>,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
-    write(&mut Encoder::new(&mut bytes)).expect("writing to memory does not fail");
+    write(&mut Encoder::new(&mut bytes)).expect("writing to a Vec cannot fail");
     bytes
 }
 

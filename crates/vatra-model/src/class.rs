@@ -58,7 +58,7 @@ impl fmt::Display for Class {
 
 /// A text names no class.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("a class is flash, priority, routine or bulk")]
+#[error("the class must be flash, priority, routine or bulk")]
 pub struct ParseClassError;
 
 impl FromStr for Class {

@@ -13,7 +13,7 @@ use crate::limits::FRAME_INFLATED_BYTES_MAX;
 
 /// Bytes are not the value they should be. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("cannot decode {what}: {reason}")]
+#[error("failed to decode {what}: {reason}")]
 pub struct DecodeError {
     /// The kind of value that was expected.
     pub what: &'static str,
@@ -30,7 +30,7 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<FRAME_INFLATED_BYTES_MAX
 /// If the value is larger than [`FRAME_INFLATED_BYTES_MAX`], which its builder must prevent.
 #[must_use]
 pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
-    bincode::encode_to_vec(value, CONFIG).expect("our own values stay within the frame limit")
+    bincode::encode_to_vec(value, CONFIG).expect("locally built values stay within the frame limit")
 }
 
 /// The same of a value that is defined elsewhere and known only to serde.
@@ -39,7 +39,7 @@ pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
 /// As [`encode`].
 #[must_use]
 pub fn encode_serde<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, CONFIG).expect("our own values stay within the frame limit")
+    bincode::serde::encode_to_vec(value, CONFIG).expect("locally built values stay within the frame limit")
 }
 
 /// The value of these bytes; all of them must belong to it.
@@ -47,7 +47,7 @@ pub fn encode_serde<T: Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// [`DecodeError`] if they are malformed, ask for more than the limit, or go on after the value.
 pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
-    whole(bytes, what, bincode::decode_from_slice(bytes, CONFIG))
+    require_consumed(bytes, what, bincode::decode_from_slice(bytes, CONFIG))
 }
 
 /// The same of a value that is defined elsewhere and known only to serde.
@@ -55,17 +55,17 @@ pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, Deco
 /// # Errors
 /// As [`decode`].
 pub fn decode_serde<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
-    whole(bytes, what, bincode::serde::decode_from_slice(bytes, CONFIG))
+    require_consumed(bytes, what, bincode::serde::decode_from_slice(bytes, CONFIG))
 }
 
-fn whole<T>(
+fn require_consumed<T>(
     bytes: &[u8],
     what: &'static str,
     decoded: Result<(T, usize), bincode::error::DecodeError>,
 ) -> Result<T, DecodeError> {
     let (value, used) = decoded.map_err(|error| DecodeError { what, reason: error.to_string() })?;
     if used != bytes.len() {
-        return Err(DecodeError { what, reason: format!("{} bytes follow it", bytes.len() - used) });
+        return Err(DecodeError { what, reason: format!("{} trailing bytes", bytes.len() - used) });
     }
     Ok(value)
 }

@@ -16,7 +16,7 @@ pub use crate::schema::check::DraftError;
 pub use alert::AlertDraft;
 pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};
-pub use parts::{AlertChanges, AlertCreates, HeldPart};
+pub use parts::{AlertChanges, AlertCreates, StoredPart};
 pub use patched::{Patched, SetPatch};
 pub use response::{AcknowledgementDraft, ResponseDraft};
 

@@ -46,20 +46,21 @@ pub struct EntryHeader {
 
 /// Bytes are not an entry. Nothing of it is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum EntryError {
     /// The header layout is of another version.
-    #[error("entry version {0} is not supported, this node reads version {ENTRY_VERSION}")]
+    #[error("unsupported entry version {0} (this node supports version {ENTRY_VERSION})")]
     Version(u8),
     /// The class is of a newer version.
-    #[error("class {0} is unknown")]
+    #[error("unknown class {0}")]
     Class(u8),
     /// Fewer or more bytes than the entry needs.
-    #[error("an entry ends too early or too late")]
+    #[error("the entry is truncated or has trailing bytes")]
     Length,
     /// Counts or sizes exceed their bounds.
     #[error(
-        "an entry has {changes} changes of {bytes} bytes, the limits are {ENTRY_CHANGES_MAX} and {ENTRY_BYTES_MAX}"
+        "the entry has {changes} changes totalling {bytes} bytes, but the limits are {ENTRY_CHANGES_MAX} \
+             changes and {ENTRY_BYTES_MAX} bytes"
     )]
     TooLarge {
         /// Changes found.
@@ -68,13 +69,13 @@ pub enum EntryError {
     },
     /// A change is missing and only its hash is there. The signature holds without it, so whoever passes an entry on
     /// could leave out what it says; what may be left out is for its writer's member to say (ADR 0032).
-    #[error("a change is left out, and no statement of its member is known here that erases or prunes it")]
+    #[error("a change is missing, and this node has no statement from its member that erases or prunes it")]
     Erased,
     /// The changes are not those that were signed.
-    #[error("the changes are not those that the header names")]
+    #[error("the changes do not match the signed header")]
     Root,
     /// A first entry with a predecessor, or a later one without.
-    #[error("only the first entry of a log has no predecessor")]
+    #[error("the predecessor hash must be zero for entry 0 and non-zero for later entries")]
     Prev,
     /// The signature does not hold.
     #[error(transparent)]
@@ -102,7 +103,7 @@ impl EntryHeader {
         put(&self.change_count.to_le_bytes());
         put(&self.changes_len.to_le_bytes());
         put(&self.changes_root);
-        assert_eq!(at, HEADER_LEN, "the fields fill the header");
+        assert_eq!(at, HEADER_LEN, "the fields must fill the header exactly");
         out
     }
 
@@ -147,7 +148,7 @@ impl EntryHeader {
 fn take<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
     let (head, tail) = rest.split_at(N);
     *rest = tail;
-    head.try_into().expect("split_at gives N bytes")
+    head.try_into().expect("split_at returns N bytes")
 }
 
 /// One change of an entry as stored.
@@ -274,9 +275,9 @@ impl Entry {
         check_sizes(&self.changes)?;
         let header = &self.header;
         let len: usize = self.changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
-        let most = if self.changes.iter().any(|slot| slot.bytes().is_none()) { ENTRY_BYTES_MAX } else { len };
+        let len_max = if self.changes.iter().any(|slot| slot.bytes().is_none()) { ENTRY_BYTES_MAX } else { len };
         if usize::from(header.change_count) != self.changes.len()
-            || !(len..=most).contains(&(header.changes_len as usize))
+            || !(len..=len_max).contains(&(header.changes_len as usize))
         {
             return Err(EntryError::Root);
         }

@@ -29,7 +29,7 @@ const PREFIX: [u8; 4] = [0xa2, 0, 4, 15];
 
 /// One change, by its place and its id. The id tells the branches of a fork apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the fields are self-explanatory")]
 pub struct ChangeRef {
     pub log: LogId,
     pub seq: Seq,
@@ -64,7 +64,7 @@ impl Statement {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut encoder = Encoder::new(PREFIX.to_vec());
-        encoder.bytes(&codec::encode(self)).expect("writing to memory does not fail");
+        encoder.bytes(&codec::encode(self)).expect("writing to a Vec cannot fail");
         encoder.into_writer()
     }
 
@@ -77,7 +77,7 @@ impl Statement {
 
 /// What is remembered of an erased change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Erased {
+pub struct ErasedChange {
     /// Its record, as the statement names it.
     pub record: RecordId,
     /// The statement.
@@ -86,24 +86,24 @@ pub struct Erased {
 
 /// What one member has dropped. It counts for that member's logs only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Dropped {
+pub struct DroppedChanges {
     /// Erased changes, until their statement is pruned with them.
-    pub erased: BTreeMap<ChangeRef, Erased>,
+    pub erased: BTreeMap<ChangeRef, ErasedChange>,
     /// Pruned changes and entries.
     pub pruned: Pruned,
     /// The checkpoints that are not pruned themselves.
     pub checkpoints: BTreeSet<ChangeRef>,
 }
 
-impl Dropped {
+impl DroppedChanges {
     /// Whether a change is erased or pruned.
     #[must_use]
-    pub fn has(&self, change: &ChangeRef) -> bool {
+    pub fn contains(&self, change: &ChangeRef) -> bool {
         self.erased.contains_key(change) || self.pruned.has_change(change.log, change.seq, change.index)
     }
 
     /// Erased changes of a log from one entry on.
-    pub fn erased_from(&self, log: LogId, seq: Seq) -> impl Iterator<Item = (&ChangeRef, &Erased)> {
+    pub fn erased_from(&self, log: LogId, seq: Seq) -> impl Iterator<Item = (&ChangeRef, &ErasedChange)> {
         self.erased
             .range(ChangeRef { log, seq, index: 0, id: ChangeId([0; 16]) }..)
             .take_while(move |(change, _)| change.log == log)
@@ -118,10 +118,10 @@ impl Dropped {
 
     /// Whether all that an entry leaves out was dropped.
     #[must_use]
-    pub fn excuses(&self, entry: &CheckedEntry) -> bool {
+    pub fn permits_omissions(&self, entry: &CheckedEntry) -> bool {
         let mut slots = (0..).zip(&entry.entry().changes);
         slots.all(|(index, slot)| {
-            slot.bytes().is_some() || self.has(&ChangeRef::of(entry.entry(), &entry.hash(), index))
+            slot.bytes().is_some() || self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))
         })
     }
 
@@ -131,7 +131,7 @@ impl Dropped {
         if !self.touches(entry.header().log, entry.header().seq) {
             return entry;
         }
-        Arc::new(entry.without(|index| self.has(&ChangeRef::of(entry.entry(), &entry.hash(), index))))
+        Arc::new(entry.without(|index| self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))))
     }
 
     /// The statements that somebody needs to accept a part of a log.
@@ -146,32 +146,32 @@ impl Dropped {
         self.checkpoints.iter().chain(self.erased.values().map(|erased| &erased.by))
     }
 
-    fn with(&self, more: &Dropped) -> Dropped {
-        let Dropped { mut erased, mut pruned, mut checkpoints } = self.clone();
+    fn union(&self, more: &DroppedChanges) -> DroppedChanges {
+        let DroppedChanges { mut erased, mut pruned, mut checkpoints } = self.clone();
         pruned.merge(&more.pruned);
         erased.extend(&more.erased);
         checkpoints.extend(&more.checkpoints);
-        let stays = |change: &ChangeRef| !pruned.has_change(change.log, change.seq, change.index);
-        erased.retain(|_, erased| stays(&erased.by));
-        let checkpoints = checkpoints.into_iter().filter(stays).take(CHECKPOINTS_MAX).collect();
-        Dropped { erased, pruned, checkpoints }
+        let is_retained = |change: &ChangeRef| !pruned.has_change(change.log, change.seq, change.index);
+        erased.retain(|_, erased| is_retained(&erased.by));
+        let checkpoints = checkpoints.into_iter().filter(is_retained).take(CHECKPOINTS_MAX).collect();
+        DroppedChanges { erased, pruned, checkpoints }
     }
 }
 
 /// What all members have dropped. Clones are cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Forgotten(BTreeMap<MemberCode, Arc<Dropped>>);
+pub struct ErasureLedger(BTreeMap<MemberCode, Arc<DroppedChanges>>);
 
-impl Forgotten {
+impl ErasureLedger {
     /// What one member has dropped.
     #[must_use]
-    pub fn of(&self, member: MemberCode) -> &Arc<Dropped> {
-        static NOTHING: LazyLock<Arc<Dropped>> = LazyLock::new(Arc::default);
-        self.0.get(&member).unwrap_or(&NOTHING)
+    pub fn for_member(&self, member: MemberCode) -> &Arc<DroppedChanges> {
+        static EMPTY: LazyLock<Arc<DroppedChanges>> = LazyLock::new(Arc::default);
+        self.0.get(&member).unwrap_or(&EMPTY)
     }
 
     /// The members that have dropped something.
-    pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &Dropped)> {
+    pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &DroppedChanges)> {
         self.0.iter().map(|(member, dropped)| (*member, &**dropped))
     }
 
@@ -183,40 +183,41 @@ impl Forgotten {
 
     /// Takes in the statements of an entry that a member has written; `true` if one was news. A new statement takes the
     /// place of an earlier one about the same change, which may be lost; one that `is_held` already does not.
-    pub fn learn(&mut self, member: MemberCode, entry: &CheckedEntry, is_held: bool) -> bool {
-        let mut said = Dropped::default();
+    pub fn apply_entry(&mut self, member: MemberCode, entry: &CheckedEntry, is_stored: bool) -> bool {
+        let mut update = DroppedChanges::default();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
             let Some(statement) = slot.bytes().and_then(Statement::decode) else { continue };
             let by = ChangeRef::of(entry.entry(), &entry.hash(), index);
             match statement {
-                Statement::Erase { changes, .. } => {
-                    said.erased.extend(changes.into_iter().map(|(change, record)| (change, Erased { record, by })))
-                }
+                Statement::Erase { changes, .. } => update
+                    .erased
+                    .extend(changes.into_iter().map(|(change, record)| (change, ErasedChange { record, by }))),
                 Statement::Checkpoint(ranges) => {
-                    ranges.into_iter().for_each(|range| said.pruned.insert(range));
-                    said.checkpoints.insert(by);
+                    ranges.into_iter().for_each(|range| update.pruned.insert(range));
+                    update.checkpoints.insert(by);
                 }
             }
         }
-        said.erased.retain(|change, _| !is_held || !self.of(member).has(change));
-        said != Dropped::default() && self.add(member, &said)
+        update.erased.retain(|change, _| !is_stored || !self.for_member(member).contains(change));
+        update != DroppedChanges::default() && self.add(member, &update)
     }
 
     /// Takes in what another copy knows.
-    pub fn merge(&mut self, other: &Forgotten) {
+    pub fn merge(&mut self, other: &ErasureLedger) {
         for (member, dropped) in other.iter() {
             self.add(member, dropped);
         }
     }
 
-    fn add(&mut self, member: MemberCode, more: &Dropped) -> bool {
-        let sum = self.of(member).with(more);
-        let is_news =
-            sum != **self.of(member) && sum.erased.len() <= ERASED_MAX && sum.pruned.ranges().len() <= RANGES_MAX;
-        if is_news {
+    fn add(&mut self, member: MemberCode, more: &DroppedChanges) -> bool {
+        let sum = self.for_member(member).union(more);
+        let is_accepted = sum != **self.for_member(member)
+            && sum.erased.len() <= ERASED_MAX
+            && sum.pruned.ranges().len() <= RANGES_MAX;
+        if is_accepted {
             self.0.insert(member, Arc::new(sum));
         }
-        is_news
+        is_accepted
     }
 
     /// For a node's own disk. Each part is encoded alone, and so stays within what the codec reads.
@@ -230,7 +231,7 @@ impl Forgotten {
                 codec::encode(&dropped.pruned),
                 codec::encode(&dropped.checkpoints),
             ] {
-                encoder.bytes(&part).expect("writing to memory does not fail");
+                encoder.bytes(&part).expect("writing to a Vec cannot fail");
             }
         }
         encoder.into_writer()
@@ -240,18 +241,18 @@ impl Forgotten {
     ///
     /// # Errors
     /// The bytes are damaged.
-    pub fn decode(bytes: &[u8]) -> Result<Forgotten, DecodeError> {
-        const WHAT: &str = "what was erased and pruned";
-        let (mut decoder, mut forgotten) = (Decoder::new(bytes), Forgotten::default());
+    pub fn decode(bytes: &[u8]) -> Result<ErasureLedger, DecodeError> {
+        const WHAT: &str = "the erasure ledger";
+        let (mut decoder, mut ledger) = (Decoder::new(bytes), ErasureLedger::default());
         while decoder.position() < bytes.len() {
             let [member, erased, pruned, checkpoints] = [(); 4].map(|()| decoder.bytes().unwrap_or_default());
-            let dropped = Dropped {
+            let dropped = DroppedChanges {
                 erased: codec::decode(erased, WHAT)?,
                 pruned: codec::decode(pruned, WHAT)?,
                 checkpoints: codec::decode(checkpoints, WHAT)?,
             };
-            forgotten.0.insert(codec::decode_serde(member, WHAT)?, Arc::new(dropped));
+            ledger.0.insert(codec::decode_serde(member, WHAT)?, Arc::new(dropped));
         }
-        Ok(forgotten)
+        Ok(ledger)
     }
 }

@@ -31,13 +31,13 @@ impl Exercise {
     ///
     /// # Errors
     /// The name does not fit [`NAME_PATTERN`].
-    pub fn named(name: &str) -> Result<Exercise, DraftError> {
+    pub fn from_name(name: &str) -> Result<Exercise, DraftError> {
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             return Err(DraftError::new(
                 "exercise",
-                "is no name of an exercise",
+                "is not a valid exercise name",
                 format!("use 1 to {NAME_BYTES_MAX} letters, digits and hyphens"),
             ));
         }

@@ -70,10 +70,10 @@ pub struct ForkProof {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ForkError {
     /// One of them does not check.
-    #[error("a header of a fork proof: {0}")]
+    #[error("invalid header in fork proof: {0}")]
     Entry(#[from] EntryError),
     /// They are of other logs than the proof's, or may well be of one chain.
-    #[error("the two headers may belong to one chain")]
+    #[error("the two headers do not conflict")]
     NoConflict,
 }
 
@@ -81,8 +81,8 @@ impl ForkProof {
     /// A proof of these two headers, in the one order that a proof may have.
     #[must_use]
     pub fn new(log: LogDescriptor, a: SignedHeader, b: SignedHeader) -> ForkProof {
-        let place = |header: &SignedHeader| (header.header().map_or(u64::MAX, |header| header.seq.0), header.hash());
-        let (first, second) = if place(&a) <= place(&b) { (a, b) } else { (b, a) };
+        let sort_key = |header: &SignedHeader| (header.header().map_or(u64::MAX, |header| header.seq.0), header.hash());
+        let (first, second) = if sort_key(&a) <= sort_key(&b) { (a, b) } else { (b, a) };
         ForkProof { log, first, second }
     }
 
@@ -91,21 +91,21 @@ impl ForkProof {
     /// # Errors
     /// [`ForkError`] if the proof proves nothing.
     pub fn check(&self, log: LogId, origin: &Public) -> Result<u64, ForkError> {
-        let place = self.place(log)?;
+        let seq = self.fork_point(log)?;
         self.first.check(origin)?;
         self.second.check(origin)?;
-        Ok(place)
+        Ok(seq)
     }
 
     /// The fork place of two headers, signatures unseen.
     ///
     /// # Errors
     /// [`ForkError`] if they contradict each other in nothing, or do not stand in order.
-    pub fn place(&self, log: LogId) -> Result<u64, ForkError> {
+    pub fn fork_point(&self, log: LogId) -> Result<u64, ForkError> {
         let (first, second) = (self.first.header()?, self.second.header()?);
-        let doubled = first.seq == second.seq && self.first.hash() < self.second.hash();
-        let broken = first.seq.next() == Some(second.seq) && second.prev != self.first.hash();
-        if first.log != log || second.log != log || !(doubled || broken) {
+        let is_duplicate_seq = first.seq == second.seq && self.first.hash() < self.second.hash();
+        let is_broken_link = first.seq.next() == Some(second.seq) && second.prev != self.first.hash();
+        if first.log != log || second.log != log || !(is_duplicate_seq || is_broken_link) {
             return Err(ForkError::NoConflict);
         }
         Ok(first.seq.0)
@@ -118,14 +118,14 @@ impl ForkProof {
 #[must_use]
 pub fn fork_head<'s>(
     log: LogId,
-    place: u64,
+    fork_point: u64,
     trunk: EntryHash,
     strays: impl IntoIterator<Item = &'s (u64, EntryHash)>,
 ) -> EntryHash {
     let mut hash = Sha256::new();
     hash.update(b"vatra fork v1");
     hash.update(log.0);
-    hash.update(place.to_le_bytes());
+    hash.update(fork_point.to_le_bytes());
     hash.update(trunk.0);
     for (seq, stray) in strays {
         hash.update(seq.to_le_bytes());
@@ -160,7 +160,7 @@ mod tests {
     }
 
     fn public() -> Public {
-        Public::new(&secret().node_key().0).expect("a real key")
+        Public::new(&secret().node_key().0).expect("valid key")
     }
 
     fn descriptor() -> LogDescriptor {
@@ -173,7 +173,7 @@ mod tests {
         }
     }
 
-    fn entry(seq: u64, prev: EntryHash, words: &str) -> SignedHeader {
+    fn entry(seq: u64, prev: EntryHash, content: &str) -> SignedHeader {
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: LOG,
@@ -183,7 +183,7 @@ mod tests {
             class: Class::Routine,
             expires_hours: 0,
         };
-        let entry = Entry::sign(&draft, vec![words.as_bytes().to_vec()], &secret()).expect("small");
+        let entry = Entry::sign(&draft, vec![content.as_bytes().to_vec()], &secret()).expect("small");
         SignedHeader::of(entry.entry())
     }
 
@@ -192,19 +192,19 @@ mod tests {
     }
 
     #[test]
-    fn two_entries_of_one_place_are_a_fork_there() {
+    fn two_entries_with_same_seq_prove_fork() {
         let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
-        assert_eq!(proof(a, b), proof(b, a), "there is one order");
+        assert_eq!(proof(a, b), proof(b, a), "the order is canonical");
         assert_eq!(proof(a, b).check(LOG, &public()), Ok(3));
         assert_eq!(proof(a, a).check(LOG, &public()), Err(ForkError::NoConflict));
         assert_eq!(proof(a, b).check(LogId([8; 16]), &public()), Err(ForkError::NoConflict));
     }
 
     #[test]
-    fn an_entry_that_does_not_follow_is_a_fork_before_it() {
+    fn broken_hash_link_proves_fork_at_predecessor() {
         let first = entry(0, EntryHash::ZERO, "first");
-        let stranger = entry(1, EntryHash([4; 32]), "second");
-        assert_eq!(proof(stranger, first).check(LOG, &public()), Ok(0));
+        let unlinked = entry(1, EntryHash([4; 32]), "second");
+        assert_eq!(proof(unlinked, first).check(LOG, &public()), Ok(0));
         let second = entry(1, first.hash(), "second");
         assert_eq!(proof(first, second).check(LOG, &public()), Err(ForkError::NoConflict));
         let far = entry(2, EntryHash([4; 32]), "third");
@@ -212,16 +212,16 @@ mod tests {
     }
 
     #[test]
-    fn what_the_origin_did_not_sign_proves_nothing() {
+    fn proof_with_wrong_signer_or_order_is_rejected() {
         let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
         let other = Public::new(&Secret::from_seed(&[6; 32]).node_key().0).expect("a real key");
         assert!(matches!(proof(a, b).check(LOG, &other), Err(ForkError::Entry(EntryError::Verify(_)))));
-        let turned = ForkProof { first: proof(a, b).second, second: proof(a, b).first, log: descriptor() };
-        assert_eq!(turned.check(LOG, &public()), Err(ForkError::NoConflict), "one fork has one proof of two headers");
+        let swapped = ForkProof { first: proof(a, b).second, second: proof(a, b).first, log: descriptor() };
+        assert_eq!(swapped.check(LOG, &public()), Err(ForkError::NoConflict), "only the canonical order is valid");
     }
 
     #[test]
-    fn a_proof_is_golden() {
+    fn proof_matches_golden_file() {
         let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
         let bytes = codec::encode(&proof(a, b));
         assert_eq!(hex::encode(&bytes), include_str!("../tests/golden/fork-proof-v1.hex").trim());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_and_names_are_golden() {
+    fn fork_head_and_stray_log_id_are_stable() {
         let strays = [(3, EntryHash([1; 32])), (3, EntryHash([2; 32]))];
         let head = fork_head(LOG, 3, EntryHash([9; 32]), &strays);
         assert_eq!(hex::encode(head.0), "21cf644524624d512efa1f6e7e50ec8a399cca54e32763f0e52b750972d3c238");
@@ -240,7 +240,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn foreign_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
             if let Ok(proof) = codec::decode::<ForkProof>(&bytes, "a fork proof") {
                 let _ = proof.check(LOG, &public());
             }

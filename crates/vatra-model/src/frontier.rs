@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joining_is_a_lattice(a in frontiers(), b in frontiers(), c in frontiers()) {
+        fn join_is_idempotent_commutative_and_associative(a in frontiers(), b in frontiers(), c in frontiers()) {
             prop_assert_eq!(joined(&a, &a), a.clone());
             prop_assert_eq!(joined(&a, &b), joined(&b, &a));
             prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));

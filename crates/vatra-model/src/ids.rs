@@ -30,14 +30,14 @@ pub enum ParseIdError {
         found: String,
     },
     /// The text is not a member code.
-    #[error("a member code is 2 to 8 characters of A-Z and 0-9 that start with a letter, not {found:?}")]
+    #[error("a member code must be 2 to 8 characters of A-Z and 0-9 and start with a letter, not {found:?}")]
     NotMemberCode {
         /// The text found, cut to 80 characters.
         found: String,
     },
 }
 
-fn shortened(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -117,7 +117,7 @@ macro_rules! byte_id {
                 hex::decode_to_slice(text, &mut bytes).map_err(|_| ParseIdError::NotHex {
                     what: $what,
                     hex_chars: $len * 2,
-                    found: shortened(text),
+                    found: truncated(text),
                 })?;
                 Ok(Self(bytes))
             }
@@ -186,12 +186,8 @@ impl AudienceId {
 impl Realm {
     /// The id that a log has in this realm. No id stands for logs of two realms.
     #[must_use]
-    pub fn log(self, in_operations: LogId) -> LogId {
-        if self == Realm::OPS {
-            in_operations
-        } else {
-            LogId(digest16("vatra exercise log v1", &[&self.0, &in_operations.0]))
-        }
+    pub fn log(self, ops_log: LogId) -> LogId {
+        if self == Realm::OPS { ops_log } else { LogId(digest16("vatra exercise log v1", &[&self.0, &ops_log.0])) }
     }
 
     /// Operations: alerts that are meant.
@@ -317,7 +313,7 @@ impl FromStr for MemberCode {
         let letters = bytes.iter().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
         let starts = bytes.first().is_some_and(u8::is_ascii_uppercase);
         if !(2..=8).contains(&bytes.len()) || !letters || !starts {
-            return Err(ParseIdError::NotMemberCode { found: shortened(text) });
+            return Err(ParseIdError::NotMemberCode { found: truncated(text) });
         }
         let mut code = [0; 8];
         code[..bytes.len()].copy_from_slice(bytes);
@@ -357,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_codes_are_checked() {
+    fn member_code_format_is_validated() {
         for good in ["UA", "EU", "NATO", "X1", "ABCDEFGH"] {
             assert_eq!(good.parse::<MemberCode>().map(|c| c.to_string()), Ok(good.to_string()));
         }
@@ -367,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_survive_text_and_refuse_other_lengths() {
+    fn ids_round_trip_and_reject_wrong_length() {
         let id = RecordId([7; 16]);
         assert_eq!(id.to_string().parse::<RecordId>(), Ok(id));
         assert!("07".parse::<RecordId>().is_err());
@@ -375,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn log_id_is_golden() {
+    fn log_id_derivation_is_stable() {
         let id = LogId::derive("UA".parse().unwrap(), &NodeKey([1; 32]), Incarnation(2), &AudienceId::FEDERATION);
         assert_eq!(id.to_string(), "090c579599fee88d14aee59713ef7f72");
     }

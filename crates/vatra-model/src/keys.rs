@@ -39,10 +39,10 @@ pub const LABEL_RECEIPT: &str = "vatra receipt v1";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum VerifyError {
     /// The key is no point of the curve, or of small order (it would verify too much).
-    #[error("the key is not an acceptable Ed25519 key")]
+    #[error("invalid Ed25519 public key")]
     BadKey,
     /// The signature is not this key's over these bytes.
-    #[error("the signature does not verify")]
+    #[error("signature verification failed")]
     BadSignature,
 }
 
@@ -56,13 +56,13 @@ pub trait Scheme: std::fmt::Debug + Send + Sync {
 }
 
 /// The scheme of a simulated world; `None` is Ed25519, what every real node uses.
-pub type Injected = Option<Arc<dyn Scheme>>;
+pub type InjectedScheme = Option<Arc<dyn Scheme>>;
 
 /// A secret Ed25519 key; wiped from memory when dropped.
 pub struct Secret {
     key: SigningKey,
     public: NodeKey,
-    injected: Injected,
+    injected: InjectedScheme,
 }
 
 impl Secret {
@@ -76,13 +76,13 @@ impl Secret {
 
     /// The same key, signing as a simulated world does.
     #[must_use]
-    pub fn with_scheme(self, injected: Injected) -> Secret {
+    pub fn with_scheme(self, injected: InjectedScheme) -> Secret {
         Secret { injected, ..self }
     }
 
     /// The scheme that it signs with; whoever verifies must use the same.
     #[must_use]
-    pub fn scheme(&self) -> Injected {
+    pub fn scheme(&self) -> InjectedScheme {
         self.injected.clone()
     }
 
@@ -118,7 +118,7 @@ impl std::fmt::Debug for Secret {
 #[derive(Clone, Debug)]
 pub struct Public {
     key: VerifyingKey,
-    injected: Injected,
+    injected: InjectedScheme,
 }
 
 impl Public {
@@ -133,7 +133,7 @@ impl Public {
 
     /// The same key, verifying as a simulated world signs.
     #[must_use]
-    pub fn with_scheme(self, injected: Injected) -> Public {
+    pub fn with_scheme(self, injected: InjectedScheme) -> Public {
         Public { injected, ..self }
     }
 
@@ -170,9 +170,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_separate_signatures() {
+    fn signature_is_bound_to_label_and_message() {
         let secret = Secret::from_seed(&[3; 32]);
-        let public = Public::new(&secret.node_key().0).expect("a real key");
+        let public = Public::new(&secret.node_key().0).expect("valid key");
         let signature = secret.sign(LABEL_ENTRY, b"bytes");
         assert_eq!(public.verify(LABEL_ENTRY, b"bytes", &signature), Ok(()));
         assert_eq!(public.verify(LABEL_BEACON, b"bytes", &signature), Err(VerifyError::BadSignature));
@@ -181,9 +181,9 @@ mod tests {
 
     /// Signs with the sum of what is signed: enough to see which scheme is asked.
     #[derive(Debug)]
-    struct Sums;
+    struct ChecksumScheme;
 
-    impl Scheme for Sums {
+    impl Scheme for ChecksumScheme {
         fn sign(&self, key: &NodeKey, label: &str, bytes: &[u8]) -> SignatureBytes {
             let sum = |part: &[u8]| part.iter().fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
             [sum(&key.0).wrapping_add(sum(label.as_bytes())).wrapping_add(sum(bytes)); SIGNATURE_LEN]
@@ -195,11 +195,11 @@ mod tests {
     }
 
     #[test]
-    fn an_injected_scheme_signs_for_the_same_key_and_only_for_its_own_world() {
+    fn injected_scheme_keeps_key_but_does_not_verify_as_ed25519() {
         let real = Secret::from_seed(&[3; 32]);
-        let simulated = Secret::from_seed(&[3; 32]).with_scheme(Some(Arc::new(Sums)));
+        let simulated = Secret::from_seed(&[3; 32]).with_scheme(Some(Arc::new(ChecksumScheme)));
         assert_eq!(real.node_key(), simulated.node_key());
-        let public = Public::new(&real.node_key().0).expect("a real key");
+        let public = Public::new(&real.node_key().0).expect("valid key");
         let inside = public.clone().with_scheme(simulated.scheme());
         let signature = simulated.sign(LABEL_ENTRY, b"bytes");
         assert_eq!(inside.verify(LABEL_ENTRY, b"bytes", &signature), Ok(()));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_small_order_are_refused() {
+    fn small_order_keys_are_rejected() {
         let mut identity = [0; 32];
         identity[0] = 1;
         assert_eq!(Public::new(&identity), Err(VerifyError::BadKey));

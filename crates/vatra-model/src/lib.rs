@@ -36,7 +36,7 @@ pub mod pack;
 mod cbor;
 
 pub use audience::Audience;
-pub use change::{Change, ChangeError, Create, Edit, Naming, Op, RecordKind, SectionId, Value, record_id};
+pub use change::{Change, ChangeError, Create, Edit, IdSource, Op, RecordKind, SectionId, Value, record_id};
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, Slot};
 pub use fork::{ForkProof, SignedHeader};
@@ -45,5 +45,5 @@ pub use ids::{
     AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, Realm, RecordId, RecordPrefix,
     RootKey, Seq,
 };
-pub use keys::{Injected, Public, Scheme, Secret, SignatureBytes, VerifyError};
+pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};
 pub use time::{Hlc, MonoMs, WallMs};

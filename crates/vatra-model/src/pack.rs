@@ -26,11 +26,11 @@ const LEVEL_TIGHT: i32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnpackError {
     /// No bytes, or a tag of a newer version.
-    #[error("the packing is unknown")]
+    #[error("unknown compression format")]
     Tag,
     /// Damaged, or larger than the limit when unpacked.
-    #[error("the packed bytes are damaged or exceed {limit} bytes")]
-    Damaged {
+    #[error("the compressed data is corrupt or expands to more than {limit} bytes")]
+    Corrupt {
         /// The limit in bytes.
         limit: usize,
     },
@@ -62,13 +62,13 @@ impl Packer {
     /// A packer with its working memory (about 2 MiB).
     #[must_use]
     pub fn new() -> Packer {
-        let ours = "zstd's settings and our own dictionary are valid";
+        let expectation = "the zstd settings and the built-in dictionary are valid";
         Packer {
-            compress: Compressor::new(LEVEL_FAST).expect(ours),
-            compress_tight: Compressor::new(LEVEL_TIGHT).expect(ours),
-            compress_alert: Compressor::with_dictionary(LEVEL_TIGHT, ALERT_1).expect(ours),
-            decompress: Decompressor::new().expect(ours),
-            decompress_alert: Decompressor::with_dictionary(ALERT_1).expect(ours),
+            compress: Compressor::new(LEVEL_FAST).expect(expectation),
+            compress_tight: Compressor::new(LEVEL_TIGHT).expect(expectation),
+            compress_alert: Compressor::with_dictionary(LEVEL_TIGHT, ALERT_1).expect(expectation),
+            decompress: Decompressor::new().expect(expectation),
+            decompress_alert: Decompressor::with_dictionary(ALERT_1).expect(expectation),
         }
     }
 
@@ -105,16 +105,16 @@ impl Packer {
     /// [`UnpackError`] if they are damaged, too large, or packed in a way this version does not know.
     pub fn unpack(&mut self, packed: &[u8], limit: usize) -> Result<Vec<u8>, UnpackError> {
         let (&tag, rest) = packed.split_first().ok_or(UnpackError::Tag)?;
-        let damaged = UnpackError::Damaged { limit };
+        let corrupt = UnpackError::Corrupt { limit };
         match tag {
             PLAIN if rest.len() <= limit => Ok(rest.to_vec()),
-            PLAIN => Err(damaged),
+            PLAIN => Err(corrupt),
             ZSTD | ZSTD_ALERT_1 => {
-                let claimed = zstd::zstd_safe::get_frame_content_size(rest).ok().flatten().ok_or(damaged)?;
-                let len = usize::try_from(claimed).ok().filter(|&len| len <= limit).ok_or(damaged)?;
+                let claimed = zstd::zstd_safe::get_frame_content_size(rest).ok().flatten().ok_or(corrupt)?;
+                let len = usize::try_from(claimed).ok().filter(|&len| len <= limit).ok_or(corrupt)?;
                 let decompress = if tag == ZSTD { &mut self.decompress } else { &mut self.decompress_alert };
-                let bytes = decompress.decompress(rest, len).map_err(|_| damaged)?;
-                if bytes.len() == len { Ok(bytes) } else { Err(damaged) }
+                let bytes = decompress.decompress(rest, len).map_err(|_| corrupt)?;
+                if bytes.len() == len { Ok(bytes) } else { Err(corrupt) }
             }
             _ => Err(UnpackError::Tag),
         }
@@ -153,22 +153,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bomb_is_refused_before_it_inflates() {
+    fn decompression_bomb_is_rejected() {
         let mut packer = Packer::new();
         let bomb = packer.pack(&vec![0; 10_000_000]);
         assert!(bomb.len() < 10_000);
-        assert_eq!(packer.unpack(&bomb, 1_000_000), Err(UnpackError::Damaged { limit: 1_000_000 }));
+        assert_eq!(packer.unpack(&bomb, 1_000_000), Err(UnpackError::Corrupt { limit: 1_000_000 }));
     }
 
     #[test]
-    fn unknown_packings_are_refused() {
+    fn unknown_tags_are_rejected() {
         assert_eq!(Packer::new().unpack(&[], 10), Err(UnpackError::Tag));
         assert_eq!(Packer::new().unpack(&[9, 1, 2], 10), Err(UnpackError::Tag));
     }
 
     proptest! {
         #[test]
-        fn packing_is_reversible(bytes in prop::collection::vec(any::<u8>(), 0..3000), repeat in 1..20_usize) {
+        fn packing_round_trips(bytes in prop::collection::vec(any::<u8>(), 0..3000), repeat in 1..20_usize) {
             let bytes = bytes.repeat(repeat);
             let mut packer = Packer::new();
             let packed = packer.pack(&bytes);
@@ -177,7 +177,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), tag in 0..4_u8) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), tag in 0..4_u8) {
             let mut framed = vec![tag];
             framed.extend(&bytes);
             let _ = Packer::new().unpack(&framed, 100_000);

@@ -86,7 +86,7 @@ pub enum Rule {
 
 /// Which table a section follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Table {
+pub enum SectionSchema {
     /// Core of an alert.
     Alert,
     /// A member's answer to an alert.
@@ -97,15 +97,15 @@ pub enum Table {
     Part,
 }
 
-impl Table {
+impl SectionSchema {
     /// The table of a section; `None` where this version knows of none.
     #[must_use]
-    pub fn of(kind: RecordKind, section: SectionId) -> Option<Table> {
+    pub fn of(kind: RecordKind, section: SectionId) -> Option<SectionSchema> {
         match (kind, section) {
-            (RecordKind::Alert, SectionId::Core) => Some(Table::Alert),
-            (RecordKind::Alert, SectionId::Response(_)) => Some(Table::Response),
-            (RecordKind::Contact, SectionId::Core) => Some(Table::Contact),
-            (RecordKind::Part, SectionId::Core) => Some(Table::Part),
+            (RecordKind::Alert, SectionId::Core) => Some(SectionSchema::Alert),
+            (RecordKind::Alert, SectionId::Response(_)) => Some(SectionSchema::Response),
+            (RecordKind::Contact, SectionId::Core) => Some(SectionSchema::Contact),
+            (RecordKind::Part, SectionId::Core) => Some(SectionSchema::Part),
             (RecordKind::Contact | RecordKind::Part, SectionId::Response(_)) => None,
         }
     }
@@ -114,10 +114,10 @@ impl Table {
     #[must_use]
     pub fn rules(self) -> &'static [(&'static str, Rule)] {
         match self {
-            Table::Alert => ALERT,
-            Table::Response => RESPONSE,
-            Table::Contact => CONTACT,
-            Table::Part => PART,
+            SectionSchema::Alert => ALERT,
+            SectionSchema::Response => RESPONSE,
+            SectionSchema::Contact => CONTACT,
+            SectionSchema::Part => PART,
         }
     }
 
@@ -232,14 +232,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_found_by_its_table() {
-        for table in [Table::Alert, Table::Response, Table::Contact, Table::Part] {
-            let rules = table.rules();
-            assert!(rules.is_sorted_by(|a, b| a.0 < b.0), "{table:?} is not sorted");
+    fn rules_are_sorted_and_found_by_name() {
+        for schema in [SectionSchema::Alert, SectionSchema::Response, SectionSchema::Contact, SectionSchema::Part] {
+            let rules = schema.rules();
+            assert!(rules.is_sorted_by(|a, b| a.0 < b.0), "{schema:?} is not sorted");
             for (name, rule) in rules {
-                assert_eq!(table.rule(name), Some(*rule));
+                assert_eq!(schema.rule(name), Some(*rule));
             }
-            assert_eq!(table.rule("no_such_field"), None);
+            assert_eq!(schema.rule("no_such_field"), None);
         }
     }
 }

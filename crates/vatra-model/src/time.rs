@@ -81,8 +81,9 @@ impl Serialize for WallMs {
 impl<'de> Deserialize<'de> for WallMs {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
-        WallMs::parse(&text)
-            .ok_or_else(|| de::Error::custom(format!("a time is RFC 3339 from 1970 to 9999, not {text:?}")))
+        WallMs::parse(&text).ok_or_else(|| {
+            de::Error::custom(format!("the time must be in RFC 3339 format and between 1970 and 9999, not {text:?}"))
+        })
     }
 }
 
@@ -126,9 +127,9 @@ impl Hlc {
 
     /// The local clock after seeing a foreign stamp, which moves it at most [`HLC_AHEAD_MS_MAX`] past `now`.
     #[must_use]
-    pub fn observe(self, foreign: Hlc, now: WallMs) -> Hlc {
+    pub fn observe(self, remote: Hlc, now: WallMs) -> Hlc {
         let bound = Hlc::new(WallMs(now.0.saturating_add(HLC_AHEAD_MS_MAX)), 0);
-        self.max(foreign.min(bound))
+        self.max(remote.min(bound))
     }
 }
 
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_time_survives_text() {
+    fn wall_time_round_trips_and_accepts_only_rfc3339() {
         let at = WallMs(1_764_000_000_123);
         assert_eq!(at.to_string(), "2025-11-24T16:00:00.123Z");
         assert_eq!(WallMs::parse("2025-11-24T18:00:00.123+02:00"), Some(at));
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_poisoned_stamp_moves_the_clock_by_a_minute_at_most() {
+    fn remote_timestamp_advances_clock_by_at_most_one_minute() {
         let now = WallMs(1_000_000);
         let poisoned = Hlc::new(now, 0).observe(Hlc(u64::MAX), now);
         assert_eq!(poisoned, Hlc::new(WallMs(1_060_000), 0));

@@ -53,7 +53,7 @@ impl JsonSchema for View {
 }
 
 /// Adds to the schema of a variant what [`View`] adds to its JSON.
-fn add_record(schema: &mut Schema, name: &str) {
+fn add_record_tag(schema: &mut Schema, name: &str) {
     if let Some(serde_json::Value::Object(properties)) = schema.get_mut("properties") {
         properties.insert("record".to_owned(), serde_json::json!({"type": "string", "const": name}));
     }
@@ -164,7 +164,7 @@ impl View {
     #[must_use]
     pub fn canonical_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(2048);
-        serde_json::to_writer(&mut bytes, self).expect("views have text keys and memory does not fail");
+        serde_json::to_writer(&mut bytes, self).expect("views have string keys and writing to a Vec cannot fail");
         bytes
     }
 
@@ -244,7 +244,9 @@ impl<'de> Deserialize<'de> for WallUs {
         let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
         let digits = text.strip_suffix('Z').and_then(|text| text.get(text.len().checked_sub(3)?..)?.parse().ok());
         let parsed = WallMs::parse(&text).zip(digits).map(|(at, digits)| WallUs::new(at, digits));
-        parsed.ok_or_else(|| de::Error::custom(format!("a time is RFC 3339 with six fraction digits, not {text:?}")))
+        parsed.ok_or_else(|| {
+            de::Error::custom(format!("the time must be in RFC 3339 format with six fractional digits, not {text:?}"))
+        })
     }
 }
 
@@ -267,7 +269,7 @@ pub fn version_tag(version: &[ChangeId]) -> String {
 pub fn with_field(mut object: Vec<u8>, name: &str, value: &impl Serialize) -> Vec<u8> {
     if object.pop_if(|last| *last == b'}').is_some() {
         object.extend_from_slice(format!(",\"{name}\":").as_bytes());
-        serde_json::to_writer(&mut object, value).expect("keys are text and memory does not fail");
+        serde_json::to_writer(&mut object, value).expect("keys are strings and writing to a Vec cannot fail");
         object.push(b'}');
     }
     object
@@ -278,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn microseconds_survive_json() {
+    fn microsecond_time_round_trips_through_json() {
         let at = WallUs::new(WallMs(1_764_000_000_123), 45);
         assert_eq!(at.to_string(), "2025-11-24T16:00:00.123045Z");
         let json = serde_json::to_string(&at).expect("serialises");

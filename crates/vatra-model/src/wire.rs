@@ -38,7 +38,7 @@ pub const PULSE_BYTES_MAX: usize = 8 * 1024;
 
 /// One message of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Message {
     /// First of every link, both ways.
     Hello(Hello),
@@ -89,7 +89,7 @@ pub enum Message {
     /// changed since. Later: asks for what changed since.
     Resume {
         /// As [`crate::Frontier::hash`] makes it; zeros if none was heard.
-        heard: [u8; 32],
+        last_frontier: [u8; 32],
     },
     /// What seldom changing beacons leave out, of one or several nodes.
     Pulses {
@@ -98,7 +98,7 @@ pub enum Message {
         pulses: Vec<SignedPulse>,
     },
     /// The sender will not link with the receiver and ends the link.
-    Refused {
+    Rejected {
         /// Why, for the receiver's operator; at most [`REFUSAL_BYTES_MAX`].
         reason: String,
     },
@@ -110,7 +110,7 @@ pub enum Message {
 }
 
 /// Bytes of a reason to end a link.
-pub const REFUSAL_BYTES_MAX: usize = 1024;
+pub const REJECT_REASON_BYTES_MAX: usize = 1024;
 /// Bytes of a message between nodes of one site.
 pub const SITE_BYTES_MAX: usize = 512 * 1024;
 
@@ -120,13 +120,13 @@ pub struct StrayList {
     /// The log.
     pub log: LogId,
     /// The fork place that the sender knows.
-    pub place: u64,
+    pub fork_point: u64,
     /// Hash of the last entry of the trunk (zero for a trunk of none); `None` while the sender lacks a part of it.
     pub trunk: Option<EntryHash>,
     /// The head of the log in the sender's frontier.
     pub head: EntryHash,
     /// With the messages just before it, this one names all of the sender's strays.
-    pub whole: bool,
+    pub complete: bool,
     /// Place and hash of each stray, in order; at most [`crate::limits::MESSAGE_STRAYS_MAX`].
     pub items: Vec<(u64, EntryHash)>,
 }
@@ -214,12 +214,12 @@ impl WantClasses {
     /// Whether the answer goes ahead of a backlog.
     #[must_use]
     pub fn is_urgent(self) -> bool {
-        self.answered_as() != Class::Bulk
+        self.response_class() != Class::Bulk
     }
 
     /// The class of entries beside which the answer travels.
     #[must_use]
-    pub fn answered_as(self) -> Class {
+    pub fn response_class(self) -> Class {
         match self {
             WantClasses::Flash => Class::Flash,
             WantClasses::Urgent | WantClasses::Priority => Class::Priority,
@@ -239,7 +239,7 @@ mod tests {
     use crate::codec;
 
     #[test]
-    fn all_logs_fit_one_message() {
+    fn maximum_log_count_fits_in_one_message() {
         // Ids and hashes do not compress: what is counted here is what a frame carries.
         let log = |number: usize| LogId([u8::try_from(number % 251).expect("small"); 16]);
         let heads = (0..crate::limits::LOGS_MAX).map(|n| (log(n), u64::MAX, EntryHash([7; 32]))).collect();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_lengths_are_refused() {
+    fn oversized_length_and_trailing_bytes_are_rejected() {
         // Entries, request none, 2^40 descriptors.
         let hostile = [7, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0];
         assert!(codec::decode::<Message>(&hostile, "a message").is_err());
@@ -261,7 +261,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn foreign_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = codec::decode::<Message>(&bytes, "a message");
         }
     }

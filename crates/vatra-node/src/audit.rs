@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use vatra_api::Act;
+use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 use vatra_store::inherit_owner;
 
@@ -28,7 +28,7 @@ const SUBJECTS_MAX: usize = 64;
 /// One line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Line {
+pub struct AuditLine {
     /// Its number, from 1.
     pub n: u64,
     /// When it was written.
@@ -47,22 +47,22 @@ pub struct Line {
     pub hash: String,
 }
 
-impl Line {
-    fn right_hash(&self) -> String {
-        hex::encode(Sha256::digest(Line { hash: String::new(), ..self.clone() }.to_json()))
+impl AuditLine {
+    fn compute_hash(&self) -> String {
+        hex::encode(Sha256::digest(AuditLine { hash: String::new(), ..self.clone() }.to_json()))
     }
 
     fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a line has text keys")
+        serde_json::to_vec(self).expect("audit line serialises to JSON")
     }
 
     /// What is wrong with it, after the line that stands before it.
     #[must_use]
-    pub fn fault(&self, before: Option<&Line>) -> Option<String> {
-        match before {
-            _ if self.hash != self.right_hash() => Some(format!("line {} was changed", self.n)),
-            Some(before) if before.n.checked_add(1) != Some(self.n) || before.hash != self.prev => {
-                Some(format!("line {} does not follow line {}", self.n, before.n))
+    pub fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
+        match previous {
+            _ if self.hash != self.compute_hash() => Some(format!("line {} was modified", self.n)),
+            Some(previous) if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev => {
+                Some(format!("line {} does not follow line {}", self.n, previous.n))
             }
             _ => None,
         }
@@ -97,30 +97,30 @@ pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::R
 ///
 /// # Errors
 /// What the file system said.
-pub fn append(dir: &Path, at: WallMs, acts: &[Act], sync: bool) -> io::Result<()> {
-    append_within(dir, at, acts, sync, FILE_BYTES)
+pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::Result<()> {
+    append_with_rotation(dir, at, events, sync, FILE_BYTES)
 }
 
-fn append_within(dir: &Path, at: WallMs, acts: &[Act], sync: bool, file_bytes: u64) -> io::Result<()> {
+fn append_with_rotation(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool, file_bytes: u64) -> io::Result<()> {
     let path = dir.join("audit");
     match fs::DirBuilder::new().mode(0o700).create(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        made => made.and_then(|()| inherit_owner(&path))?,
+        created => created.and_then(|()| inherit_owner(&path))?,
     }
-    let folder = File::open(&path)?;
-    folder.lock()?;
+    let audit_dir = File::open(&path)?;
+    audit_dir.lock()?;
     let files = files(dir)?;
     let mut last = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?.unwrap_or_default();
-    let has_room = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < file_bytes);
+    let is_below_limit = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < file_bytes);
     let path = files
         .last()
-        .filter(has_room)
+        .filter(is_below_limit)
         .cloned()
         .unwrap_or_else(|| path.join(format!("{:012}.jsonl", last.n.saturating_add(1))));
     let mut bytes = Vec::new();
-    for Act { by, act, outcome, subjects } in acts {
+    for AuditEvent { actor: by, action: act, outcome, subjects } in events {
         for subjects in subjects.chunks(SUBJECTS_MAX).chain(subjects.is_empty().then_some(&[][..])) {
-            last = Line {
+            last = AuditLine {
                 n: last.n.saturating_add(1),
                 at,
                 by: by.clone(),
@@ -130,7 +130,7 @@ fn append_within(dir: &Path, at: WallMs, acts: &[Act], sync: bool, file_bytes: u
                 prev: last.hash,
                 hash: String::new(),
             };
-            last.hash = last.right_hash();
+            last.hash = last.compute_hash();
             bytes.extend(last.to_json());
             bytes.push(b'\n');
         }
@@ -140,8 +140,8 @@ fn append_within(dir: &Path, at: WallMs, acts: &[Act], sync: bool, file_bytes: u
         inherit_owner(&path)?;
     }
     file.write_all(&bytes)?;
-    if sync || !has_room(&&path) {
-        file.sync_data().and_then(|()| folder.sync_all())?;
+    if sync || !is_below_limit(&&path) {
+        file.sync_data().and_then(|()| audit_dir.sync_all())?;
     }
     files.iter().rev().skip(FILES_MAX - usize::from(is_new)).try_for_each(fs::remove_file)
 }
@@ -158,10 +158,10 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// The last line that can be read. An unfinished one is cut off; damaged ones stay for whoever verifies.
-fn last_line(path: &Path) -> io::Result<Option<Line>> {
+fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
     let mut file = open(path)?;
-    for back in [8 << 10, 512 << 10, u64::MAX] {
-        let (from, mut tail) = (file.metadata()?.len().saturating_sub(back), Vec::new());
+    for tail_bytes in [8 << 10, 512 << 10, u64::MAX] {
+        let (from, mut tail) = (file.metadata()?.len().saturating_sub(tail_bytes), Vec::new());
         file.seek(SeekFrom::Start(from))?;
         file.read_to_end(&mut tail)?;
         let end = tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
@@ -181,10 +181,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chain_holds_across_writers_files_and_torn_lines() {
+    fn hash_chain_survives_concurrent_writers_rotation_and_torn_lines() {
         let dir = tempfile::tempdir().unwrap();
         let add = || {
-            append_within(dir.path(), WallMs(1), &[Act::done("node".into(), "start", Vec::new())], false, 600).unwrap()
+            append_with_rotation(
+                dir.path(),
+                WallMs(1),
+                &[AuditEvent::done("node".into(), "start", Vec::new())],
+                false,
+                600,
+            )
+            .unwrap()
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(|| (0..40).for_each(|_| add())))));
         open(files(dir.path()).unwrap().last().unwrap()).unwrap().write_all(b"{\"n\":16").unwrap();
@@ -192,8 +199,8 @@ mod tests {
         let (files, mut last) = (files(dir.path()).unwrap(), None);
         for file in &files {
             read(file, |bytes| {
-                let line: Line = serde_json::from_slice(bytes)?;
-                assert_eq!(line.fault(last.as_ref()), None);
+                let line: AuditLine = serde_json::from_slice(bytes)?;
+                assert_eq!(line.chain_error(last.as_ref()), None);
                 last = Some(line);
                 Ok(())
             })

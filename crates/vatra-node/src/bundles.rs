@@ -11,18 +11,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use tokio::sync::{Semaphore, watch};
-use vatra_api::{Refusal, RefusalKind};
-use vatra_bundle::{Intake, Receipt};
+use vatra_api::{ServiceError, ServiceErrorKind};
+use vatra_bundle::{ImportCounts, Receipt};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::{MemberCode, Secret};
 use vatra_replica::Trust;
 
-pub(crate) use self::spool::SPARED_BYTES;
+pub(crate) use self::spool::RESERVED_BYTES;
 use crate::config::NodeConfig;
-use crate::core::Holdings;
+use crate::core::LogInventory;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
-use crate::service::stopping;
+use crate::service::shutdown_error;
 
 /// Name of the file beside the store that holds a bundle while it is checked and applied.
 const SPOOL_FILE: &str = "bundle.spool";
@@ -38,7 +38,7 @@ pub(crate) struct Bundles {
     spool: PathBuf,
     config: watch::Receiver<Arc<NodeConfig>>,
     /// One import at a time.
-    place: Semaphore,
+    import_slot: Semaphore,
 }
 
 impl Bundles {
@@ -50,18 +50,18 @@ impl Bundles {
             certificate: config.certificate.clone(),
             spool: config.dir.join(SPOOL_FILE),
             config: running,
-            place: Semaphore::new(1),
+            import_slot: Semaphore::new(1),
         }
     }
 
     /// This node's word on how far it holds the logs, after an import or just so.
-    pub(crate) fn receipt(&self, intake: Option<Intake>) -> Result<Vec<u8>, Refusal> {
+    pub(crate) fn receipt(&self, intake: Option<ImportCounts>) -> Result<Vec<u8>, ServiceError> {
         let receipt = Receipt {
             founding: self.trust().charter().founding_hash(),
             certificate: self.certificate.encode(),
-            given: wall(),
-            frontier: self.holdings(None)?.frontier,
-            intake,
+            issued: wall(),
+            frontier: self.inventory(None)?.frontier,
+            import: intake,
         };
         Ok(receipt.sign(&self.secret))
     }
@@ -71,16 +71,16 @@ impl Bundles {
     }
 
     /// What the core knows to be held, here and at a member.
-    fn holdings(&self, member: Option<MemberCode>) -> Result<Holdings, Refusal> {
-        let answer = self.shared.ask(move |core, _| core.holdings(member)).ok_or_else(stopping)?;
-        answer.blocking_recv().map_err(|_| stopping())
+    fn inventory(&self, member: Option<MemberCode>) -> Result<LogInventory, ServiceError> {
+        let response = self.shared.query(move |core, _| core.inventory(member)).ok_or_else(shutdown_error)?;
+        response.blocking_recv().map_err(|_| shutdown_error())
     }
 }
 
 /// The store, or the disk beside it, could not be read.
-fn unreadable(error: &anyhow::Error) -> Refusal {
-    tracing::error!(error = format!("{error:#}"), "a bundle could not be worked on");
-    Refusal::new(RefusalKind::Fault, format!("the store could not be read: {error:#}"))
+fn store_read_error(error: &anyhow::Error) -> ServiceError {
+    tracing::error!(error = format!("{error:#}"), "failed to process bundle");
+    ServiceError::new(ServiceErrorKind::Fault, format!("failed to read the store: {error:#}"))
         .with_remedy("stop the node and run `vatra fsck`")
 }
 

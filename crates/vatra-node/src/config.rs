@@ -36,7 +36,7 @@ pub use self::kind::FileKind;
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind};
-use crate::core::Sealing;
+use crate::core::SealingConfig;
 
 /// Name of the configuration file in a node directory.
 pub const CONFIG_FILE: &str = "node.toml";
@@ -69,7 +69,7 @@ pub struct NodeConfig {
     /// That file; a running node keeps it up to date.
     pub charter_file: PathBuf,
     /// Its sealing keys, and section `[sealing]`.
-    pub sealing: Sealing,
+    pub sealing: SealingConfig,
     /// Where and how links are made.
     pub mesh: MeshConfig,
     /// Where the API is served and to whom.
@@ -183,7 +183,7 @@ impl LimitsConfig {
 
 impl NodeConfig {
     /// Whether the node looks for no peers at all.
-    pub fn dials_nobody(&self) -> bool {
+    pub fn has_no_peers(&self) -> bool {
         self.mesh.peers == PeerSource::Listed && self.peers.is_empty()
     }
 
@@ -209,7 +209,7 @@ impl NodeConfig {
         let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node)?;
         let certified = identity.certificate.certificate();
         if certified.key.0 != key.public() {
-            return Err(file.certificate_error("it is for another key than the one in key_file").into());
+            return Err(file.certificate_error("the certificate does not match the key in key_file").into());
         }
         let charter_file = dir.join(&identity.charter_file);
         let charter = read_charter(&charter_file).map_err(|error| match error {
@@ -234,7 +234,7 @@ impl NodeConfig {
         TokensFile::read(dir)?.add_to(&mut api.tokens)?;
         Ok(NodeConfig {
             dir: dir.to_owned(),
-            sealing: Sealing { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
+            sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
             mesh: file.mesh()?,
             api,
             store: file.store(dir)?,
@@ -263,8 +263,8 @@ pub fn read_charter(path: &Path) -> Result<Charter, ConfigError> {
     let read = |source| ConfigError::Read { file: path.to_owned(), source };
     let bytes = read_file(path, CHARTER_BYTES_MAX).map_err(read)?;
     Charter::decode(&bytes).map_err(|source| {
-        let damaged = ConfigError::Charter { file: path.to_owned(), source };
-        FileKind::Charter.refuse_other(path, &bytes).unwrap_or(damaged)
+        let invalid = ConfigError::Charter { file: path.to_owned(), source };
+        FileKind::Charter.mismatch_error(path, &bytes).unwrap_or(invalid)
     })
 }
 
@@ -273,7 +273,7 @@ pub fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("larger than {bytes_max} bytes")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("file exceeds the limit of {bytes_max} bytes")));
     }
     Ok(bytes)
 }

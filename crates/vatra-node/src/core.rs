@@ -37,15 +37,15 @@ use vatra_stream::StoredEvent;
 use self::backlog::Backlog;
 use self::calls::Calls;
 pub use self::disk::NodeDisk;
-pub use self::imports::{Holdings, ImportResult};
-use self::local::{LocalOp, LocalResult, Terms};
-pub use self::sealing::{Readdress, Sealing};
+pub use self::imports::{ImportResult, LogInventory};
+use self::local::{CallOptions, LocalOp, LocalResult};
+pub use self::sealing::{ReaddressParams, SealingConfig};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 
 /// Something that happened.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum CoreInput {
     /// For the replica as it is.
     Replica(Input),
@@ -55,7 +55,7 @@ pub enum CoreInput {
         call: u64,
         ops: Vec<LocalOp>,
         /// For whom, and under which condition.
-        terms: Terms,
+        options: CallOptions,
     },
     /// Entries came in a file.
     Import {
@@ -68,12 +68,12 @@ pub enum CoreInput {
 
 /// Something to do now.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum Output {
     /// The replica's batch is durable.
     Stored(Arc<Batch>),
     /// Readers may see this.
-    Readers(ReaderNews),
+    Readers(ReaderUpdate),
     /// Send a message on the control lane.
     Send { peer: NodeKey, message: Message },
     /// Send durable entries on their class's lane, as a push.
@@ -87,7 +87,7 @@ pub enum Output {
     /// Something that an operator may want to know.
     Event(Event),
     /// A local call is done.
-    Answered {
+    CallCompleted {
         call: u64,
         /// What each of its operations came to.
         results: Vec<LocalResult>,
@@ -97,14 +97,14 @@ pub enum Output {
 }
 
 /// Gives the alerts that are made here their numbers.
-pub trait Serials: Send + Sync {
+pub trait SerialAllocator: Send + Sync {
     /// A number for an alert that is made now. `None` if there is none at hand: then the alert gets one later.
-    fn take(&self, alert: RecordId, now: WallMs) -> Option<String>;
+    fn allocate(&self, alert: RecordId, now: WallMs) -> Option<String>;
 }
 
 /// What a peer asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum Request {
     /// A range of a log.
     Range(Want),
@@ -116,7 +116,7 @@ impl Request {
     /// The most urgent is answered first.
     pub fn class(&self) -> Class {
         match self {
-            Request::Range(want) => want.classes.answered_as(),
+            Request::Range(want) => want.classes.response_class(),
             Request::Strays { .. } => Class::Bulk,
         }
     }
@@ -124,9 +124,9 @@ impl Request {
 
 /// What has become durable, for those who read.
 #[derive(Debug, Default)]
-pub struct ReaderNews {
+pub struct ReaderUpdate {
     /// What lists know of the records that changed.
-    pub noted: Vec<(RecordId, Position, Summary)>,
+    pub summaries: Vec<(RecordId, Position, Summary)>,
     /// Records that are shown no longer.
     pub hidden: Vec<RecordId>,
     /// Records that are gone without an event.
@@ -134,7 +134,7 @@ pub struct ReaderNews {
     /// Events, in order.
     pub events: Vec<StoredEvent>,
     /// What was told before the first of them may read otherwise since: a revocation took something back.
-    pub is_rewritten: bool,
+    pub has_retraction: bool,
     /// Digest, stamp and counts.
     pub state: StateRow,
 }
@@ -149,14 +149,14 @@ pub struct NodeCore {
     /// Portions of files that wait for the end of the round.
     imports: BTreeMap<u64, ImportResult>,
     /// What was found in the store for the replica, and statements for it to sign.
-    recalled: Vec<Input>,
+    queued_inputs: Vec<Input>,
     backlog: Backlog,
     /// The last round wrote a batch: there may be more to write.
     has_written: bool,
     outputs: Vec<Output>,
     metrics: Arc<Metrics>,
     /// `None` where alerts have no numbers.
-    serials: Option<Arc<dyn Serials>>,
+    serials: Option<Arc<dyn SerialAllocator>>,
 }
 
 impl NodeCore {
@@ -175,7 +175,7 @@ impl NodeCore {
             disk,
             calls: Calls::default(),
             imports: BTreeMap::new(),
-            recalled: Vec::new(),
+            queued_inputs: Vec::new(),
             backlog: Backlog::default(),
             has_written: false,
             outputs: Vec::new(),
@@ -185,7 +185,7 @@ impl NodeCore {
     }
 
     /// From now on alerts that are made here get numbers.
-    pub fn give_numbers(&mut self, serials: Arc<dyn Serials>) {
+    pub fn set_serial_allocator(&mut self, serials: Arc<dyn SerialAllocator>) {
         self.serials = Some(serials);
     }
 
@@ -193,23 +193,23 @@ impl NodeCore {
     /// and at [`NodeCore::deadline`] at the latest.
     pub fn round(&mut self, now: Now, inputs: impl IntoIterator<Item = CoreInput>) -> Vec<Output> {
         let mut effects = Vec::new();
-        for input in std::mem::take(&mut self.recalled) {
+        for input in std::mem::take(&mut self.queued_inputs) {
             self.replica.handle(now, input, &mut effects);
         }
         self.begin_deferred(now, &mut effects);
         for input in inputs {
             match input {
                 CoreInput::Replica(input) => self.replica.handle(now, input, &mut effects),
-                CoreInput::Call { call, ops, terms } => self.begin_call(now, call, ops, terms, &mut effects),
+                CoreInput::Call { call, ops, options: terms } => self.begin_call(now, call, ops, terms, &mut effects),
                 CoreInput::Import { import, logs, entries } => self.import(now, import, logs, entries, &mut effects),
             }
         }
-        self.refetch_damaged(now, &mut effects);
+        self.refetch_corrupt(now, &mut effects);
         self.replica.handle(now, Input::Tick, &mut effects);
         self.has_written = false;
         self.write_batch(now, effects);
-        self.answer_imports();
-        self.follow_disk(now);
+        self.finish_imports();
+        self.poll_disk_health(now);
         std::mem::take(&mut self.outputs)
     }
 
@@ -229,7 +229,7 @@ impl NodeCore {
     /// When the next round is due if nothing happens.
     #[must_use]
     pub fn deadline(&self, now: Now) -> MonoMs {
-        if self.has_written || !self.recalled.is_empty() || self.calls.has_deferred() {
+        if self.has_written || !self.queued_inputs.is_empty() || self.calls.has_deferred() {
             return now.mono;
         }
         let due = self.replica.deadline().min(self.disk.deadline(now));
@@ -262,10 +262,10 @@ impl NodeCore {
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         !self.has_written
-            && self.recalled.is_empty()
+            && self.queued_inputs.is_empty()
             && !self.projector.has_work()
-            && !self.projector.is_forgetting()
-            && !self.backlog.pruning.is_at_work()
+            && !self.projector.has_removal_work()
+            && !self.backlog.pruning.is_scanning()
     }
 
     /// Digest, stamp and counts as of the last commit.
@@ -297,12 +297,12 @@ impl NodeCore {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub fn place(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
+    pub fn position_and_heights(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
         let frontier = self.replica.frontier();
         let mut heights: BTreeMap<LogId, u64> = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
         heights.retain(|log, _| !self.projector.has_closed_entries(log));
-        for waiting in pending::all(&self.views().reader.snapshot()?)? {
-            heights.entry(waiting.log).and_modify(|height| *height = waiting.seq.0.min(*height));
+        for change in pending::all(&self.views().reader.snapshot()?)? {
+            heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
         }
         Ok((Position(self.disk.next_position().0 - 1), heights))
     }
@@ -317,19 +317,19 @@ impl NodeCore {
     ///
     /// # Errors
     /// The store takes no writes.
-    pub fn keep(&mut self, commit: &Commit) -> Result<(), CommitError> {
+    pub fn commit_rows(&mut self, commit: &Commit) -> Result<(), CommitError> {
         self.disk.commit(self.projector.incarnation, commit)
     }
 
     /// Entries that anybody found damaged are fetched again.
-    fn refetch_damaged(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let mut damaged: BTreeMap<LogId, Vec<Seq>> = BTreeMap::new();
+    fn refetch_corrupt(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let mut corrupt: BTreeMap<LogId, Vec<Seq>> = BTreeMap::new();
         // A disk that cannot be read tells so elsewhere.
-        for (log, seq) in self.views().reader.take_damaged_entries().unwrap_or_default() {
-            damaged.entry(log).or_default().push(seq);
+        for (log, seq) in self.views().reader.take_corrupt_entries().unwrap_or_default() {
+            corrupt.entry(log).or_default().push(seq);
         }
-        for (log, places) in damaged {
-            self.replica.handle(now, Input::Damaged { log, places }, effects);
+        for (log, seqs) in corrupt {
+            self.replica.handle(now, Input::Corrupt { log, seqs }, effects);
         }
     }
 }

@@ -16,43 +16,45 @@ mod sinks;
 mod stopped;
 
 pub(crate) use self::facts::{
-    ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, Traffic, old_copies, space_of,
+    ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
 };
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
-pub use self::stopped::{RUNNING, SILENT, examine};
+pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
 
-use vatra_api::{Diagnosis, Finding, Gravity, RunState, Standing};
+use vatra_api::{Diagnosis, Finding, IssueSeverity, Reachability, RunState};
 use vatra_model::WallMs;
 
-use vatra_projection::incarnations::IncarnationNote;
+use vatra_projection::incarnations::IncarnationInfo;
 
 /// Findings that are told; a federation in great trouble has more, which say the same.
 const FINDINGS_MAX: usize = 200;
 
 /// A node that started less than this ago may still be finding its peers, and they may still be telling it what its
 /// store lacks, in milliseconds.
-const SETTLING_MS: u64 = 15_000;
+const STARTUP_GRACE_MS: u64 = 15_000;
 
 /// Judges a node by its facts.
 pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
-    let mut found = Findings::default();
-    local::judge(facts, &mut found);
-    peers::judge(facts, &mut found);
-    roster::judge(facts, &mut found);
-    sealing::judge(&facts.sealing, &mut found);
-    sinks::judge(&facts.subscriptions, &mut found);
-    if facts.lacks_site_quorum && !facts.is_settling() {
-        let what = "this node reaches no majority of its site: alerts and streams go on, but claims are refused";
-        let remedy = "start the site's other nodes; revoke one that is gone for good with `vatra node revoke`";
-        found.add(finding(Gravity::Warning, "site-quorum", what, remedy));
+    let mut findings = Findings::default();
+    local::check(facts, &mut findings);
+    peers::check(facts, &mut findings);
+    roster::check(facts, &mut findings);
+    sealing::check(&facts.sealing, &mut findings);
+    sinks::check(&facts.subscriptions, &mut findings);
+    if facts.lacks_site_quorum && !facts.is_in_grace_period() {
+        let message =
+            "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
+        let remedy =
+            "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
+        findings.add(finding(IssueSeverity::Warning, "site-quorum", message, remedy));
     }
-    let mut diagnosis = Diagnosis::new(facts.who.clone(), facts.at, run_state(facts), found.0);
+    let mut diagnosis = Diagnosis::new(facts.identity.clone(), facts.at, run_state(facts), findings.0);
     let surplus = diagnosis.findings.len().saturating_sub(FINDINGS_MAX);
     if surplus > 0 {
         diagnosis.findings.truncate(FINDINGS_MAX);
-        let what = format!("{surplus} more findings of the least gravity are left out");
-        diagnosis.findings.push(finding(Gravity::Note, "more", what, "settle those above first"));
+        let message = format!("{surplus} more findings of the lowest severity were omitted");
+        diagnosis.findings.push(finding(IssueSeverity::Note, "more", message, "resolve the findings above first"));
     }
     diagnosis
 }
@@ -62,10 +64,11 @@ fn run_state(facts: &Facts) -> RunState {
     if facts.running_since.is_none() {
         return RunState::Stopped;
     }
-    let awaited = facts.members.iter().filter(|member| member.standing != Standing::Own && !facts.cuts_off(member));
+    let expected =
+        facts.members.iter().filter(|member| member.reachability != Reachability::Own && !facts.cuts_off(member));
     let mut nodes = facts.members.iter().flat_map(|member| &member.nodes);
-    let is_alone = !nodes.any(|node| node.standing == Standing::Linked);
-    if facts.is_settling() && is_alone && awaited.count() > 0 { RunState::Starting } else { RunState::Running }
+    let is_alone = !nodes.any(|node| node.reachability == Reachability::Linked);
+    if facts.is_in_grace_period() && is_alone && expected.count() > 0 { RunState::Starting } else { RunState::Running }
 }
 
 /// What the rules found so far.
@@ -79,12 +82,17 @@ impl Findings {
 }
 
 /// A finding about the node itself.
-fn finding(severity: Gravity, code: &'static str, what: impl Into<String>, remedy: impl Into<String>) -> Finding {
+fn finding(
+    severity: IssueSeverity,
+    code: &'static str,
+    message: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Finding {
     Finding {
         severity,
         code,
         subject: None,
-        what: what.into(),
+        message: message.into(),
         remedy: remedy.into(),
         since: None,
         records: Vec::new(),
@@ -92,12 +100,12 @@ fn finding(severity: Gravity, code: &'static str, what: impl Into<String>, remed
 }
 
 /// Builders that rules chain onto a finding.
-trait FindingDetail {
+trait FindingExt {
     fn about(self, subject: impl ToString) -> Self;
     fn since(self, since: Option<WallMs>) -> Self;
 }
 
-impl FindingDetail for Finding {
+impl FindingExt for Finding {
     fn about(mut self, subject: impl ToString) -> Finding {
         self.subject = Some(subject.to_string());
         self

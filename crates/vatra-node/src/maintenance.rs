@@ -7,12 +7,12 @@ pub mod revoked;
 mod stopped;
 
 pub(crate) use self::backup::earlier_repair;
-pub use self::backup::{Owner, Repaired, back_up, back_up_snapshot, clone_store, put_back, rebuild, repair};
-pub(crate) use self::fsck::is_damaged_beyond_entries;
-pub use self::fsck::{Checked, fsck};
-pub use self::rekey::leave_key;
-pub use self::rekey::note_whole;
-pub use self::stopped::{StoppedStore, has_lost_store, look, not_admitted};
+pub use self::backup::{RepairOutcome, StoreOwner, back_up, back_up_snapshot, clone_store, rebuild, repair, restore};
+pub(crate) use self::fsck::has_non_entry_corruption;
+pub use self::fsck::{FsckOutcome, fsck};
+pub use self::rekey::mark_own_logs_complete;
+pub use self::rekey::retire_key;
+pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};
 
 pub(crate) use self::backup::{check_space, remove_snapshots, write_snapshot};
-pub(crate) use self::rekey::is_whole;
+pub(crate) use self::rekey::are_own_logs_complete;

@@ -18,7 +18,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
-use vatra_api::Act;
+use vatra_api::AuditEvent;
 use vatra_projection::crash_marker::{self};
 use vatra_projection::listing::Listing;
 use vatra_stream::StoreId;
@@ -31,27 +31,27 @@ use crate::core::NodeCore;
 use crate::core::boot::crash_marker_path;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
-use crate::runtime::address_book::Whereabouts;
+use crate::runtime::address_book::AddressBook;
 use crate::runtime::clock::Clock;
 use crate::runtime::drill::Drills;
-use crate::runtime::driver::{Driver, DriverHandle, Item};
+use crate::runtime::driver::{Driver, DriverHandle, DriverInput};
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::rate_limit::OriginRate;
 use crate::runtime::scrub::Scrub;
 use crate::runtime::serve_queue::ServeQueue;
-use crate::service::recent::Recent;
+use crate::service::recent::RecentEvents;
 use crate::site::{self, SerialNumbers, SiteHost};
 
 use self::api::ApiTask;
 use self::reload::Reloader;
 pub(crate) use self::reload::Reply as ReloadReply;
-use self::repair::Repairs;
+use self::repair::AutoRepair;
 use self::supervisor::start_threads;
 
 /// The driver must have done a round within this time, or the watchdog is not told that all is well.
-const PULSE_MAX: Duration = Duration::from_secs(20);
+const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Threads of each of the two runtimes, one of the mesh and one of the API: neither waits for the other, and a
 /// single thread that polls its own sockets answers with fewer hand-overs than several. Everything heavy has a
 /// thread of its own.
@@ -59,34 +59,35 @@ const RUNTIME_THREADS: usize = 1;
 
 /// Why a node serves no longer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum StopReason {
     /// It was told to stop.
-    Stopped,
+    Signal,
     /// Of its store more than entries is damaged.
-    Damaged,
+    StoreCorrupt,
 }
 
 /// Runs a node until it is told to stop. `version` is that of the program, as its status tells it.
 pub fn run(config: NodeConfig, format: LogFormat, version: &'static str) -> anyhow::Result<ExitCode> {
     let log = logging::start(format, config.log_level)?;
     // Before anything listens: callers go to other nodes meanwhile. And before signals are handled: it can be ended.
-    let repairs = Repairs::begin(&config);
-    let runtime = runtime("vatra-mesh")?;
-    let api_runtime = self::runtime("vatra-api")?;
+    let repairs = AutoRepair::begin(&config);
+    let runtime = build_runtime("vatra-mesh")?;
+    let api_runtime = self::build_runtime("vatra-api")?;
     let result = runtime.block_on(serve(config, version, log, api_runtime.handle().clone(), repairs));
     api_runtime.shutdown_timeout(Duration::from_millis(250));
     runtime.shutdown_timeout(Duration::from_millis(250));
-    let result = result.and_then(|ended| if ended == Ended::Damaged { Err(repair::start_again()) } else { Ok(()) });
+    let result = result
+        .and_then(|reason| if reason == StopReason::StoreCorrupt { Err(repair::restart_for_repair()) } else { Ok(()) });
     if let Err(error) = &result {
-        tracing::error!(error = format!("{error:#}"), "the node stops");
+        tracing::error!(error = format!("{error:#}"), "node stopped with an error");
     }
     result.map(|()| ExitCode::SUCCESS)
 }
 
-fn runtime(name: &str) -> anyhow::Result<Runtime> {
+fn build_runtime(name: &str) -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(RUNTIME_THREADS).thread_name(name).enable_all();
-    builder.build().with_context(|| format!("the runtime {name} could not be started"))
+    builder.build().with_context(|| format!("failed to start runtime {name}"))
 }
 
 async fn serve(
@@ -94,8 +95,8 @@ async fn serve(
     version: &'static str,
     log: LogControl,
     api_runtime: Handle,
-    mut repairs: Repairs,
-) -> anyhow::Result<Ended> {
+    mut repairs: AutoRepair,
+) -> anyhow::Result<StopReason> {
     // A write past a limit on the size of files would end the process; with a handler it fails like one on a full disk.
     let _unlimited = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
     for warning in &config.warnings {
@@ -109,21 +110,21 @@ async fn serve(
     let listeners = api::bind(&config.api)?;
     let (mesh, events) = start_mesh(&config).await?;
     let mut registry = Registry::default();
-    if let Err(error) = crash_marker::note_aborts(&crash_marker_path(&config)) {
-        tracing::warn!(%error, "an abort of this process could not be told from its being killed");
+    if let Err(error) = crash_marker::install_abort_handler(&crash_marker_path(&config)) {
+        tracing::warn!(%error, "failed to install abort handler; an abort will be indistinguishable from a kill");
     }
     let node = match Node::start(&config, mesh, events, &mut registry) {
-        Err(error) if repairs.can_open(&config) => {
-            tracing::error!(error = format!("{error:#}"), "the store does not open");
-            return Ok(Ended::Damaged);
+        Err(error) if repairs.can_fix_open_failure(&config) => {
+            tracing::error!(error = format!("{error:#}"), "failed to open store");
+            return Ok(StopReason::StoreCorrupt);
         }
         started => Node { version, ..started? },
     };
     crate::maintenance::remove_snapshots(&config);
-    node.shared.serials.first_block().await;
+    node.shared.serials.wait_for_first_block().await;
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());
-    let (reloads, asked) = mpsc::channel(reload::WAITING_MAX);
+    let (reloads, reload_requests) = mpsc::channel(reload::QUEUE_MAX);
     let api = ApiTask::start(&api_runtime, &node, &running, reloads, listeners, registry);
     let reloader = Reloader {
         shared: node.shared.clone(),
@@ -133,7 +134,7 @@ async fn serve(
         log,
         config: running,
     };
-    let reloader = tokio::spawn(reloader.run(hangup, asked));
+    let reloader = tokio::spawn(reloader.run(hangup, reload_requests));
     tracing::info!(
         node = config.name,
         member = %config.member,
@@ -143,34 +144,34 @@ async fn serve(
         took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
         "serving"
     );
-    node.shared.audit.note(Act::done("node".into(), "start", vec![version.to_owned()]));
+    node.shared.audit.record(AuditEvent::done("node".into(), "start", vec![version.to_owned()]));
     notify(&[NotifyState::Ready]);
-    repairs.end_start();
-    let watchdog = tokio::spawn(keep_watchdog(node.shared.clone()));
-    let ended = tokio::select! {
-        _ = terminate.recv() => Ok(Ended::Stopped),
-        _ = interrupt.recv() => Ok(Ended::Stopped),
-        () = repairs.is_needed(&config, &node.shared.views.reader) => Ok(Ended::Damaged),
+    repairs.finish_startup();
+    let watchdog = tokio::spawn(feed_watchdog(node.shared.clone()));
+    let stop_reason = tokio::select! {
+        _ = terminate.recv() => Ok(StopReason::Signal),
+        _ = interrupt.recv() => Ok(StopReason::Signal),
+        () = repairs.wait_until_needed(&config, &node.shared.views.reader) => Ok(StopReason::StoreCorrupt),
         error = node.failed() => Err(error),
     };
-    if !matches!(ended, Ok(Ended::Damaged)) {
+    if !matches!(stop_reason, Ok(StopReason::StoreCorrupt)) {
         notify(&[NotifyState::Stopping]);
     }
     watchdog.abort();
     reloader.abort();
     tracing::info!("stopping");
-    if ended.is_err() {
+    if stop_reason.is_err() {
         // Nobody works on what callers ask for any more.
         node.shared.mailbox.close();
     }
     api.stop().await;
-    node.shared.audit.note(Act::done("node".into(), "stop", Vec::new()));
+    node.shared.audit.record(AuditEvent::done("node".into(), "stop", Vec::new()));
     node.shared.audit.flush().await;
     node.stop().await;
-    if ended.is_ok() {
+    if stop_reason.is_ok() {
         tracing::info!("stopped");
     }
-    ended
+    stop_reason
 }
 
 pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
@@ -180,7 +181,7 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
         listen: config.mesh.listen,
         limits: MeshLimits { links_max: config.limits.links, ..MeshLimits::default() },
     };
-    vatra_transport::start(mesh).await.context("the mesh address (node.toml, mesh.listen)")
+    vatra_transport::start(mesh).await.context("failed to start the transport (check mesh.listen in node.toml)")
 }
 
 /// A started node.
@@ -208,7 +209,7 @@ impl Node {
     ) -> anyhow::Result<Node> {
         let (driver, store_id) = Node::assemble(config, &mesh, registry)?;
         let (shared, clock) = (driver.shared.clone(), driver.clock);
-        let (faults, faulty) = watch::channel(None);
+        let (faults, faults_rx) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
         let (threads, tasks) = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults, config)?;
         let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
@@ -222,7 +223,7 @@ impl Node {
             version: env!("CARGO_PKG_VERSION"),
             threads,
             tasks,
-            faults: faulty,
+            faults: faults_rx,
         })
     }
 
@@ -238,7 +239,7 @@ impl Node {
         let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
-        let (mailbox, links): (Arc<Mailbox<Item>>, Arc<Links>) = Default::default();
+        let (mailbox, links): (Arc<Mailbox<DriverInput>>, Arc<Links>) = Default::default();
         let trust = Arc::new(RwLock::new(Arc::new(core.replica().trust().clone())));
         let me = config.certificate.certificate();
         let host = SiteHost {
@@ -253,15 +254,15 @@ impl Node {
         };
         let site = site::start(host, core.incarnation(), reader)?;
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
-        core.give_numbers(serials.clone());
+        core.set_serial_allocator(serials.clone());
         let shared = Arc::new(DriverHandle {
             mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
             links,
             trust,
-            charter_news: Notify::new(),
+            charter_changed: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load(core.views())?)),
-            recent: Arc::new(Recent::at(end)),
+            recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),
             metrics,
             quarantine: core.quarantine().clone(),
@@ -275,7 +276,7 @@ impl Node {
             site,
             serials,
         });
-        let whereabouts = Whereabouts::load(reader)?;
+        let whereabouts = AddressBook::load(reader)?;
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
         Ok((Driver::new(shared, clock, core, mesh.clone(), policy, whereabouts), store_id))
     }
@@ -283,10 +284,15 @@ impl Node {
     /// Waits until a part of the node has ended by itself, which it only does by a fault.
     pub(crate) async fn failed(&self) -> anyhow::Error {
         let mut faults = self.faults.clone();
-        match faults.wait_for(Option::is_some).await.map(|part| *part) {
-            Ok(Some(part)) => anyhow::anyhow!("{part} has ended; this is a fault, see the log above"),
+        match faults.wait_for(Option::is_some).await.map(|component| *component) {
+            Ok(Some(component)) => {
+                anyhow::anyhow!("{component} terminated unexpectedly; this is a bug, see the preceding log messages")
+            }
             // Every part holds a sender.
-            _ => anyhow::anyhow!("all parts of the node have ended; this is a fault, see the log above"),
+            _ => anyhow::anyhow!(
+                "all threads and tasks of the node terminated unexpectedly; this is a bug, see the preceding log \
+                 messages"
+            ),
         }
     }
 
@@ -304,19 +310,19 @@ impl Node {
             }
         });
         if tokio::time::timeout(Duration::from_secs(1), joined).await.is_err() {
-            tracing::warn!("threads are still busy; leaving them");
+            tracing::warn!("threads did not stop in time; detaching them");
         }
     }
 }
 
 /// Tells systemd that all is well, as long as the driver does its rounds, or waits for its disk: a new process would
 /// wait for that as well, and reads go on in this one.
-async fn keep_watchdog(shared: Arc<DriverHandle>) {
-    let Some(within) = sd_notify::watchdog_enabled() else { return };
-    let mut ticks = tokio::time::interval(within / 3);
+async fn feed_watchdog(shared: Arc<DriverHandle>) {
+    let Some(timeout) = sd_notify::watchdog_enabled() else { return };
+    let mut ticks = tokio::time::interval(timeout / 3);
     loop {
         ticks.tick().await;
-        if shared.pulse.borrow().elapsed() < PULSE_MAX || shared.disk.waits_since().is_some() {
+        if shared.pulse.borrow().elapsed() < DRIVER_STALL_TIMEOUT || shared.disk.write_started_at().is_some() {
             notify(&[NotifyState::Watchdog]);
         }
     }
@@ -325,6 +331,6 @@ async fn keep_watchdog(shared: Arc<DriverHandle>) {
 /// Tells the service manager, where there is one.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "the service manager could not be told");
+        tracing::warn!(%error, "failed to notify service manager");
     }
 }

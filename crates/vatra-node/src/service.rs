@@ -26,11 +26,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    Archive, AudienceStatus, BundleDownload, BundleIntake, BundleOrder, BundleProgress, BundleUpload, Caller,
-    CharterStatus, Claim, ClaimOrder, ClaimedAlert, Closing, ConflictWriters, CutOrder, CutTarget, Diagnosis, Duty,
-    HistoryItem, HistoryQuery, Identity, IfMatch, Indicators, IndicatorsQuery, ListQuery, LogHead, LogsQuery,
-    MeshStatus, NamedMember, NewAlert, NewContact, Page, Preview, Reach, ReaddressOrder, Readdressed, Readiness,
-    Receipt, Refusal, RefusalKind, Reloaded, Roster, Service, Status, ViewJson,
+    Archive, AudienceStatus, BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload,
+    Caller, CharterStatus, Claim, ClaimRequest, ClaimedAlert, CloseAction, ConflictWriters, CutRequest, CutTarget,
+    Diagnosis, DutyReport, HistoryItem, HistoryQuery, Identity, IfMatch, IndicatorPage, IndicatorsQuery, ListQuery,
+    LogHead, LogsQuery, MemberInfo, MeshStatus, NewAlert, NewContact, Page, Preview, Reach, ReaddressRequest,
+    ReaddressResult, Readiness, Receipt, ReloadResult, Roster, Service, ServiceError, ServiceErrorKind, Status,
+    ViewJson,
 };
 use vatra_model::charter::CharterMember;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
@@ -47,16 +48,16 @@ use self::audiences::check_clearance;
 use crate::bundles::Bundles;
 use crate::config::NodeConfig;
 use crate::core::boot::random;
-use crate::core::local::{self, LocalError, LocalOp, Terms};
+use crate::core::local::{self, CallOptions, LocalError, LocalOp};
 use crate::run::{Node, ReloadReply};
 use crate::runtime::clock::{Clock, wall};
 use crate::runtime::drill::Drills;
-use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Source, Urgency, Weight};
-use crate::site::Places;
+use crate::site::PortableCursors;
 
 /// Operations of local callers with the driver at a time, of imports and of others each; further callers wait their turn.
-const OPS_WAITING_MAX: usize = 8_192;
+const OPS_IN_FLIGHT_MAX: usize = 8_192;
 
 /// The node's side of the API.
 #[derive(Clone)]
@@ -77,11 +78,11 @@ struct Inner {
     /// What the node runs with.
     config: watch::Receiver<Arc<NodeConfig>>,
     reloads: mpsc::Sender<ReloadReply>,
-    room: Semaphore,
+    op_permits: Semaphore,
     /// Apart from that, so that no alert waits for an import to make room.
-    import_room: Semaphore,
+    import_permits: Semaphore,
     /// How far named subscriptions have come.
-    places: Places,
+    cursors: PortableCursors,
     /// The generation in which each was last opened here.
     opened: Mutex<BTreeMap<String, u64>>,
     store_id: StoreId,
@@ -91,7 +92,7 @@ struct Inner {
 impl Inner {
     /// Who has an alert now.
     fn claim_of(&self, alert: RecordId) -> Option<Claim> {
-        self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(site::shown)
+        self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(site::api_claim)
     }
 
     /// Who has which alert now, of those that a reader may know of.
@@ -99,9 +100,9 @@ impl Inner {
         let now = wall();
         let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
         let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-        let is_open = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
-        let shown = claims.into_iter().filter(|(alert, claim)| claim.until > now && is_open(alert));
-        shown.map(|(alert, claim)| ClaimedAlert { alert, claim: site::shown(claim) }).collect()
+        let is_cleared = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
+        let visible = claims.into_iter().filter(|(alert, claim)| claim.until > now && is_cleared(alert));
+        visible.map(|(alert, claim)| ClaimedAlert { alert, claim: site::api_claim(claim) }).collect()
     }
 }
 
@@ -122,9 +123,9 @@ impl NodeService {
             name: config.name.clone(),
             site: config.site.clone(),
             member: config.member,
-            room: Semaphore::new(OPS_WAITING_MAX),
-            import_room: Semaphore::new(OPS_WAITING_MAX),
-            places: Places::default(),
+            op_permits: Semaphore::new(OPS_IN_FLIGHT_MAX),
+            import_permits: Semaphore::new(OPS_IN_FLIGHT_MAX),
+            cursors: PortableCursors::default(),
             opened: Mutex::default(),
             store_id: node.store_id,
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
@@ -138,47 +139,47 @@ impl NodeService {
     async fn call(
         &self,
         ops: Vec<LocalOp>,
-        terms: Terms,
+        options: CallOptions,
         (urgency, source): (Urgency, Source),
-    ) -> Vec<Result<Receipt, Refusal>> {
+    ) -> Vec<Result<Receipt, ServiceError>> {
         let count = ops.len();
         let changes: usize = ops.iter().map(LocalOp::change_count).sum();
-        let places = u32::try_from(changes.clamp(1, OPS_WAITING_MAX)).expect("clamped to a small number");
-        let room = if source == Source::IMPORTS { &self.inner.import_room } else { &self.inner.room };
-        let Ok(_room) = room.acquire_many(places).await else {
-            return vec![Err(stopping()); count];
+        let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX)).expect("value is clamped to fit in u32");
+        let semaphore = if source == Source::IMPORTS { &self.inner.import_permits } else { &self.inner.op_permits };
+        let Ok(_permits) = semaphore.acquire_many(permits).await else {
+            return vec![Err(shutdown_error()); count];
         };
         if count > 1 {
             // For all that is under way: an alert that gets its number later costs a second change.
-            self.inner.shared.serials.stock_up(OPS_WAITING_MAX - room.available_permits()).await;
+            self.inner.shared.serials.reserve(OPS_IN_FLIGHT_MAX - semaphore.available_permits()).await;
         }
-        if let Err(refusal) = self.inner.shared.disk.check() {
-            return vec![Err(refusal); count];
+        if let Err(error) = self.inner.shared.disk.check() {
+            return vec![Err(error); count];
         }
-        let (reply, answer) = oneshot::channel();
-        let item = Item::Call { ops, terms, reply };
+        let (reply, response) = oneshot::channel();
+        let item = DriverInput::Call { ops, options, reply };
         // The number of waiting operations is bounded above, and so is the size of each.
         let weight = Weight { changes, ..Weight::small(source) };
         if self.inner.shared.mailbox.try_post(urgency, weight, item).is_err() {
-            let busy = Refusal::new(RefusalKind::Busy, "the node has too much to do").with_remedy("try again soon");
+            let busy = ServiceError::new(ServiceErrorKind::Busy, "the node is overloaded").with_remedy("retry shortly");
             return vec![Err(busy); count];
         }
-        match answer.await {
-            Ok(results) => results.into_iter().map(|result| result.map(receipt).map_err(refusal)).collect(),
-            Err(_) => vec![Err(stopping()); count],
+        match response.await {
+            Ok(results) => results.into_iter().map(|result| result.map(api_receipt).map_err(api_error)).collect(),
+            Err(_) => vec![Err(shutdown_error()); count],
         }
     }
 
-    async fn call_one(&self, op: LocalOp, terms: Terms) -> Result<Receipt, Refusal> {
+    async fn call_one(&self, op: LocalOp, options: CallOptions) -> Result<Receipt, ServiceError> {
         let urgency = if op.is_urgent() { Urgency::Urgent } else { Urgency::Local };
-        self.call(vec![op], terms, (urgency, Source::OURS)).await.pop().unwrap_or_else(|| Err(stopping()))
+        self.call(vec![op], options, (urgency, Source::LOCAL)).await.pop().unwrap_or_else(|| Err(shutdown_error()))
     }
 
     /// Reads the store off the runtime's threads.
     async fn read<T: Send + 'static>(
         &self,
         work: impl Fn(&Inner) -> anyhow::Result<T> + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, ServiceError> {
         let inner = self.inner.clone();
         let read = move || match work(&inner) {
             // A disk that began or ceased to fail just then; what is there can be read.
@@ -188,17 +189,17 @@ impl NodeService {
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => {
-                tracing::error!(error = format!("{error:#}"), "a read failed");
-                Err(unreadable(&error))
+                tracing::error!(error = format!("{error:#}"), "failed to read store");
+                Err(store_read_error(&error))
             }
-            Err(_) => Err(stopping()),
+            Err(_) => Err(shutdown_error()),
         }
     }
 
-    async fn view(&self, id: RecordId, kind: RecordKind) -> Result<Option<ViewJson>, Refusal> {
+    async fn view(&self, id: RecordId, kind: RecordKind) -> Result<Option<ViewJson>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
-            let view = inner.shared.views.present(&snapshot, id)?.map(|item| lists::view_json(&item));
+            let view = inner.shared.views.current_item(&snapshot, id)?.map(|item| lists::view_json(&item));
             Ok(view.filter(|view| view.summary.record_kind == kind))
         })
         .await
@@ -206,15 +207,15 @@ impl NodeService {
 }
 
 impl Service for NodeService {
-    async fn create_alert(&self, caller: &Caller, alert: NewAlert, if_match: IfMatch) -> Result<Receipt, Refusal> {
-        self.publish_one(caller, alert, terms(caller, if_match)).await
+    async fn create_alert(&self, caller: &Caller, alert: NewAlert, if_match: IfMatch) -> Result<Receipt, ServiceError> {
+        self.publish_one(caller, alert, call_options(caller, if_match)).await
     }
 
-    async fn create_alerts(&self, caller: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, Refusal>> {
+    async fn create_alerts(&self, caller: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, ServiceError>> {
         self.publish_group(caller, alerts).await
     }
 
-    async fn preview_alert(&self, caller: &Caller, draft: AlertDraft) -> Result<Preview, Refusal> {
+    async fn preview_alert(&self, caller: &Caller, draft: AlertDraft) -> Result<Preview, ServiceError> {
         self.preview_of(caller, draft).await
     }
 
@@ -222,14 +223,14 @@ impl Service for NodeService {
         &self,
         caller: &Caller,
         id: RecordId,
-        order: ReaddressOrder,
+        request: ReaddressRequest,
         if_match: IfMatch,
-    ) -> Result<Readdressed, Refusal> {
-        self.readdress(caller, id, order, if_match).await
+    ) -> Result<ReaddressResult, ServiceError> {
+        self.readdress(caller, id, request, if_match).await
     }
 
-    async fn audiences(&self, clearance: Tlp) -> Result<Vec<AudienceStatus>, Refusal> {
-        self.read(move |inner| audiences::sums(inner, clearance)).await
+    async fn audiences(&self, clearance: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {
+        self.read(move |inner| audiences::totals(inner, clearance)).await
     }
 
     async fn update_alert(
@@ -238,28 +239,28 @@ impl Service for NodeService {
         id: RecordId,
         patch: AlertPatch,
         if_match: IfMatch,
-    ) -> Result<Receipt, Refusal> {
+    ) -> Result<Receipt, ServiceError> {
         check_clearance(caller, patch.tlp.as_new())?;
-        self.check_control(caller, id).await?;
-        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
+        self.check_exercise_control(caller, id).await?;
+        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, call_options(caller, if_match)).await
     }
 
-    async fn respond(&self, caller: &Caller, id: RecordId, response: ResponseDraft) -> Result<Receipt, Refusal> {
-        let terms = Terms::cleared_for(caller.clearance());
-        self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, terms).await
+    async fn respond(&self, caller: &Caller, id: RecordId, response: ResponseDraft) -> Result<Receipt, ServiceError> {
+        let options = CallOptions::with_clearance(caller.clearance());
+        self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, options).await
     }
 
     async fn close_alert(
         &self,
         caller: &Caller,
         id: RecordId,
-        closing: Closing,
+        closing: CloseAction,
         reason: Option<String>,
         if_match: IfMatch,
-    ) -> Result<Receipt, Refusal> {
+    ) -> Result<Receipt, ServiceError> {
         let status = match closing {
-            Closing::Cancel => AlertStatus::Cancelled,
-            Closing::Resolve => AlertStatus::Resolved,
+            CloseAction::Cancel => AlertStatus::Cancelled,
+            CloseAction::Resolve => AlertStatus::Resolved,
         };
         let mut patch = AlertPatch { status: Patched::To(status), ..AlertPatch::default() };
         if let Some(text) = reason {
@@ -267,18 +268,18 @@ impl Service for NodeService {
             patch.timeline = SetPatch::Change { add: vec![entry], remove: Vec::new() };
         }
         patch.check()?;
-        self.check_control(caller, id).await?;
-        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
+        self.check_exercise_control(caller, id).await?;
+        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, call_options(caller, if_match)).await
     }
 
-    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, Refusal> {
+    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, ServiceError> {
         check_clearance(caller, Some(&contact.draft.tlp.unwrap_or(Tlp::Green)))?;
-        self.resolve(caller, &mut contact.draft.audience)?;
+        self.resolve_audience(caller, &mut contact.draft.audience)?;
         let class = contact.draft.class();
         let nonce = nonce(contact.nonce)?;
         let create = contact.draft.into_create(self.inner.member, nonce)?;
-        let terms = Terms::cleared_for(caller.clearance());
-        self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, terms).await
+        let options = CallOptions::with_clearance(caller.clearance());
+        self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
     }
 
     async fn update_contact(
@@ -287,59 +288,68 @@ impl Service for NodeService {
         id: RecordId,
         patch: ContactPatch,
         if_match: IfMatch,
-    ) -> Result<Receipt, Refusal> {
+    ) -> Result<Receipt, ServiceError> {
         check_clearance(caller, patch.tlp.as_new())?;
-        self.call_one(LocalOp::PatchContact { record: id, patch: Box::new(patch) }, terms(caller, if_match)).await
+        self.call_one(LocalOp::PatchContact { record: id, patch: Box::new(patch) }, call_options(caller, if_match))
+            .await
     }
 
-    async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, Refusal> {
+    async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, ServiceError> {
         let patch = Box::new(ContactPatch::left());
-        self.call_one(LocalOp::PatchContact { record: id, patch }, terms(caller, if_match)).await
+        self.call_one(LocalOp::PatchContact { record: id, patch }, call_options(caller, if_match)).await
     }
 
-    async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, Refusal> {
+    async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
         self.view(id, RecordKind::Alert).await
     }
 
-    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, Refusal> {
+    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
         self.view(id, RecordKind::Contact).await
     }
 
-    async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+    async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         self.read(move |inner| lists::records(inner, RecordKind::Alert, &query)).await
     }
 
-    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await
     }
 
-    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, Refusal> {
+    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
         let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
         if trust.charter().current().member(member).is_none() {
-            return Err(Refusal::new(RefusalKind::NotFound, format!("{member} is not a member of this federation")));
+            return Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("{member} is not a member of this federation"),
+            ));
         }
-        let heard_at = self.heard_of(member).await?;
+        let last_seen = self.query_last_seen(member).await?;
         let page = self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await?;
-        Ok(Roster { page, heard_at })
+        Ok(Roster { page, heard_at: last_seen })
     }
 
-    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<Indicators>, Refusal> {
+    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
         self.read(move |inner| indicators::page(inner, id, &query)).await
     }
 
-    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, Refusal> {
+    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
         let page = self.read(move |inner| lists::history(inner, id, query)).await?;
-        page.ok_or_else(|| Refusal::new(RefusalKind::NotFound, format!("record {id} is not known here")))
+        page.ok_or_else(|| {
+            ServiceError::new(ServiceErrorKind::NotFound, format!("record {id} was not found on this node"))
+        })
     }
 
-    async fn claim_alert(&self, id: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
-        self.claim(id, order).await
+    async fn claim_alert(&self, id: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
+        self.claim(id, request).await
     }
 
-    async fn release_alert(&self, id: RecordId, token: u64) -> Result<(), Refusal> {
-        match self.agree(Command::Release { alert: id, token }).await? {
+    async fn release_alert(&self, id: RecordId, token: u64) -> Result<(), ServiceError> {
+        match self.propose(Command::Release { alert: id, token }).await? {
             Outcome::Done => Ok(()),
-            _ => Err(Refusal::new(RefusalKind::NotFound, format!("claim {token} of this alert is over"))),
+            _ => Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("claim {token} on this alert is no longer active"),
+            )),
         }
     }
 
@@ -355,11 +365,11 @@ impl Service for NodeService {
         self.inner.clone()
     }
 
-    async fn reach(&self, id: RecordId) -> Result<Reach, Refusal> {
+    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
         self.reach_of(id).await
     }
 
-    async fn status(&self, caller: &Caller) -> Result<Status, Refusal> {
+    async fn status(&self, caller: &Caller) -> Result<Status, ServiceError> {
         let mut status = self.report().await?;
         if caller.clearance() < Tlp::Red {
             let clearance = caller.clearance();
@@ -369,24 +379,26 @@ impl Service for NodeService {
         Ok(status)
     }
 
-    async fn diagnosis(&self, caller: &Caller) -> Result<Diagnosis, Refusal> {
+    async fn diagnosis(&self, caller: &Caller) -> Result<Diagnosis, ServiceError> {
         self.diagnose(caller.clearance()).await
     }
 
-    async fn reload(&self, _caller: &Caller) -> Result<Reloaded, Refusal> {
-        let (reply, answer) = oneshot::channel();
-        self.inner.reloads.send(reply).await.map_err(|_| stopping())?;
-        answer.await.unwrap_or_else(|_| Err(stopping()))
+    async fn reload(&self, _caller: &Caller) -> Result<ReloadResult, ServiceError> {
+        let (reply, response) = oneshot::channel();
+        self.inner.reloads.send(reply).await.map_err(|_| shutdown_error())?;
+        response.await.unwrap_or_else(|_| Err(shutdown_error()))
     }
 
-    async fn write_snapshot(&self) -> Result<(), Refusal> {
+    async fn write_snapshot(&self) -> Result<(), ServiceError> {
         let config = self.inner.config.borrow().clone();
         let written =
             self.read(move |inner| Ok(crate::maintenance::write_snapshot(&config, &inner.shared.views.reader))).await?;
-        written.map_err(|error| Refusal::new(RefusalKind::Conflict, format!("no snapshot was written: {error:#}")))
+        written.map_err(|error| {
+            ServiceError::new(ServiceErrorKind::Conflict, format!("failed to write the snapshot: {error:#}"))
+        })
     }
 
-    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, Refusal> {
+    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         self.log_heads(query).await
     }
 
@@ -394,10 +406,10 @@ impl Service for NodeService {
         Identity { node: self.inner.name.clone(), member: self.inner.member }
     }
 
-    async fn charter(&self) -> Result<CharterStatus, Refusal> {
+    async fn charter(&self) -> Result<CharterStatus, ServiceError> {
         let trust = self.trust();
         let current = trust.charter().current();
-        let member = |member: &CharterMember| NamedMember {
+        let member = |member: &CharterMember| MemberInfo {
             code: member.code,
             name: member.name.clone(),
             role: member.role.as_str(),
@@ -413,19 +425,19 @@ impl Service for NodeService {
         })
     }
 
-    async fn mesh(&self) -> Result<MeshStatus, Refusal> {
+    async fn mesh(&self) -> Result<MeshStatus, ServiceError> {
         self.mesh_status().await
     }
 
-    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         self.board_page(query).await
     }
 
-    async fn duty(&self, caller: &Caller, since: Option<WallMs>) -> Result<Duty, Refusal> {
+    async fn duty(&self, caller: &Caller, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
         self.duty_report(caller.clearance(), since).await
     }
 
-    async fn conflict_writers(&self, id: RecordId, clearance: Tlp) -> Result<ConflictWriters, Refusal> {
+    async fn conflict_writers(&self, id: RecordId, clearance: Tlp) -> Result<ConflictWriters, ServiceError> {
         self.read(move |inner| lists::conflict_writers(inner, id, clearance)).await
     }
 
@@ -439,8 +451,8 @@ impl Service for NodeService {
         }
     }
 
-    async fn cut_links(&self, caller: &Caller, order: CutOrder) -> Result<(), Refusal> {
-        let members = match order.target {
+    async fn cut_links(&self, caller: &Caller, request: CutRequest) -> Result<(), ServiceError> {
+        let members = match request.target {
             CutTarget::All => Vec::new(),
             CutTarget::Members(members) => members,
         };
@@ -448,70 +460,76 @@ impl Service for NodeService {
         for member in &members {
             let known = trust.charter().current().member(*member).is_some();
             if !known || *member == self.inner.member {
-                let what = if known { "is this node's own member" } else { "is not a member of this federation" };
-                return Err(Refusal::new(RefusalKind::Invalid, format!("{member} {what}")).with_field("members"));
+                let problem = if known { "is this node's own member" } else { "is not a member of this federation" };
+                return Err(
+                    ServiceError::new(ServiceErrorKind::Invalid, format!("{member} {problem}")).with_field("members")
+                );
             }
         }
         let by = caller.name().to_owned();
-        self.inner.drills.cut(members.into_iter().collect(), order.seconds, order.reason, by);
+        self.inner.drills.cut(members.into_iter().collect(), request.seconds, request.reason, by);
         Ok(())
     }
 
-    async fn heal_links(&self, _caller: &Caller) -> Result<usize, Refusal> {
+    async fn heal_links(&self, _caller: &Caller) -> Result<usize, ServiceError> {
         Ok(usize::from(self.inner.drills.heal()))
     }
 
-    async fn export_bundle(&self, caller: &Caller, order: BundleOrder) -> Result<BundleDownload, Refusal> {
+    async fn export_bundle(&self, caller: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
         // What is stricter is sealed in the bundle too.
         if caller.clearance() < Tlp::Green {
-            let detail =
-                format!("a bundle holds alerts up to tlp:green, the token is cleared for {}", caller.clearance());
-            return Err(Refusal::new(RefusalKind::NotCleared, detail).with_remedy("use a token with tlp = \"green\""));
+            let detail = format!(
+                "a bundle contains alerts up to tlp:green, but the token is only cleared for {}",
+                caller.clearance()
+            );
+            return Err(
+                ServiceError::new(ServiceErrorKind::NotCleared, detail).with_remedy("use a token with tlp = \"green\"")
+            );
         }
-        self.start_export(order).await
+        self.start_export(request).await
     }
 
     async fn import_bundle(
         &self,
         _caller: &Caller,
         upload: BundleUpload,
-        progress: BundleProgress,
-    ) -> Result<BundleIntake, Refusal> {
+        progress: BundleProgressSender,
+    ) -> Result<BundleImportResult, ServiceError> {
         self.import_bundle(upload, progress).await
     }
 
-    async fn frontier_file(&self, _caller: &Caller) -> Result<Vec<u8>, Refusal> {
+    async fn frontier_file(&self, _caller: &Caller) -> Result<Vec<u8>, ServiceError> {
         self.with_bundles(|bundles| bundles.receipt(None)).await
     }
 }
 
-fn terms(caller: &Caller, IfMatch(versions): IfMatch) -> Terms {
-    Terms { clearance: caller.clearance(), versions }
+fn call_options(caller: &Caller, IfMatch(versions): IfMatch) -> CallOptions {
+    CallOptions { clearance: caller.clearance(), versions }
 }
 
 /// What the store's disk did to a read, unless what was read is damaged.
 fn disk_error(error: &anyhow::Error) -> Option<&EngineError> {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<EngineError>());
-    causes.find(|error| !matches!(error, EngineError::Damaged { .. }))
+    causes.find(|error| !matches!(error, EngineError::Corrupt { .. }))
 }
 
-fn unreadable(error: &anyhow::Error) -> Refusal {
+fn store_read_error(error: &anyhow::Error) -> ServiceError {
     if let Some(error) = disk_error(error) {
-        let detail = format!("the store cannot be read at present: {error}");
-        return Refusal::new(RefusalKind::Unavailable, detail).with_remedy(ReadOnlyReason::Io.remedy());
+        let detail = format!("the store is temporarily unreadable: {error}");
+        return ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(ReadOnlyReason::Io.remedy());
     }
-    Refusal::new(RefusalKind::Fault, format!("the store could not be read: {error:#}"))
+    ServiceError::new(ServiceErrorKind::Fault, format!("failed to read the store: {error:#}"))
         .with_remedy("stop the node and run `vatra fsck`")
 }
 
-fn nonce(given: Option<[u8; 16]>) -> Result<[u8; 16], Refusal> {
+fn nonce(given: Option<[u8; 16]>) -> Result<[u8; 16], ServiceError> {
     match given {
         Some(nonce) => Ok(nonce),
-        None => random().map_err(|error| Refusal::new(RefusalKind::Fault, error.to_string())),
+        None => random().map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string())),
     }
 }
 
-fn receipt(receipt: local::Receipt) -> Receipt {
+fn api_receipt(receipt: local::Receipt) -> Receipt {
     Receipt {
         id: receipt.record,
         position: receipt.position,
@@ -519,49 +537,54 @@ fn receipt(receipt: local::Receipt) -> Receipt {
         seq: receipt.seq,
         created: receipt.created,
         changed: receipt.changed,
-        kept: receipt.kept,
+        kept: receipt.kept_fields,
         without_key: receipt.without_key,
     }
 }
 
-fn refusal(error: LocalError) -> Refusal {
+fn api_error(error: LocalError) -> ServiceError {
     let kind = match &error {
-        LocalError::Invalid(draft) => return Refusal::from(draft.clone()),
-        LocalError::Unknown(_) => RefusalKind::NotFound,
-        LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => RefusalKind::NotOwner,
-        LocalError::Ended(_) | LocalError::NoEffect | LocalError::Taken => RefusalKind::Conflict,
+        LocalError::Invalid(draft) => return ServiceError::from(draft.clone()),
+        LocalError::NotFound(_) => ServiceErrorKind::NotFound,
+        LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => {
+            ServiceErrorKind::NotOwner
+        }
+        LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
         LocalError::Erased(_) | LocalError::TooManyErased | LocalError::TooManyAudiences | LocalError::NotSealed => {
-            RefusalKind::Conflict
+            ServiceErrorKind::Conflict
         }
-        LocalError::NoSealingKey => RefusalKind::Unavailable,
-        LocalError::KeyReused => RefusalKind::Invalid,
-        LocalError::Stale(_) => RefusalKind::Stale,
-        LocalError::StoreFull => RefusalKind::StoreFull,
-        LocalError::StoreReadOnly(_) | LocalError::NotStored => RefusalKind::Unavailable,
-        LocalError::Unreadable(_) => RefusalKind::Fault,
+        LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
+        LocalError::KeyReused => ServiceErrorKind::Invalid,
+        LocalError::Stale(_) => ServiceErrorKind::Stale,
+        LocalError::StoreFull => ServiceErrorKind::StoreFull,
+        LocalError::StoreReadOnly(_) | LocalError::NotStored => ServiceErrorKind::Unavailable,
+        LocalError::Unreadable(_) => ServiceErrorKind::Fault,
     };
-    let refusal = Refusal::new(kind, error.to_string());
+    let rejection = ServiceError::new(kind, error.to_string());
     match error {
-        LocalError::NotAdmitted(error) => refusal.with_remedy(error.remedy()),
+        LocalError::NotAdmitted(error) => rejection.with_remedy(error.remedy()),
         LocalError::NoSealingKey => {
-            refusal.with_remedy("give it with `vatra node key add`, or write at a node that has it")
+            rejection.with_remedy("install the key with `vatra node key add`, or publish on a node that has it")
         }
-        LocalError::TooManyAudiences => refusal
-            .with_field("audience")
-            .with_remedy("use one of `vatra audience list`, write at another node, or run `vatra node rotate-key`"),
-        LocalError::NotSealed => refusal.with_field("tlp").with_remedy("readdress it to those who may read on"),
-        LocalError::Taken | LocalError::Erased(_) => refusal.with_field("external_id"),
-        LocalError::KeyReused => refusal.with_field("Idempotency-Key").with_remedy("use a new key for new content"),
+        LocalError::TooManyAudiences => rejection.with_field("audience").with_remedy(
+            "use an existing audience from `vatra audience list`, publish on another node, or run `vatra node \
+                 rotate-key`",
+        ),
+        LocalError::NotSealed => {
+            rejection.with_field("tlp").with_remedy("readdress the alert to the members that may still read it")
+        }
+        LocalError::ExternalIdTaken | LocalError::Erased(_) => rejection.with_field("external_id"),
+        LocalError::KeyReused => rejection.with_field("Idempotency-Key").with_remedy("use a new key for new content"),
         LocalError::Stale(_) => {
-            refusal.with_field("If-Match").with_remedy("look at it again, then repeat with its ETag")
+            rejection.with_field("If-Match").with_remedy("fetch the record again, then retry with its current ETag")
         }
-        LocalError::StoreFull => refusal.with_remedy(ReadOnlyReason::Full.remedy()),
-        LocalError::StoreReadOnly(reason) => refusal.with_remedy(reason.remedy()),
-        LocalError::NotStored => refusal.with_remedy("try again; the node's log says what was in the way"),
-        _ => refusal,
+        LocalError::StoreFull => rejection.with_remedy(ReadOnlyReason::Full.remedy()),
+        LocalError::StoreReadOnly(reason) => rejection.with_remedy(reason.remedy()),
+        LocalError::NotStored => rejection.with_remedy("retry the request; the node's log shows the cause"),
+        _ => rejection,
     }
 }
 
-pub(crate) fn stopping() -> Refusal {
-    Refusal::new(RefusalKind::Unavailable, "the node is stopping").with_remedy("try again when it is back")
+pub(crate) fn shutdown_error() -> ServiceError {
+    ServiceError::new(ServiceErrorKind::Unavailable, "the node is stopping").with_remedy("retry once it has restarted")
 }

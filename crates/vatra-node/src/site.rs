@@ -11,7 +11,7 @@ use vatra_projection::rows::IncarnationRow;
 use vatra_site::{Site, StoreHistory};
 use vatra_store::Reader;
 
-pub(crate) use self::cursors::{Moment, Places};
+pub(crate) use self::cursors::{PortableCursors, StreamPoint};
 pub(crate) use self::host::{SiteHost, is_sibling};
 pub(crate) use self::serials::SerialNumbers;
 use self::serials::year_and_minute;
@@ -30,7 +30,7 @@ pub(crate) fn start(host: SiteHost, incarnation: IncarnationRow, reader: &Reader
 }
 
 /// Those who follow the state of the node hear when somebody else has an alert than before.
-pub(crate) async fn tell_of_claims(node: Arc<DriverHandle>) {
+pub(crate) async fn forward_claim_changes(node: Arc<DriverHandle>) {
     let mut claims = node.site.claim_changes();
     while claims.changed().await.is_ok() {
         node.node_changes.send_modify(|changes| changes.claims += 1);

@@ -18,13 +18,14 @@ pub(crate) fn root_key(lab: &Path, member: &str) -> PathBuf {
 /// Makes a lab with one node for each member, `ua-1` and so on, and gives their directories. Node i listens at
 /// `first_port + 2i` and serves its API at the next port. Neighbours list each other, unless peers are those of the charter.
 pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSource) -> Vec<PathBuf> {
-    create_private_dir(lab).expect("a new directory");
-    let codes: Vec<MemberCode> = members.iter().map(|code| code.parse().expect("a code")).collect();
+    create_private_dir(lab).expect("lab directory is created");
+    let codes: Vec<MemberCode> = members.iter().map(|code| code.parse().expect("member code is valid")).collect();
     let names: Vec<String> = members.iter().map(|code| code.to_lowercase()).collect();
-    let key = |name: &String| Key::create(&root_key(lab, name), KeyKind::Root, Purpose::Lab).expect("a new key");
+    let key =
+        |name: &String| Key::create(&root_key(lab, name), KeyKind::Root, Purpose::Lab).expect("root key is created");
     let roots: Vec<Key> = names.iter().map(key).collect();
     let address = |port: usize| -> SocketAddr {
-        (std::net::Ipv4Addr::LOCALHOST, first_port + u16::try_from(port).expect("a port")).into()
+        (std::net::Ipv4Addr::LOCALHOST, first_port + u16::try_from(port).expect("port offset fits in u16")).into()
     };
     let member = |index: usize| CharterMember {
         code: codes[index],
@@ -44,9 +45,9 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         retention: None,
     };
     epoch.members.sort_by_key(|member| member.code);
-    let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
+    let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     roots.iter().for_each(|root| signed.sign(&root.secret()));
-    let charter = Charter::found(signed).expect("all have signed").encode();
+    let charter = Charter::from_first_epoch(signed).expect("all members have signed").encode();
     let dirs: Vec<PathBuf> = names.iter().map(|name| lab.join(format!("{name}-1"))).collect();
     let node = |index: usize| {
         let plan = NodePlan {
@@ -60,13 +61,13 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
             engine: EngineKind::Redb,
         };
         let certificate = plan.create(&dirs[index], (codes[index], &roots[index]), WallMs(1_764_000_000_000));
-        PeerAddition { certificate: certificate.expect("a new node"), address: plan.mesh.into(), dial: true }
+        PeerAddition { certificate: certificate.expect("node is created"), address: plan.mesh.into(), dial: true }
     };
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();
     if peers == PeerSource::Listed {
         for (index, dir) in dirs.iter().enumerate() {
             let neighbours = (0..nodes.len()).filter(|other| other.abs_diff(index) == 1);
-            add_peers(dir, &neighbours.map(|other| nodes[other].clone()).collect::<Vec<_>>()).expect("a good peer");
+            add_peers(dir, &neighbours.map(|other| nodes[other].clone()).collect::<Vec<_>>()).expect("peers are added");
         }
     }
     dirs

@@ -12,12 +12,13 @@ use crate::{ProjectionError, Result};
 const CHANGES_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36;
 
 /// Changes up to this size are left to [`compress_entry`]. Larger ones would only fill the store's journal.
-const COMPRESSED_LATER_BYTES_MAX: usize = 16 * 1024;
+const DEFERRED_COMPRESSION_BYTES_MAX: usize = 16 * 1024;
 
 /// The entry as a value for the store.
 pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
     let changes = entry.encode_changes();
-    let changes = if changes.len() <= COMPRESSED_LATER_BYTES_MAX { as_plain(&changes) } else { packer.pack(&changes) };
+    let changes =
+        if changes.len() <= DEFERRED_COMPRESSION_BYTES_MAX { as_plain(&changes) } else { packer.pack(&changes) };
     let mut bytes = Vec::with_capacity(SIGNED_HEADER_LEN + changes.len());
     bytes.extend_from_slice(&entry.header.encode());
     bytes.extend_from_slice(&entry.signature);
@@ -28,13 +29,13 @@ pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
 /// A value that [`pack_entry`] has left uncompressed, compressed; `None` for any other. The store calls it when nobody waits.
 pub fn compress_entry(packer: &mut Packer, bytes: &[u8]) -> Option<Vec<u8>> {
     let (head, changes) = bytes.split_at_checked(SIGNED_HEADER_LEN)?;
-    let plain = plain_bytes(changes).filter(|plain| plain.len() <= COMPRESSED_LATER_BYTES_MAX)?;
+    let plain = plain_bytes(changes).filter(|plain| plain.len() <= DEFERRED_COMPRESSION_BYTES_MAX)?;
     Some([head, &packer.pack(plain)].concat())
 }
 
 /// The header of a stored value and the entry's hash.
 pub fn unpack_header(bytes: &[u8]) -> Result<(EntryHeader, EntryHash)> {
-    let head = bytes.first_chunk::<HEADER_LEN>().context("a stored entry is cut short")?;
+    let head = bytes.first_chunk::<HEADER_LEN>().context("stored entry is truncated")?;
     let header = EntryHeader::decode(head)?;
     Ok((header, header.hash()))
 }
@@ -42,10 +43,10 @@ pub fn unpack_header(bytes: &[u8]) -> Result<(EntryHeader, EntryHash)> {
 /// The entry of a stored value. Its signature was checked before it was stored.
 pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
     if bytes.len() <= SIGNED_HEADER_LEN {
-        return Err(ProjectionError::damaged("a stored entry is cut short"));
+        return Err(ProjectionError::corrupt("stored entry is truncated"));
     }
     let (header, _) = unpack_header(bytes)?;
-    let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN].try_into().expect("64 bytes stand between");
+    let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN].try_into().expect("signature should be 64 bytes");
     let changes = packer.unpack(&bytes[SIGNED_HEADER_LEN..], CHANGES_BYTES_MAX)?;
     Ok(Entry { header, signature, changes: Entry::decode_changes(&changes, header.change_count)? })
 }
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_survive_the_store() {
+    fn entries_round_trip_with_and_without_compression() {
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: LogId([1; 16]),
@@ -70,14 +71,15 @@ mod tests {
         let mut packer = Packer::new();
         for length in [5_000, 50_000] {
             let changes = vec![b"short".to_vec(), vec![b'x'; length]];
-            let checked = Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("small");
+            let checked =
+                Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("input should be within limits");
             let journaled = pack_entry(&mut packer, checked.entry());
             let stored = compress_entry(&mut packer, &journaled).unwrap_or(journaled.clone());
             assert!(stored.len() < 600, "{} bytes", stored.len());
-            assert_eq!(compress_entry(&mut packer, &stored), None, "once is enough");
+            assert_eq!(compress_entry(&mut packer, &stored), None, "a compressed entry must not be compressed again");
             for bytes in [journaled, stored] {
-                assert_eq!(unpack_entry(&mut packer, &bytes).expect("what was packed"), *checked.entry());
-                assert_eq!(unpack_header(&bytes).expect("what was packed").1, checked.hash());
+                assert_eq!(unpack_entry(&mut packer, &bytes).expect("packed entry should decode"), *checked.entry());
+                assert_eq!(unpack_header(&bytes).expect("packed header should decode").1, checked.hash());
                 assert!(unpack_entry(&mut packer, &bytes[..150]).is_err());
             }
         }

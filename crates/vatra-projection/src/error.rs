@@ -13,7 +13,7 @@ use vatra_store::ReadError;
 /// A store cannot be read, or what stands in it does not hold together. `{:#}` prints the causes as well.
 #[derive(Debug)]
 pub struct ProjectionError {
-    what: String,
+    message: String,
     cause: Option<Box<dyn Error + Send + Sync>>,
 }
 
@@ -23,13 +23,13 @@ pub type Result<T, E = ProjectionError> = std::result::Result<T, E>;
 impl ProjectionError {
     /// What stands in the store does not hold together.
     #[must_use]
-    pub fn damaged(what: impl Into<String>) -> ProjectionError {
-        ProjectionError { what: what.into(), cause: None }
+    pub fn corrupt(message: impl Into<String>) -> ProjectionError {
+        ProjectionError { message: message.into(), cause: None }
     }
 
     /// Whether reading failed by the disk, so that trying again may help, and not by what stands on it.
     #[must_use]
-    pub fn is_of_the_disk(&self) -> bool {
+    pub fn is_io(&self) -> bool {
         let mut cause = self.source();
         while let Some(error) = cause {
             if let Some(read) = error.downcast_ref::<ReadError>() {
@@ -43,7 +43,7 @@ impl ProjectionError {
 
 impl fmt::Display for ProjectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
+        f.write_str(&self.message)?;
         let mut cause = self.source().filter(|_| f.alternate());
         while let Some(error) = cause {
             write!(f, ": {error}")?;
@@ -61,46 +61,46 @@ impl Error for ProjectionError {
 
 /// Errors that are told as what failed while a store was worked with.
 macro_rules! from_errors {
-    ($($error:ty => $what:literal),+ $(,)?) => {
+    ($($error:ty => $message:literal),+ $(,)?) => {
         $(impl From<$error> for ProjectionError {
             fn from(error: $error) -> ProjectionError {
-                ProjectionError { what: $what.to_owned(), cause: Some(Box::new(error)) }
+                ProjectionError { message: $message.to_owned(), cause: Some(Box::new(error)) }
             }
         })+
     };
 }
 
 from_errors! {
-    ReadError => "the store cannot be read",
-    DecodeError => "a row cannot be read",
-    UnpackError => "an entry cannot be unpacked",
-    EntryError => "an entry does not hold together",
-    ChangeError => "a change cannot be read",
-    io::Error => "a file failed",
+    ReadError => "failed to read the store",
+    DecodeError => "failed to decode a row",
+    UnpackError => "failed to unpack an entry",
+    EntryError => "invalid entry",
+    ChangeError => "failed to decode a change",
+    io::Error => "file operation failed",
 }
 
 /// Says what was being done when something failed, or was not there.
 pub(crate) trait Context<T> {
-    fn context(self, what: &str) -> Result<T>;
-    fn with_context(self, what: impl FnOnce() -> String) -> Result<T>;
+    fn context(self, message: &str) -> Result<T>;
+    fn with_context(self, message: impl FnOnce() -> String) -> Result<T>;
 }
 
 impl<T> Context<T> for Option<T> {
-    fn context(self, what: &str) -> Result<T> {
-        self.ok_or_else(|| ProjectionError::damaged(what))
+    fn context(self, message: &str) -> Result<T> {
+        self.ok_or_else(|| ProjectionError::corrupt(message))
     }
 
-    fn with_context(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.ok_or_else(|| ProjectionError::damaged(what()))
+    fn with_context(self, message: impl FnOnce() -> String) -> Result<T> {
+        self.ok_or_else(|| ProjectionError::corrupt(message()))
     }
 }
 
 impl<T, E: Error + Send + Sync + 'static> Context<T> for Result<T, E> {
-    fn context(self, what: &str) -> Result<T> {
-        self.with_context(|| what.to_owned())
+    fn context(self, message: &str) -> Result<T> {
+        self.with_context(|| message.to_owned())
     }
 
-    fn with_context(self, what: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|error| ProjectionError { what: what(), cause: Some(Box::new(error)) })
+    fn with_context(self, message: impl FnOnce() -> String) -> Result<T> {
+        self.map_err(|error| ProjectionError { message: message(), cause: Some(Box::new(error)) })
     }
 }

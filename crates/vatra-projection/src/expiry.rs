@@ -15,7 +15,7 @@ use crate::Result;
 /// What the keys of index rows begin with that tell when records cease to count; the time and the record follow.
 const PREFIX: &[u8] = b"expires/";
 /// Up to where readers were told.
-const TOLD: MetaKey = MetaKey::new("expired");
+const WATERMARK_KEY: MetaKey = MetaKey::new("expired");
 
 /// The moment at which one record ceases to count, in the order of the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
@@ -63,53 +63,53 @@ impl Expiry {
 ///
 /// # Errors
 /// The store cannot be read.
-pub fn told_to(snapshot: &Snapshot) -> Result<Expiry, ReadError> {
-    let row = match snapshot.meta(TOLD) {
+pub fn watermark(snapshot: &Snapshot) -> Result<Expiry, ReadError> {
+    let row = match snapshot.meta(WATERMARK_KEY) {
         // One that is damaged says nothing: then records are told of once more.
-        Err(ReadError::Damaged(_)) => None,
+        Err(ReadError::Corrupt(_)) => None,
         row => row?,
     };
-    Ok(row.and_then(|row| codec::decode(&row, "how far was told what has expired").ok()).unwrap_or(Expiry::FIRST))
+    Ok(row.and_then(|row| codec::decode(&row, "the expiry watermark").ok()).unwrap_or(Expiry::FIRST))
 }
 
 /// Notes that with a commit.
-pub fn note_told(commit: &mut Commit, told_to: Expiry) {
-    commit.meta.push((TOLD, codec::encode(&told_to)));
+pub fn save_watermark(commit: &mut Commit, watermark: Expiry) {
+    commit.meta.push((WATERMARK_KEY, codec::encode(&watermark)));
 }
 
 /// The first after one, in order.
 pub fn after(snapshot: &Snapshot, after: Expiry, limit: usize) -> Result<Vec<Expiry>, ReadError> {
-    let mut found = read(snapshot.index_with_prefix(PREFIX, Some(&after.key()), limit)?);
-    found.sort_unstable();
-    Ok(found)
+    let mut expiries = parse_page(snapshot.index_with_prefix(PREFIX, Some(&after.key()), limit)?);
+    expiries.sort_unstable();
+    Ok(expiries)
 }
 
 /// The last up to and including one, the latest first.
 pub fn up_to(snapshot: &Snapshot, last: Expiry, limit: usize) -> Result<Vec<Expiry>, ReadError> {
-    let mut found = read(snapshot.index_up_to(PREFIX, &last.key(), limit)?);
-    found.sort_unstable_by(|a, b| b.cmp(a));
-    Ok(found)
+    let mut expiries = parse_page(snapshot.index_up_to(PREFIX, &last.key(), limit)?);
+    expiries.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(expiries)
 }
 
 /// What stands in a key is whole even if the empty value's checksum is not.
-fn read(page: SmallRows) -> Vec<Expiry> {
-    let damaged = page.damaged.iter().map(|damage| &damage.key);
-    page.rows.iter().map(|(key, _)| key).chain(damaged).filter_map(|key| Expiry::from_key(key)).collect()
+fn parse_page(page: SmallRows) -> Vec<Expiry> {
+    let corrupt = page.corrupt.iter().map(|corruption| &corruption.key);
+    page.rows.iter().map(|(key, _)| key).chain(corrupt).filter_map(|key| Expiry::from_key(key)).collect()
 }
 
 /// What filters see of a view in a store that has told its readers so far.
-pub fn summary(view: &View, told_to: Expiry) -> Summary {
-    at(view.summary(), Expiry::of(view), told_to)
+pub fn summary(view: &View, watermark: Expiry) -> Summary {
+    apply_watermark(view.summary(), Expiry::of(view), watermark)
 }
 
 /// The same of a view's own summary.
-pub fn at(summary: Summary, expires: Option<Expiry>, told_to: Expiry) -> Summary {
-    let has_passed = expires.is_some_and(|expiry| expiry <= told_to);
+pub fn apply_watermark(summary: Summary, expires: Option<Expiry>, watermark: Expiry) -> Summary {
+    let has_passed = expires.is_some_and(|expiry| expiry <= watermark);
     Summary { is_expired: has_passed && summary.status == AlertStatus::Active, ..summary }
 }
 
 /// A view's JSON as readers get it: beside its fields it says whether the record is expired.
-pub fn marked(view: Vec<u8>, summary: &Summary) -> Arc<[u8]> {
+pub fn with_expired_flag(view: Vec<u8>, summary: &Summary) -> Arc<[u8]> {
     let mut json = view;
     if summary.is_expired && json.pop_if(|last| *last == b'}').is_some() {
         json.extend_from_slice(b",\"expired\":true}");
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_in_the_order_of_their_keys() {
+    fn expiry_order_matches_key_order() {
         let moment = |at, record: u128| Expiry { at: WallMs(at), record: RecordId(record.to_be_bytes()) };
         let all =
             [Expiry::FIRST, moment(1, 0), moment(1, 255), moment(1, 256), Expiry::last_at(WallMs(1)), moment(2, 0)];

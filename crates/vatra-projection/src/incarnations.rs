@@ -15,34 +15,30 @@ use crate::{ProjectionError, Result};
 pub const INCARNATIONS_MAX: usize = 16;
 
 const INCARNATIONS: MetaKey = MetaKey::new("lives");
-const ORDER: MetaKey = MetaKey::new("life order");
+const REQUEST_KEY: MetaKey = MetaKey::new("life order");
 
 /// Why an incarnation is opened while the node runs: another process may write in its name. Notes of older versions go on
 /// after this.
 pub const REVEALED: &str = "peers showed entries of this node that its store lacked";
 
 /// An incarnation as people read it everywhere: in logs, status and doctor.
-pub fn shown(incarnation: Incarnation) -> String {
+pub fn format_incarnation(incarnation: Incarnation) -> String {
     format!("{:016x}", incarnation.0)
 }
 
 /// Why an incarnation is opened while the node runs.
-pub fn reason_of(why: IncarnationReason) -> &'static str {
-    match why {
-        IncarnationReason::Revealed => REVEALED,
-        IncarnationReason::Pruned => "logs of the one before are pruned",
-        IncarnationReason::Unconfirmed => {
-            "no peer confirmed after the start that the store lacks nothing of this node's log"
-        }
-        IncarnationReason::Damaged => {
-            "a part of this node's log is damaged in its store, and nobody had it to give back"
-        }
+pub fn describe_reason(reason: IncarnationReason) -> &'static str {
+    match reason {
+        IncarnationReason::StaleStore => REVEALED,
+        IncarnationReason::Pruned => "logs of the previous incarnation were pruned",
+        IncarnationReason::Unconfirmed => "no peer confirmed after startup that the store has this node's complete log",
+        IncarnationReason::Corrupt => "part of this node's log is corrupt and no peer could restore it",
     }
 }
 
 /// One incarnation of the store.
 #[derive(Clone, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
-pub struct IncarnationNote {
+pub struct IncarnationInfo {
     /// Its number.
     pub number: Incarnation,
     /// When it began.
@@ -53,7 +49,7 @@ pub struct IncarnationNote {
 
 /// What an operator's command asks of the next start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum IncarnationRequest {
     /// A backup of this node's store was put in place of it.
     Restored,
     /// The store came from another node.
@@ -64,66 +60,71 @@ pub enum Order {
     Repaired,
 }
 
-impl Order {
+impl IncarnationRequest {
     /// Why the incarnation is opened.
     pub fn reason(self) -> &'static str {
         match self {
-            Order::Restored => "the store was restored from a backup by `vatra node restore`",
-            Order::Cloned => "the store was taken from another node by `vatra node clone`",
-            Order::Rekeyed => "the node got a new key by `vatra node rotate-key`",
-            Order::Repaired => "the store was made anew from its entries, as more than these was damaged",
+            IncarnationRequest::Restored => "the store was restored from a backup by `vatra node restore`",
+            IncarnationRequest::Cloned => "the store was cloned from another node by `vatra node clone`",
+            IncarnationRequest::Rekeyed => "the node key was rotated by `vatra node rotate-key`",
+            IncarnationRequest::Repaired => "the store was rebuilt from its entries because derived data was corrupt",
         }
     }
 
     fn byte(self) -> u8 {
         match self {
-            Order::Restored => 1,
-            Order::Cloned => 2,
-            Order::Rekeyed => 3,
-            Order::Repaired => 4,
+            IncarnationRequest::Restored => 1,
+            IncarnationRequest::Cloned => 2,
+            IncarnationRequest::Rekeyed => 3,
+            IncarnationRequest::Repaired => 4,
         }
     }
 
     /// The order that a store carries, if any.
-    pub fn read(reader: &Reader) -> Result<Option<Order>> {
-        match reader.meta(ORDER)?.as_deref() {
+    pub fn read(reader: &Reader) -> Result<Option<IncarnationRequest>> {
+        match reader.meta(REQUEST_KEY)?.as_deref() {
             None | Some([]) => Ok(None),
-            Some([1]) => Ok(Some(Order::Restored)),
-            Some([2]) => Ok(Some(Order::Cloned)),
-            Some([3]) => Ok(Some(Order::Rekeyed)),
-            Some([4]) => Ok(Some(Order::Repaired)),
+            Some([1]) => Ok(Some(IncarnationRequest::Restored)),
+            Some([2]) => Ok(Some(IncarnationRequest::Cloned)),
+            Some([3]) => Ok(Some(IncarnationRequest::Rekeyed)),
+            Some([4]) => Ok(Some(IncarnationRequest::Repaired)),
             Some(other) => {
-                let what = format!("the store holds an order of {} bytes that this version cannot read", other.len());
-                Err(ProjectionError::damaged(what))
+                let message = format!(
+                    "the store contains an incarnation request ({} bytes) that this version does not support",
+                    other.len()
+                );
+                Err(ProjectionError::corrupt(message))
             }
         }
     }
 
     /// Puts the order into a store's next commit.
-    pub fn give(self, commit: &mut Commit) {
-        if self == Order::Cloned {
+    pub fn save(self, commit: &mut Commit) {
+        if self == IncarnationRequest::Cloned {
             // They are the incarnations of the other node, and tell nothing of this one.
-            commit.meta.push((INCARNATIONS, codec::encode(&Vec::<IncarnationNote>::new())));
+            commit.meta.push((INCARNATIONS, codec::encode(&Vec::<IncarnationInfo>::new())));
         }
-        commit.meta.push((ORDER, vec![self.byte()]));
+        commit.meta.push((REQUEST_KEY, vec![self.byte()]));
     }
 
     /// Marks an order as carried out, in the commit that carries it out.
-    pub fn carried_out(commit: &mut Commit) {
-        commit.meta.push((ORDER, Vec::new()));
+    pub fn clear(commit: &mut Commit) {
+        commit.meta.push((REQUEST_KEY, Vec::new()));
     }
 }
 
 /// The incarnations noted in a store, the latest last.
-pub fn read(reader: &Reader) -> Result<Vec<IncarnationNote>> {
+pub fn read(reader: &Reader) -> Result<Vec<IncarnationInfo>> {
     match reader.meta(INCARNATIONS)? {
         None => Ok(Vec::new()),
-        Some(bytes) => codec::decode(&bytes, "the incarnations of the store").context("run `vatra fsck`"),
+        Some(bytes) => {
+            codec::decode(&bytes, "the incarnation history").context("incarnation history is corrupt; run `vatra fsck`")
+        }
     }
 }
 
 /// Notes an incarnation in the commit that opens it. One that is noted already keeps its reason.
-pub fn note(commit: &mut Commit, mut incarnations: Vec<IncarnationNote>, incarnation: IncarnationNote) {
+pub fn append(commit: &mut Commit, mut incarnations: Vec<IncarnationInfo>, incarnation: IncarnationInfo) {
     if incarnations.last().is_none_or(|last| last.number != incarnation.number) {
         incarnations.push(incarnation);
     }
@@ -138,56 +139,56 @@ mod tests {
 
     use super::*;
 
-    fn incarnation(number: u64, reason: Option<&str>) -> IncarnationNote {
-        IncarnationNote { number: Incarnation(number), opened: WallMs(number), reason: reason.map(str::to_owned) }
+    fn incarnation(number: u64, reason: Option<&str>) -> IncarnationInfo {
+        IncarnationInfo { number: Incarnation(number), opened: WallMs(number), reason: reason.map(str::to_owned) }
     }
 
     #[test]
-    fn incarnations_are_noted_once_and_the_oldest_are_forgotten() {
+    fn history_skips_duplicates_and_discards_oldest() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
         for number in 0..=INCARNATIONS_MAX as u64 {
             for reason in [Some("first"), Some("again")] {
                 let mut commit = Commit::default();
-                note(&mut commit, read(&store.reader()).unwrap(), incarnation(number, reason));
+                append(&mut commit, read(&store.reader()).unwrap(), incarnation(number, reason));
                 store.commit(&commit).unwrap();
             }
         }
         let incarnations = read(&store.reader()).unwrap();
-        let expected: Vec<IncarnationNote> =
+        let expected: Vec<IncarnationInfo> =
             (1..=INCARNATIONS_MAX as u64).map(|number| incarnation(number, Some("first"))).collect();
         assert_eq!(incarnations, expected);
     }
 
     #[test]
-    fn a_clone_begins_without_the_lives_of_the_other_node() {
+    fn clone_request_clears_history() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
-        for (order, left) in [(Order::Restored, 1), (Order::Cloned, 0)] {
+        for (request, remaining) in [(IncarnationRequest::Restored, 1), (IncarnationRequest::Cloned, 0)] {
             let mut commit = Commit::default();
-            note(&mut commit, Vec::new(), incarnation(1, Some("first")));
+            append(&mut commit, Vec::new(), incarnation(1, Some("first")));
             store.commit(&commit).unwrap();
             let mut commit = Commit::default();
-            order.give(&mut commit);
+            request.save(&mut commit);
             store.commit(&commit).unwrap();
-            assert_eq!(read(&store.reader()).unwrap().len(), left, "{order:?}");
+            assert_eq!(read(&store.reader()).unwrap().len(), remaining, "{request:?}");
         }
     }
 
     #[test]
-    fn an_order_stays_until_it_is_carried_out() {
+    fn request_persists_until_cleared() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
-        assert_eq!(Order::read(&store.reader()).unwrap(), None);
-        for order in [Order::Restored, Order::Cloned] {
+        assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), None);
+        for request in [IncarnationRequest::Restored, IncarnationRequest::Cloned] {
             let mut commit = Commit::default();
-            order.give(&mut commit);
+            request.save(&mut commit);
             store.commit(&commit).unwrap();
-            assert_eq!(Order::read(&store.reader()).unwrap(), Some(order));
+            assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), Some(request));
         }
         let mut commit = Commit::default();
-        Order::carried_out(&mut commit);
+        IncarnationRequest::clear(&mut commit);
         store.commit(&commit).unwrap();
-        assert_eq!(Order::read(&store.reader()).unwrap(), None);
+        assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), None);
     }
 }

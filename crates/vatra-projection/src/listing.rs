@@ -15,7 +15,7 @@ use vatra_stream::EventType;
 use crate::Result;
 use crate::error::Context;
 use crate::expiry;
-use crate::projector::ended_places;
+use crate::projector::revoked_log_ends;
 use crate::sealed::is_masked;
 use crate::views::{DocumentRow, Views, event_type};
 
@@ -47,7 +47,7 @@ pub struct ListRow {
 pub struct Listing {
     rows: Vec<ListRow>,
     /// Places in `rows`, by the hash of their record. A map would hold each id once more, and take five times the memory.
-    places: HashTable<u32>,
+    slots: HashTable<u32>,
     hasher: DefaultHashBuilder,
     /// What is added to a position for [`ListRow::added`]; it only grows.
     offset_ms: u64,
@@ -59,35 +59,35 @@ impl Listing {
         let snapshot = views.reader.snapshot()?;
         let counts = snapshot.counts()?;
         let records = usize::try_from(counts.records.min(counts.changes)).unwrap_or(0);
-        let mut listing = Listing { places: HashTable::with_capacity(records), ..Listing::default() };
+        let mut listing = Listing { slots: HashTable::with_capacity(records), ..Listing::default() };
         let mut retracted = BTreeSet::new();
-        let ends = ended_places(&snapshot)?;
-        let told_to = expiry::told_to(&snapshot)?;
+        let ends = revoked_log_ends(&snapshot)?;
+        let watermark = expiry::watermark(&snapshot)?;
         let logs: BTreeSet<LogId> = snapshot.log_rows()?.rows.into_iter().map(|(log, _)| log).collect();
         let mut after = Position(0);
         loop {
             let page = snapshot.stream_after(after, PAGE_ROWS_MAX)?;
-            for damage in &page.damaged {
-                tracing::error!(%damage, "a stream row is damaged; run `vatra fsck`");
+            for corruption in &page.corrupt {
+                tracing::error!(%corruption, "corrupt stream row; run `vatra fsck`");
             }
             for row in page.rows.iter().map(|row| views.origins.unmasked(*row)) {
-                listing.added(row.position, row.received);
+                listing.advance_added(row.position, row.received);
                 if is_masked(&row) {
                     continue;
                 }
-                let summary = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
+                let summary = Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")?;
                 if row.is_notice() && listing.get(row.record).is_none() {
                     // Its record is gone. Feeds go on saying so of one that was erased.
                     if event_type(row.kind).is_some_and(EventType::is_retraction) {
-                        listing.note(row.record, row.position, row.received, summary);
+                        listing.upsert(row.record, row.position, row.received, summary);
                         listing.hide(&row.record);
                     }
                     continue;
                 }
-                listing.note(row.record, row.position, row.received, summary);
+                listing.upsert(row.record, row.position, row.received, summary);
                 // What is past the end of its log, or beside a log, and cannot be read was taken back without a word.
                 let may_be_past = || match ends.get(&row.log) {
-                    Some(place) => row.seq.0 >= *place,
+                    Some(end_seq) => row.seq.0 >= *end_seq,
                     None => !ends.is_empty() && !logs.contains(&row.log),
                 };
                 if event_type(row.kind).is_some_and(EventType::is_retraction) || may_be_past() {
@@ -95,44 +95,44 @@ impl Listing {
                 }
             }
             match page.last {
-                Some(last) if page.is_cut => after = last,
+                Some(last) if page.has_more => after = last,
                 _ => break,
             }
         }
         for record in retracted {
             // A document that cannot be read says nothing; then the record is listed as its last change was told.
             let document = snapshot.document(record).ok().flatten();
-            let Some(row) = document.and_then(|row| DocumentRow::read(&views.origins.open_document(&row).ok()??).ok())
+            let Some(row) =
+                document.and_then(|row| DocumentRow::decode(&views.origins.open_document(&row).ok()??).ok())
             else {
                 continue;
             };
-            match (row.item, row.record.ok().and_then(|record| record.view())) {
+            match (row.digest_item, row.record.ok().and_then(|record| record.view())) {
                 (None, _) => listing.hide(&record),
-                (Some(_), Some(view)) => listing.describe(&record, expiry::summary(&view, told_to)),
+                (Some(_), Some(view)) => listing.set_summary(&record, expiry::summary(&view, watermark)),
                 (Some(_), None) => {}
             }
         }
         Ok(listing)
     }
 
-    fn added(&mut self, position: Position, at: WallMs) -> WallMs {
+    fn advance_added(&mut self, position: Position, at: WallMs) -> WallMs {
         self.offset_ms = self.offset_ms.max(at.0.saturating_sub(position.0));
         WallMs(self.offset_ms.saturating_add(position.0))
     }
 
     /// Where the row of a record is, unless that is pruned.
-    fn place(&self, record: &RecordId) -> Option<usize> {
-        let found =
-            self.places.find(self.hasher.hash_one(record), |place| self.rows[*place as usize].record == *record);
+    fn slot(&self, record: &RecordId) -> Option<usize> {
+        let found = self.slots.find(self.hasher.hash_one(record), |place| self.rows[*place as usize].record == *record);
         found.map(|place| *place as usize)
     }
 
     /// Adds the row of a record that has none.
     fn push(&mut self, row: ListRow) {
-        let place = u32::try_from(self.rows.len()).expect("no machine has memory for so many rows");
+        let slot = u32::try_from(self.rows.len()).expect("listing should have fewer than 2^32 rows");
         self.rows.push(row);
-        let hash_of = |place: &u32| self.hasher.hash_one(self.rows[*place as usize].record);
-        self.places.insert_unique(hash_of(&place), place, hash_of);
+        let hash_of = |slot: &u32| self.hasher.hash_one(self.rows[*slot as usize].record);
+        self.slots.insert_unique(hash_of(&slot), slot, hash_of);
     }
 
     /// All rows, hidden ones too.
@@ -142,22 +142,22 @@ impl Listing {
 
     /// A record is pruned. Rows are moved together once most of them are.
     pub fn remove(&mut self, record: &RecordId) {
-        let is_its = |place: &u32| self.rows[*place as usize].record == *record;
-        let Ok(found) = self.places.find_entry(self.hasher.hash_one(record), is_its) else { return };
-        let place = found.remove().0 as usize;
-        (self.rows[place].is_hidden, self.rows[place].is_pruned) = (true, true);
-        if self.places.len() < self.rows.len() / 4 {
-            self.places = HashTable::with_capacity(self.places.len());
+        let is_match = |slot: &u32| self.rows[*slot as usize].record == *record;
+        let Ok(found) = self.slots.find_entry(self.hasher.hash_one(record), is_match) else { return };
+        let slot = found.remove().0 as usize;
+        (self.rows[slot].is_hidden, self.rows[slot].is_pruned) = (true, true);
+        if self.slots.len() < self.rows.len() / 4 {
+            self.slots = HashTable::with_capacity(self.slots.len());
             std::mem::take(&mut self.rows).into_iter().filter(|row| !row.is_pruned).for_each(|row| self.push(row));
         }
     }
 
     /// A record was created or changed at a position. Positions come in order.
-    pub fn note(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
-        let added = self.added(position, at);
-        match self.place(&record) {
-            Some(place) => {
-                let row = &mut self.rows[place];
+    pub fn upsert(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
+        let added = self.advance_added(position, at);
+        match self.slot(&record) {
+            Some(slot) => {
+                let row = &mut self.rows[slot];
                 (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
                 (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
             }
@@ -179,22 +179,22 @@ impl Listing {
     }
 
     /// What a record is now, whatever its last change was told as.
-    fn describe(&mut self, record: &RecordId, summary: Summary) {
-        if let Some(place) = self.place(record) {
-            self.rows[place].summary = summary;
+    fn set_summary(&mut self, record: &RecordId, summary: Summary) {
+        if let Some(slot) = self.slot(record) {
+            self.rows[slot].summary = summary;
         }
     }
 
     /// A record is shown no longer. Should it be again, it stands where it stood, as it would after a restart.
     pub fn hide(&mut self, record: &RecordId) {
-        if let Some(place) = self.place(record) {
-            self.rows[place].is_hidden = true;
+        if let Some(slot) = self.slot(record) {
+            self.rows[slot].is_hidden = true;
         }
     }
 
     /// One record, if it is shown.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
-        self.place(&record).map(|place| &self.rows[place]).filter(|row| !row.is_hidden)
+        self.slot(&record).map(|slot| &self.rows[slot]).filter(|row| !row.is_hidden)
     }
 
     /// Rows created before a position, newest first.
@@ -215,21 +215,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_found_while_the_table_grows_and_after_most_are_pruned() {
+    fn lookup_survives_growth_and_compaction() {
         let mut bytes = [0; vatra_model::view::SUMMARY_BYTES];
         bytes[0] = (vatra_model::RecordKind::Alert as u8) << 4;
         bytes[8..10].copy_from_slice(b"UA");
-        let summary = Summary::from_bytes(&bytes).expect("an alert of UA");
+        let summary = Summary::from_bytes(&bytes).expect("summary should be valid");
         let record = |number: u64| RecordId(u128::from(number).to_be_bytes());
         let mut listing = Listing::default();
-        (1..=1_000).for_each(|number| listing.note(record(number), Position(number), WallMs(0), summary));
+        (1..=1_000).for_each(|number| listing.upsert(record(number), Position(number), WallMs(0), summary));
         (1..=1_000).filter(|number| number % 10 != 0).for_each(|number| listing.remove(&record(number)));
-        listing.note(record(500), Position(1_001), WallMs(0), summary);
-        listing.note(record(7), Position(1_002), WallMs(0), summary);
+        listing.upsert(record(500), Position(1_001), WallMs(0), summary);
+        listing.upsert(record(7), Position(1_002), WallMs(0), summary);
 
-        assert!(listing.rows.len() < 400, "{} rows are left", listing.rows.len());
-        let places = |number| listing.get(record(number)).map(|row| (row.created.0, row.latest.0));
-        assert_eq!([10, 11, 500, 7].map(places), [Some((10, 10)), None, Some((500, 1_001)), Some((1_002, 1_002))]);
+        assert!(listing.rows.len() < 400, "{} rows remain", listing.rows.len());
+        let positions = |number| listing.get(record(number)).map(|row| (row.created.0, row.latest.0));
+        assert_eq!([10, 11, 500, 7].map(positions), [Some((10, 10)), None, Some((500, 1_001)), Some((1_002, 1_002))]);
         assert_eq!(listing.oldest_first(None).count(), 101);
     }
 }

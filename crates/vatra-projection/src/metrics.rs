@@ -33,7 +33,7 @@ pub struct ProjectorMetrics {
     /// Changes of each member that have no effect, those of before this start too.
     pub quarantine: Family<ByMember, Gauge>,
     /// Changes that wait for their record's repair.
-    pub put_off: Counter,
+    pub deferred: Counter,
     /// Changes of a newer version than this node.
     pub newer: Counter,
     /// Changes that a revocation took back after readers were told of them.
@@ -49,17 +49,25 @@ impl ProjectorMetrics {
         for reason in Reason::ALL {
             self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc_by(0);
         }
-        registry.register("vatra_entries_slow", "Entries that took long to apply", self.slow_entries.clone());
-        registry.register("vatra_changes_quarantined", "Changes without effect, by reason", self.quarantined.clone());
-        registry.register("vatra_quarantine", "Changes held without effect, by member", self.quarantine.clone());
-        registry.register("vatra_changes_put_off", "Changes that wait for a repair", self.put_off.clone());
-        registry.register("vatra_changes_newer", "Changes of a newer version", self.newer.clone());
-        registry.register("vatra_changes_retracted", "Changes taken back by revocations", self.retracted.clone());
+        registry.register("vatra_entries_slow", "Entries that were slow to apply", self.slow_entries.clone());
+        registry.register("vatra_changes_quarantined", "Changes quarantined, by reason", self.quarantined.clone());
+        registry.register("vatra_quarantine", "Changes in quarantine, by member", self.quarantine.clone());
+        registry.register(
+            "vatra_changes_deferred",
+            "Changes deferred until their record is repaired",
+            self.deferred.clone(),
+        );
+        registry.register(
+            "vatra_changes_newer",
+            "Changes in a format newer than this node supports",
+            self.newer.clone(),
+        );
+        registry.register("vatra_changes_retracted", "Changes retracted by key revocations", self.retracted.clone());
         registry.register("vatra_panics", "Panics caught", self.panics.clone());
     }
 
     /// Shows how many changes of each member have no effect.
-    pub fn show_quarantine(&self, by_member: BTreeMap<MemberCode, u64>) {
+    pub fn set_quarantine_counts(&self, by_member: BTreeMap<MemberCode, u64>) {
         for (member, count) in by_member {
             let label = ByMember { member: member.to_string() };
             self.quarantine.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
@@ -67,7 +75,7 @@ impl ProjectorMetrics {
     }
 
     /// Counts a change without effect.
-    pub fn quarantined(&self, reason: Reason) {
+    pub fn count_quarantined(&self, reason: Reason) {
         self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc();
     }
 }

@@ -18,20 +18,20 @@ impl Projector {
     /// The store cannot be read or written.
     pub fn write(&mut self, store: &mut Store, batch: &Batch, me: NodeKey, now: WallMs) -> Result<()> {
         let follow_up = Batch { hlc: batch.hlc, ..Batch::default() };
-        let mut under_work = batch;
+        let mut current = batch;
         let mut from = 0;
         for _ in 0..COMMITS_MAX {
-            let part = self.project(under_work, from, me, store.next_position(), now)?;
-            store.commit(&part.commit).context("the store cannot be written")?;
-            self.after_commit(&part);
-            from = part.next_entry;
-            if from >= under_work.entries.len() {
+            let chunk = self.project(current, from, me, store.next_position(), now)?;
+            store.commit(&chunk.commit).context("failed to write to the store")?;
+            self.after_commit(&chunk);
+            from = chunk.next_entry;
+            if from >= current.entries.len() {
                 if !self.has_work() {
                     return Ok(());
                 }
-                (under_work, from) = (&follow_up, 0);
+                (current, from) = (&follow_up, 0);
             }
         }
-        Err(ProjectionError::damaged("what follows from a batch comes to no end"))
+        Err(ProjectionError::corrupt("follow-up work for a batch did not terminate"))
     }
 }

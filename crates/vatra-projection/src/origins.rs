@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
-use vatra_model::erasure::{ChangeRef, Forgotten};
+use vatra_model::erasure::{ChangeRef, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};
@@ -45,7 +45,7 @@ impl OriginInfo {
         self.key.get()
     }
 
-    pub(crate) fn open_with(&self, key: SealedLog) {
+    pub(crate) fn set_key(&self, key: SealedLog) {
         self.key.get_or_init(|| Arc::new(key));
     }
 }
@@ -57,10 +57,10 @@ pub struct Origins {
     /// Where logs are forked.
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
     /// The charter in force, if it revokes any key.
-    revoking: RwLock<Option<Arc<Charter>>>,
+    revoking_charter: RwLock<Option<Arc<Charter>>>,
     /// The sealed logs of strays, by the names under which these are stored.
     sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
-    forgotten: RwLock<Forgotten>,
+    erasure_ledger: RwLock<ErasureLedger>,
 }
 
 impl Origins {
@@ -71,7 +71,7 @@ impl Origins {
     pub fn load(snapshot: &Snapshot) -> Result<Origins> {
         let mut rows: BTreeMap<LogId, LogRow> = BTreeMap::new();
         for (log, row) in snapshot.log_rows()?.rows {
-            rows.insert(log, codec::decode(&row, "a log's row")?);
+            rows.insert(log, codec::decode(&row, "a log row")?);
         }
         let origins = Origins::default();
         origins.add(&rows);
@@ -79,12 +79,12 @@ impl Origins {
     }
 
     /// What is erased and pruned, as of the last commit.
-    pub fn forgotten(&self) -> Forgotten {
-        self.forgotten.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn erasure_ledger(&self) -> ErasureLedger {
+        self.erasure_ledger.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn replace_forgotten(&self, forgotten: Forgotten) -> Forgotten {
-        std::mem::replace(&mut self.forgotten.write().unwrap_or_else(PoisonError::into_inner), forgotten)
+    pub(crate) fn replace_erasure_ledger(&self, ledger: ErasureLedger) -> ErasureLedger {
+        std::mem::replace(&mut self.erasure_ledger.write().unwrap_or_else(PoisonError::into_inner), ledger)
     }
 
     /// Masks the record of a sealed change for a statement, or unmasks it: from its id a relay could guess what it was about.
@@ -110,7 +110,7 @@ impl Origins {
         self.get(stored).or_else(of_stray)?.key().cloned()
     }
 
-    pub(crate) fn note_sealed_stray(&self, stored: LogId, log: LogId) {
+    pub(crate) fn add_sealed_stray(&self, stored: LogId, log: LogId) {
         self.sealed_strays.write().unwrap_or_else(PoisonError::into_inner).insert(stored, log);
     }
 
@@ -147,8 +147,8 @@ impl Origins {
         }
         let mut all = (*self.forks()).clone();
         for fork in forks {
-            let place = all.entry(fork.log).or_insert(fork.place);
-            *place = (*place).min(fork.place);
+            let fork_seq = all.entry(fork.log).or_insert(fork.seq);
+            *fork_seq = (*fork_seq).min(fork.seq);
         }
         *self.forks.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(all);
     }
@@ -160,26 +160,26 @@ impl Origins {
 
     /// A charter is in force: what it revokes ends the logs of these keys.
     pub fn apply_charter(&self, charter: &Charter) {
-        if charter.revokes() {
-            *self.revoking.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(charter.clone()));
+        if charter.has_revocations() {
+            *self.revoking_charter.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(charter.clone()));
         }
     }
 
     /// Whether any log may be ended by a revocation.
-    pub fn any_ended(&self) -> bool {
-        self.revoking.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    pub fn has_revocations(&self) -> bool {
+        self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
     /// Where a revocation ends a log, if its key is revoked.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
-        let charter = self.revoking.read().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).clone()?;
         let writer = self.get(log)?;
-        charter.end_of(writer.member, &writer.node, log)
+        charter.log_end(writer.member, &writer.node, log)
     }
 
     /// All logs of revoked keys, and where they end.
-    pub fn ended(&self) -> Vec<(LogId, LogEnd)> {
-        if !self.any_ended() {
+    pub fn revoked_logs(&self) -> Vec<(LogId, LogEnd)> {
+        if !self.has_revocations() {
             return Vec::new();
         }
         self.all().keys().filter_map(|log| Some((*log, self.end_of(log)?))).collect()

@@ -18,15 +18,15 @@ use crate::views::{DecodedEntry, Views};
 /// What the keys of these rows begin with.
 const PREFIX: &[u8] = b"waits/";
 /// What they began with in stores of version 0.1, which did not say for what each waits.
-const PREFIX_OLD: &[u8] = b"pending/";
+const LEGACY_PREFIX: &[u8] = b"pending/";
 /// Pending changes of one record that are looked at when it is made anew.
 pub(crate) const PENDING_READ_MAX: usize = 4096;
 /// Stands in a key for the record's create, or for a repair of the record.
-const FOR_RECORD: ChangeId = ChangeId([0; 16]);
+const RECORD_DEPENDENCY: ChangeId = ChangeId([0; 16]);
 
 /// A change without a place in the stream.
 #[derive(Clone)]
-pub struct Pending {
+pub struct PendingChange {
     /// The entry that holds it.
     pub entry: Arc<DecodedEntry>,
     /// Its place in the entry.
@@ -55,31 +55,31 @@ impl ChangeLocation {
     }
 }
 
-impl Pending {
+impl PendingChange {
     /// Where its bytes are.
-    pub fn place(&self) -> ChangeLocation {
+    pub fn location(&self) -> ChangeLocation {
         let header = &self.entry.entry.header;
         ChangeLocation { log: self.entry.stored, seq: header.seq, index: self.index }
     }
 }
 
 /// The key of the row of a change that waits for something.
-pub fn key(record: RecordId, dependency: MissingDependency, place: ChangeLocation) -> Vec<u8> {
-    let tail = [&place.log.0[..], &place.seq.0.to_be_bytes(), &place.index.to_be_bytes()].concat();
+pub fn key(record: RecordId, dependency: MissingDependency, location: ChangeLocation) -> Vec<u8> {
+    let tail = [&location.log.0[..], &location.seq.0.to_be_bytes(), &location.index.to_be_bytes()].concat();
     [&prefix(record, dependency)[..], &tail].concat()
 }
 
 /// What the keys of all changes of a record begin with that wait for one thing.
 pub fn prefix(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
     let dep = match dependency {
-        MissingDependency::Create => FOR_RECORD,
+        MissingDependency::Create => RECORD_DEPENDENCY,
         MissingDependency::Change(dep) => dep,
     };
     [PREFIX, &record.0, &dep.0].concat()
 }
 
 /// Keys and places of pending changes, and whether there are more.
-pub type Rows = (Vec<(Vec<u8>, ChangeLocation)>, bool);
+pub type PendingPage = (Vec<(Vec<u8>, ChangeLocation)>, bool);
 
 /// The changes of a record that wait for one thing.
 pub fn waiting_for(
@@ -87,44 +87,44 @@ pub fn waiting_for(
     record: RecordId,
     dependency: MissingDependency,
     max: usize,
-) -> Result<Rows, ReadError> {
-    let (mut rows, mut is_cut) = read_rows(snapshot, &prefix(record, dependency), max)?;
-    if dependency == MissingDependency::Create && !is_cut {
-        let (old, is_old_cut) = read_rows(snapshot, &[PREFIX_OLD, &record.0].concat(), max - rows.len())?;
+) -> Result<PendingPage, ReadError> {
+    let (mut rows, mut has_more) = read_rows(snapshot, &prefix(record, dependency), max)?;
+    if dependency == MissingDependency::Create && !has_more {
+        let (old, has_more_legacy) = read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max - rows.len())?;
         rows.extend(old);
-        is_cut = is_old_cut;
+        has_more = has_more_legacy;
     }
-    Ok((rows, is_cut))
+    Ok((rows, has_more))
 }
 
 /// The places of a record's pending changes, at most some thousands of them.
-pub fn places(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
+pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
-    rows.extend(read_rows(snapshot, &[PREFIX_OLD, &record.0].concat(), PENDING_READ_MAX)?.0);
-    Ok(rows.into_iter().map(|(_, place)| place).collect())
+    rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), PENDING_READ_MAX)?.0);
+    Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
 /// The places of all pending changes, at most some thousands of them.
 pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
     let mut rows = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?.0;
-    rows.extend(read_rows(snapshot, PREFIX_OLD, PENDING_READ_MAX)?.0);
-    Ok(rows.into_iter().map(|(_, place)| place).collect())
+    rows.extend(read_rows(snapshot, LEGACY_PREFIX, PENDING_READ_MAX)?.0);
+    Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
 /// Keys of a record's rows, up to a number.
 pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec<u8>>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;
-    rows.extend(read_rows(snapshot, &[PREFIX_OLD, &record.0].concat(), max)?.0);
+    rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max)?.0);
     Ok(rows.into_iter().map(|(key, _)| key).collect())
 }
 
-fn read_rows(snapshot: &Snapshot, prefix: &[u8], max: usize) -> Result<Rows, ReadError> {
+fn read_rows(snapshot: &Snapshot, prefix: &[u8], max: usize) -> Result<PendingPage, ReadError> {
     let page = snapshot.index_with_prefix(prefix, None, max)?;
     // What stands in the key is whole even if the empty value's checksum is not.
-    let damaged = page.damaged.iter().map(|damage| damage.key.to_vec());
-    let keys = page.rows.into_iter().map(|(key, _)| key).chain(damaged);
-    let rows = keys.filter_map(|key| parse(&key).map(|place| (key, place))).collect();
-    Ok((rows, page.is_cut))
+    let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
+    let keys = page.rows.into_iter().map(|(key, _)| key).chain(corrupt);
+    let rows = keys.filter_map(|key| parse(&key).map(|location| (key, location))).collect();
+    Ok((rows, page.has_more))
 }
 
 /// What the keys of rows begin with that name what has come although not all that waited for it had its turn.
@@ -141,7 +141,7 @@ pub fn load_backlog(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDe
 }
 
 /// What pending changes wait for, as many as one page holds. It may have come while a sealing key was away.
-pub fn awaited(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+pub fn awaited_dependencies(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     dependencies(snapshot, PREFIX)
 }
 
@@ -152,22 +152,22 @@ fn dependencies(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<(RecordId
         let dep = ChangeId(*dep.first_chunk()?);
         Some((
             RecordId(*record),
-            if dep == FOR_RECORD { MissingDependency::Create } else { MissingDependency::Change(dep) },
+            if dep == RECORD_DEPENDENCY { MissingDependency::Create } else { MissingDependency::Change(dep) },
         ))
     };
     Ok(page.rows.iter().filter_map(|(key, _)| parse(key)).collect())
 }
 
 /// Reads a pending change.
-pub fn read(views: &Views, snapshot: &Snapshot, place: ChangeLocation) -> Result<Pending> {
-    of_entry(views.entry(snapshot, place.log, place.seq)?, place.index)
+pub fn read(views: &Views, snapshot: &Snapshot, location: ChangeLocation) -> Result<PendingChange> {
+    from_entry(views.entry(snapshot, location.log, location.seq)?, location.index)
 }
 
 /// A pending change of an entry at hand.
-pub fn of_entry(entry: Arc<DecodedEntry>, index: u16) -> Result<Pending> {
+pub fn from_entry(entry: Arc<DecodedEntry>, index: u16) -> Result<PendingChange> {
     let section = section_of(&entry.change(index)?);
     let id = entry.change_id(index);
-    Ok(Pending { entry, index, section, id })
+    Ok(PendingChange { entry, index, section, id })
 }
 
 /// The section that a change writes.
@@ -180,8 +180,8 @@ pub fn section_of(change: &vatra_model::Change) -> SectionId {
 
 /// The place at the end of a key.
 pub(crate) fn parse(key: &[u8]) -> Option<ChangeLocation> {
-    const PLACE_BYTES: usize = 26;
-    let (_, tail) = key.split_at_checked(key.len().checked_sub(PLACE_BYTES)?)?;
+    const LOCATION_BYTES: usize = 26;
+    let (_, tail) = key.split_at_checked(key.len().checked_sub(LOCATION_BYTES)?)?;
     let (log, rest) = tail.split_first_chunk()?;
     let (seq, rest) = rest.split_first_chunk()?;
     let index = u16::from_be_bytes(rest.try_into().ok()?);
@@ -193,13 +193,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_name_their_places() {
+    fn key_round_trips_location() {
         let record = RecordId([7; 16]);
-        let place = ChangeLocation { log: LogId([1; 16]), seq: Seq(300), index: 9 };
+        let location = ChangeLocation { log: LogId([1; 16]), seq: Seq(300), index: 9 };
         for dependency in [MissingDependency::Create, MissingDependency::Change(ChangeId([5; 16]))] {
-            let key = key(record, dependency, place);
+            let key = key(record, dependency, location);
             assert!(key.starts_with(&prefix(record, dependency)));
-            assert_eq!(parse(&key), Some(place));
+            assert_eq!(parse(&key), Some(location));
         }
         assert_eq!(parse(b"short"), None);
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use vatra_model::{LogId, MemberCode, NodeKey, Seq, WallMs, codec};
-use vatra_record::{QuarantineReason, RefuseReason};
+use vatra_record::{QuarantineReason, RejectReason};
 use vatra_store::{ReadError, Snapshot};
 
 use crate::Result;
@@ -36,9 +36,9 @@ pub enum Reason {
     /// It stands in a sealed log and does not open to a change.
     Unreadable,
     /// Its log is not sealed as its entry 0 says; nothing in that log has an effect.
-    SealedOtherwise,
+    SealingMismatch,
     /// Its author may not make it.
-    Refused(RefuseReason),
+    Rejected(RejectReason),
     /// The record does not take it.
     Quarantined(QuarantineReason),
     /// It makes this version panic.
@@ -46,26 +46,26 @@ pub enum Reason {
     /// It crashed this version twice.
     Crashed,
     /// Other entries of its origin crashed this version.
-    OriginHeld,
+    OriginBlocked,
 }
 
 impl Reason {
     /// All of them.
     pub const ALL: [Reason; 16] = [
         Reason::Unreadable,
-        Reason::SealedOtherwise,
-        Reason::Refused(RefuseReason::OtherAudience),
+        Reason::SealingMismatch,
+        Reason::Rejected(RejectReason::OtherAudience),
         Reason::Malformed,
         Reason::Panicked,
         Reason::Crashed,
-        Reason::OriginHeld,
-        Reason::Refused(RefuseReason::NoRecordChange),
-        Reason::Refused(RefuseReason::OtherRecord),
-        Reason::Refused(RefuseReason::NotWriter),
-        Reason::Refused(RefuseReason::NotOwnResponse),
-        Reason::Refused(RefuseReason::NoSuchSection),
-        Reason::Refused(RefuseReason::NoAlert),
-        Reason::Refused(RefuseReason::TooMany),
+        Reason::OriginBlocked,
+        Reason::Rejected(RejectReason::NotRecordChange),
+        Reason::Rejected(RejectReason::OtherRecord),
+        Reason::Rejected(RejectReason::NotWriter),
+        Reason::Rejected(RejectReason::NotOwnResponse),
+        Reason::Rejected(RejectReason::NoSuchSection),
+        Reason::Rejected(RejectReason::NoAlert),
+        Reason::Rejected(RejectReason::TooMany),
         Reason::Quarantined(QuarantineReason::SectionFull),
         Reason::Quarantined(QuarantineReason::Underivable),
     ];
@@ -75,26 +75,26 @@ impl Reason {
         match self {
             Reason::Malformed => "malformed",
             Reason::Unreadable => "unreadable",
-            Reason::SealedOtherwise => "sealed_otherwise",
-            Reason::Refused(RefuseReason::OtherAudience) => "other_audience",
+            Reason::SealingMismatch => "sealed_otherwise",
+            Reason::Rejected(RejectReason::OtherAudience) => "other_audience",
             Reason::Panicked => "panicked",
             Reason::Crashed => "crashed",
-            Reason::OriginHeld => "origin_held",
-            Reason::Refused(RefuseReason::NoRecordChange) => "no_record_change",
-            Reason::Refused(RefuseReason::OtherRecord) => "other_record",
-            Reason::Refused(RefuseReason::NotWriter) => "not_writer",
-            Reason::Refused(RefuseReason::NotOwnResponse) => "not_own_response",
-            Reason::Refused(RefuseReason::NoSuchSection) => "no_such_section",
-            Reason::Refused(RefuseReason::NoAlert) => "no_alert",
-            Reason::Refused(RefuseReason::TooMany) => "too_many",
+            Reason::OriginBlocked => "origin_held",
+            Reason::Rejected(RejectReason::NotRecordChange) => "no_record_change",
+            Reason::Rejected(RejectReason::OtherRecord) => "other_record",
+            Reason::Rejected(RejectReason::NotWriter) => "not_writer",
+            Reason::Rejected(RejectReason::NotOwnResponse) => "not_own_response",
+            Reason::Rejected(RejectReason::NoSuchSection) => "no_such_section",
+            Reason::Rejected(RejectReason::NoAlert) => "no_alert",
+            Reason::Rejected(RejectReason::TooMany) => "too_many",
             Reason::Quarantined(QuarantineReason::SectionFull) => "section_full",
             Reason::Quarantined(QuarantineReason::Underivable) => "underivable",
         }
     }
 
     /// Whether it is a fault of this version, so that another may take the change.
-    pub fn is_fault(self) -> bool {
-        matches!(self, Reason::Panicked | Reason::Crashed | Reason::OriginHeld)
+    pub fn is_bug(self) -> bool {
+        matches!(self, Reason::Panicked | Reason::Crashed | Reason::OriginBlocked)
     }
 }
 
@@ -127,44 +127,44 @@ struct Row {
 
 /// All that this node knows of changes without effect.
 #[derive(Default)]
-pub struct Quarantine(Mutex<Known>);
+pub struct Quarantine(Mutex<QuarantineState>);
 
 #[derive(Default)]
-struct Known {
+struct QuarantineState {
     by_member: BTreeMap<MemberCode, u64>,
     newest: VecDeque<QuarantinedChange>,
     rows: usize,
     /// The second in which the log was told last.
-    logged_in: Option<u64>,
+    last_logged_second: Option<u64>,
     crashes: BTreeMap<NodeKey, u32>,
     /// What another version held back.
-    to_try: Vec<ChangeLocation>,
+    retries: Vec<ChangeLocation>,
 }
 
 impl Quarantine {
     /// As the store has it.
     pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<Quarantine, ReadError> {
-        let mut known = Known::default();
+        let mut state = QuarantineState::default();
         let mut after: Option<Vec<u8>> = None;
         loop {
             let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), vatra_store::PAGE_ROWS_MAX)?;
             for (key, value) in &page.rows {
-                known.load(key, value, origins);
+                state.load(key, value, origins);
             }
             match page.last {
-                Some(last) if page.is_cut => after = Some(last),
+                Some(last) if page.has_more => after = Some(last),
                 _ => break,
             }
         }
-        known.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
-        known.newest.truncate(NEWEST_MAX);
-        Ok(Quarantine(Mutex::new(known)))
+        state.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
+        state.newest.truncate(NEWEST_MAX);
+        Ok(Quarantine(Mutex::new(state)))
     }
 
     /// The row of a change, unless there are too many already.
     pub fn row(&self, change: &QuarantinedChange) -> Option<(Vec<u8>, Vec<u8>)> {
         // What is to be tried again must not be forgotten.
-        if self.lock().rows >= ROWS_MAX && !change.reason.is_fault() {
+        if self.lock().rows >= ROWS_MAX && !change.reason.is_bug() {
             return None;
         }
         let row = Row { reason: change.reason.name().to_owned(), at: change.at, version: VERSION.to_owned() };
@@ -173,27 +173,27 @@ impl Quarantine {
 
     /// These changes have no effect, durably. The log says so once a second at most.
     pub fn add(&self, changes: &[QuarantinedChange]) {
-        let mut known = self.lock();
+        let mut state = self.lock();
         for change in changes {
-            known.note(change.clone());
+            state.insert(change.clone());
         }
         if let Some(first) = changes.first()
-            && known.logged_in.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
+            && state.last_logged_second.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
         {
             let (log, seq, index, reason) = (first.log, first.seq.0, first.index, first.reason.name());
             tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
-                "changes have no effect");
+                "changes quarantined");
         }
     }
 
     /// Whether entries of this node are not tried any more.
-    pub fn is_origin_held(&self, node: &NodeKey) -> bool {
+    pub fn is_origin_blocked(&self, node: &NodeKey) -> bool {
         self.lock().crashes.get(node).is_some_and(|crashes| *crashes >= ORIGIN_CRASHES_MAX)
     }
 
     /// What another version held back, once.
-    pub fn take_to_try(&self) -> Vec<ChangeLocation> {
-        std::mem::take(&mut self.lock().to_try)
+    pub fn take_retries(&self) -> Vec<ChangeLocation> {
+        std::mem::take(&mut self.lock().retries)
     }
 
     /// How many changes of each member have no effect; of an entry that is held back as a whole, one is counted.
@@ -206,23 +206,23 @@ impl Quarantine {
         self.lock().newest.iter().take(NEWEST_MAX).cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, QuarantineState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl QuarantineState {
     fn load(&mut self, key: &[u8], value: &[u8], origins: &Origins) {
         let Some((log, seq, index)) = parse(key) else { return };
         let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else { return };
         let known = Reason::ALL.into_iter().find(|reason| reason.name() == row.reason);
         let (Some(reason), Some(origin)) = (known, origins.get(&log)) else { return };
-        if reason.is_fault() && row.version != VERSION {
-            self.to_try.push(ChangeLocation { log, seq, index });
+        if reason.is_bug() && row.version != VERSION {
+            self.retries.push(ChangeLocation { log, seq, index });
             return;
         }
         let (member, node) = (origin.member, origin.node);
-        self.note(QuarantinedChange { log, seq, index, member, node, reason, at: row.at });
+        self.insert(QuarantinedChange { log, seq, index, member, node, reason, at: row.at });
         // Rows come in the order of their logs; the newest are found when all are there.
         if self.newest.len() >= 2 * NEWEST_MAX {
             self.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
@@ -230,7 +230,7 @@ impl Known {
         }
     }
 
-    fn note(&mut self, change: QuarantinedChange) {
+    fn insert(&mut self, change: QuarantinedChange) {
         *self.by_member.entry(change.member).or_default() += 1;
         self.rows += 1;
         if change.reason == Reason::Crashed {
@@ -257,13 +257,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_has_a_name_of_its_own() {
+    fn reason_names_are_unique() {
         let names: std::collections::BTreeSet<_> = Reason::ALL.iter().map(|reason| reason.name()).collect();
         assert_eq!(names.len(), Reason::ALL.len());
     }
 
     #[test]
-    fn keys_name_their_places() {
+    fn key_round_trips_location() {
         let key = key(LogId([1; 16]), Seq(300), WHOLE_ENTRY);
         assert_eq!(parse(&key), Some((LogId([1; 16]), Seq(300), WHOLE_ENTRY)));
         assert_eq!(parse(&key[..key.len() - 1]), None);

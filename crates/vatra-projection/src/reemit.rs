@@ -19,8 +19,8 @@ pub fn key(position: Position) -> Vec<u8> {
 pub fn due(snapshot: &Snapshot, after: Position, max: usize) -> Result<(Vec<Position>, bool), ReadError> {
     let page = snapshot.index_with_prefix(PREFIX, Some(&key(after)), max)?;
     let position = |key: &[u8]| Some(Position(u64::from_be_bytes(key.strip_prefix(PREFIX)?.try_into().ok()?)));
-    let whole = page.rows.iter().filter_map(|(key, _)| position(key));
-    let mut all: Vec<Position> = whole.chain(page.damaged.iter().filter_map(|row| position(&row.key))).collect();
+    let intact = page.rows.iter().filter_map(|(key, _)| position(key));
+    let mut all: Vec<Position> = intact.chain(page.corrupt.iter().filter_map(|row| position(&row.key))).collect();
     all.sort_unstable();
-    Ok((all, page.is_cut))
+    Ok((all, page.has_more))
 }

@@ -1,6 +1,6 @@
 //! Small rows that every commit or start renews.
 
-use vatra_model::erasure::Forgotten;
+use vatra_model::erasure::ErasureLedger;
 use vatra_model::{Hlc, Incarnation, WallMs, codec};
 use vatra_store::{MetaKey, Reader};
 
@@ -36,24 +36,24 @@ pub struct IncarnationRow {
 /// What the last commit left of digest, stamp and counts.
 pub fn stored_state(reader: &Reader) -> Result<StateRow> {
     let bytes = reader.meta(STATE)?;
-    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store's state")).transpose()?.unwrap_or_default())
+    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store state")).transpose()?.unwrap_or_default())
 }
 
 /// The incarnation that a store was last written in; none if it is new.
-pub fn present_incarnation(reader: &Reader) -> Result<Option<IncarnationRow>> {
+pub fn current_incarnation(reader: &Reader) -> Result<Option<IncarnationRow>> {
     let bytes = reader.meta(MetaKey::INCARNATION)?;
-    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store's incarnation")).transpose()?)
+    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store incarnation")).transpose()?)
 }
 
 /// What members have erased and pruned.
-pub const FORGOTTEN: MetaKey = MetaKey::new("forgotten");
+pub const ERASURE_LEDGER: MetaKey = MetaKey::new("forgotten");
 
 /// Reads that.
-pub fn stored_forgotten(reader: &Reader) -> Result<Forgotten> {
-    Ok(Forgotten::decode(&reader.meta(FORGOTTEN)?.unwrap_or_default())?)
+pub fn stored_erasure_ledger(reader: &Reader) -> Result<ErasureLedger> {
+    Ok(ErasureLedger::decode(&reader.meta(ERASURE_LEDGER)?.unwrap_or_default())?)
 }
 
 /// How many changes were dropped since the store was compacted; `u64::MAX` once one was erased.
 pub fn garbage(reader: &Reader) -> Result<u64> {
-    Ok(reader.meta(MetaKey::GARBAGE)?.map_or(Ok(0), |row| codec::decode(&row, "a count"))?)
+    Ok(reader.meta(MetaKey::GARBAGE)?.map_or(Ok(0), |row| codec::decode(&row, "the garbage count"))?)
 }

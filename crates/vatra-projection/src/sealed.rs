@@ -46,23 +46,27 @@ impl Origins {
         for (log, origin) in self.sealed().into_iter().filter(|(_, origin)| origin.is_closed()) {
             let saved = match snapshot.index(&wrap_key(log)) {
                 // It is made anew with the whole store.
-                Err(ReadError::Damaged(_)) => None,
+                Err(ReadError::Corrupt(_)) => None,
                 saved => saved?,
             };
             let Some(key) = saved.and_then(|saved| SealedLog::load(keys, origin.descriptor.realm, log, &saved)) else {
                 continue;
             };
             for stray in snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows {
-                self.note_sealed_stray(stray_log(log, stray.hash), log);
+                self.add_sealed_stray(stray_log(log, stray.hash), log);
             }
-            origin.open_with(key);
+            origin.set_key(key);
             opened.push(log);
         }
         Ok(opened)
     }
 
     /// The members of an audience that cannot open what is stored under one of these names.
-    pub fn without_key<'l>(&self, stored: impl IntoIterator<Item = &'l LogId>, charter: &Charter) -> Vec<MemberCode> {
+    pub fn members_without_key<'l>(
+        &self,
+        stored: impl IntoIterator<Item = &'l LogId>,
+        charter: &Charter,
+    ) -> Vec<MemberCode> {
         let keys = stored.into_iter().filter_map(|log| self.key_of(log));
         keys.flat_map(|key| key.readers().without_key(charter)).collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -73,7 +77,7 @@ impl Origins {
             |row: &&mut StreamRow| Summary::from_bytes(&row.summary).is_some_and(|summary| summary.is_sealed);
         for row in commit.stream.iter_mut().filter(is_sealed) {
             match self.key_of(&row.log) {
-                Some(key) => flip(&key, row),
+                Some(key) => toggle_mask(&key, row),
                 // Only damage loses a key that was just used; the row then says nothing.
                 None => (row.summary, row.before) = ([MASKED; SUMMARY_BYTES], None),
             }
@@ -86,7 +90,7 @@ impl Origins {
         if is_masked(&row)
             && let Some(key) = self.key_of(&row.log)
         {
-            flip(&key, &mut row);
+            toggle_mask(&key, &mut row);
         }
         row
     }
@@ -99,15 +103,17 @@ impl Origins {
         let Some(([SEALED_DOCUMENT, log @ ..], sealed)) = row.split_first_chunk::<17>() else {
             return Ok(Some(row.into()));
         };
-        self.key_of(&LogId(*log)).map(|key| key.open_row(sealed).map(Cow::from).context("a document row")).transpose()
+        self.key_of(&LogId(*log))
+            .map(|key| key.open_row(sealed).map(Cow::from).context("failed to decrypt a document row"))
+            .transpose()
     }
 }
 
 /// Masks or unmasks. A store that was put back uses a position again, so the time is part of the pad's name.
-fn flip(key: &SealedLog, row: &mut StreamRow) {
-    let place = [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat();
+fn toggle_mask(key: &SealedLog, row: &mut StreamRow) {
+    let nonce = [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat();
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {
-        let mut mask = key.mask(&[&place[..], &[field]].concat());
+        let mut mask = key.mask(&[&nonce[..], &[field]].concat());
         mask[0] |= MASKED;
         summary.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
     }

@@ -37,17 +37,18 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
     let mut after: Option<Vec<u8>> = None;
     loop {
         let page = reader.index_with_prefix(FORK_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
-        for damage in &page.damaged {
-            tracing::error!(%damage, "the proof of a fork is damaged; it is fetched again from peers");
+        for corruption in &page.corrupt {
+            tracing::error!(%corruption, "corrupt fork proof; it will be fetched again from peers");
         }
         for (key, value) in &page.rows {
-            let log = key.strip_prefix(FORK_PREFIX).and_then(LogId::from_slice).context("the key of a fork")?;
-            let proof: ForkProof = codec::decode(value, "the proof of a fork")?;
-            let place = proof.place(log).context("the proof of a fork in the store")?;
-            forks.insert(log, CheckedFork { log, place, proof });
+            let log =
+                key.strip_prefix(FORK_PREFIX).and_then(LogId::from_slice).context("invalid key of a fork proof")?;
+            let proof: ForkProof = codec::decode(value, "a fork proof")?;
+            let place = proof.fork_point(log).context("stored fork proof is invalid")?;
+            forks.insert(log, CheckedFork { log, seq: place, proof });
         }
         match page.last {
-            Some(last) if page.is_cut => after = Some(last),
+            Some(last) if page.has_more => after = Some(last),
             _ => return Ok(forks),
         }
     }
@@ -56,26 +57,26 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
 /// The listed strays of a log: those kept under names of their own.
 pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
     let page = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE_BYTES })?;
-    for damage in &page.damaged {
-        tracing::error!(%damage, "a stray is no longer listed; it is fetched again from peers");
+    for corruption in &page.corrupt {
+        tracing::error!(%corruption, "corrupt stray row; the stray will be fetched again from peers");
     }
     let row = |row: StrayRow| {
         let prev = EntryHash::from_slice(&row.bytes)?;
         Some(AheadRow { seq: row.seq.0, hash: row.hash, prev })
     };
     // One that cannot be read is missing, and is fetched again from peers.
-    let is_whole = |row: &AheadRow| matches!(reader.entry(stray_log(log, row.hash), Seq(row.seq)), Ok(Some(_)));
-    Ok(page.rows.into_iter().filter_map(row).filter(is_whole).collect())
+    let is_readable = |row: &AheadRow| matches!(reader.entry(stray_log(log, row.hash), Seq(row.seq)), Ok(Some(_)));
+    Ok(page.rows.into_iter().filter_map(row).filter(is_readable).collect())
 }
 
 /// The packed bytes of a stray, wherever it is kept; `None` if it is damaged there.
 pub fn stray_bytes(reader: &Reader, log: LogId, seq: Seq, hash: EntryHash) -> Result<Option<Vec<u8>>, ReadError> {
-    let is_it = |bytes: &Vec<u8>| unpack_header(bytes).is_ok_and(|(_, found)| found == hash);
+    let has_hash = |bytes: &Vec<u8>| unpack_header(bytes).is_ok_and(|(_, found)| found == hash);
     let read = |name: LogId| match reader.entry(name, seq) {
-        Err(ReadError::Damaged(_)) => Ok(None),
+        Err(ReadError::Corrupt(_)) => Ok(None),
         read => read,
     };
-    match read(log)?.filter(is_it) {
+    match read(log)?.filter(has_hash) {
         Some(bytes) => Ok(Some(bytes)),
         None => read(stray_log(log, hash)),
     }
@@ -97,7 +98,7 @@ pub fn headers(reader: &Reader, log: LogId, from: u64, count_max: usize) -> Resu
         let page = reader.entries(log, next, Seq(u64::MAX), PageLimits { rows_max, bytes_max: PAGE_BYTES })?;
         headers.extend(page.rows.iter().filter_map(|row| signed_header(&row.bytes)));
         match page.last.and_then(Seq::next) {
-            Some(after) if page.is_cut => next = after,
+            Some(after) if page.has_more => next = after,
             _ => break,
         }
     }
@@ -105,13 +106,13 @@ pub fn headers(reader: &Reader, log: LogId, from: u64, count_max: usize) -> Resu
 }
 
 /// Whether a name is that of a stray with this header.
-pub fn is_name_of(name: LogId, log: LogId, hash: EntryHash) -> bool {
+pub fn is_storage_id_of(name: LogId, log: LogId, hash: EntryHash) -> bool {
     stray_log(log, hash) == name
 }
 
 /// The last hash of a trunk that ends at a place; `None` if the entry before it cannot be read.
-pub fn trunk_hash(snapshot: &Snapshot, log: LogId, place: u64) -> Option<EntryHash> {
-    let last = Seq(place.checked_sub(1)?);
+pub fn trunk_hash(snapshot: &Snapshot, log: LogId, fork_seq: u64) -> Option<EntryHash> {
+    let last = Seq(fork_seq.checked_sub(1)?);
     let bytes = snapshot.entry(log, last).ok().flatten()?;
     unpack_header(&bytes).ok().map(|(_, hash)| hash)
 }

@@ -1,12 +1,12 @@
 //! A store with its projector and two members who write, for tests here and of whoever reads what a projector wrote.
-#![allow(missing_docs, reason = "only tests use it, and the names say it")]
+#![allow(missing_docs, reason = "test-only module with self-explanatory names")]
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Create, Edit, Naming, RecordKind};
+use vatra_model::change::{Create, Edit, IdSource, RecordKind};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
@@ -27,7 +27,7 @@ use crate::rows::{IncarnationRow, StateRow};
 use crate::views::Views;
 
 /// A store and its projector, and two members who write.
-pub struct Desk {
+pub struct ProjectorFixture {
     pub store: Store,
     pub projector: Projector,
     pub batches: u64,
@@ -38,7 +38,7 @@ pub const UA: u8 = 1;
 pub const LT: u8 = 2;
 
 pub fn member(writer: u8) -> MemberCode {
-    if writer == UA { "UA" } else { "LT" }.parse().expect("a code")
+    if writer == UA { "UA" } else { "LT" }.parse().expect("member code should be valid")
 }
 
 pub fn secret(writer: u8) -> Secret {
@@ -58,7 +58,8 @@ pub fn log_row(writer: u8, head: Head) -> LogRow {
         not_before: WallMs(0),
         serial: 1,
     };
-    let signed: SignedCertificate = certificate.sign(&Secret::from_seed(&[90 + writer; 32])).expect("good names");
+    let signed: SignedCertificate =
+        certificate.sign(&Secret::from_seed(&[90 + writer; 32])).expect("certificate should be valid");
     let descriptor = LogDescriptor {
         certificate: signed.encode().into(),
         incarnation: Incarnation(1),
@@ -73,28 +74,28 @@ pub fn projector(store: &Store, state: StateRow) -> Projector {
     origins.add([UA, LT].map(|writer| (log_of(writer), log_row(writer, Head::EMPTY))).iter().map(|(l, r)| (l, r)));
     let views = Arc::new(Views::new(store.reader(), origins));
     let incarnation = IncarnationRow { number: Incarnation(1), opened: WallMs(1), boot: 1 };
-    let snapshot = store.reader().snapshot().expect("memory");
-    let quarantine = Arc::new(Quarantine::load(&snapshot, &views.origins).expect("readable"));
-    let backlog = pending::load_backlog(&snapshot).expect("readable");
+    let snapshot = store.reader().snapshot().expect("in-memory store should not fail");
+    let quarantine = Arc::new(Quarantine::load(&snapshot, &views.origins).expect("store should be readable"));
+    let backlog = pending::load_backlog(&snapshot).expect("store should be readable");
     let mut projector = Projector::new(views, ProjectorMetrics::default(), quarantine, state, incarnation);
     projector.backlog = backlog;
     projector
 }
 
-impl Default for Desk {
-    fn default() -> Desk {
-        Desk::on(Store::open_memory(&MemoryDisk::new()).expect("memory"))
+impl Default for ProjectorFixture {
+    fn default() -> ProjectorFixture {
+        ProjectorFixture::on(Store::open_memory(&MemoryDisk::new()).expect("in-memory store should not fail"))
     }
 }
 
-impl Desk {
-    pub fn new() -> Desk {
-        Desk::default()
+impl ProjectorFixture {
+    pub fn new() -> ProjectorFixture {
+        ProjectorFixture::default()
     }
 
-    pub fn on(store: Store) -> Desk {
+    pub fn on(store: Store) -> ProjectorFixture {
         let projector = projector(&store, StateRow::default());
-        Desk { store, projector, batches: 0, heads: HashMap::new() }
+        ProjectorFixture { store, projector, batches: 0, heads: HashMap::new() }
     }
 
     pub fn entry(&mut self, writer: u8, changes: &[Change]) -> Arc<CheckedEntry> {
@@ -109,122 +110,130 @@ impl Desk {
             expires_hours: 0,
         };
         let changes = changes.iter().map(Change::encode).collect();
-        let entry = Entry::sign(&draft, changes, &secret(writer)).expect("small");
+        let entry = Entry::sign(&draft, changes, &secret(writer)).expect("input should be within limits");
         self.heads.insert(writer, (seq + 1, entry.hash()));
         Arc::new(entry)
     }
 
     /// Stores entries; the events of it, and how many commits it took.
-    pub fn take(&mut self, entries: Vec<Arc<CheckedEntry>>) -> (Vec<(EventType, RecordId)>, usize) {
-        self.take_with(entries, BTreeSet::new())
+    pub fn ingest(&mut self, entries: Vec<Arc<CheckedEntry>>) -> (Vec<(EventType, RecordId)>, usize) {
+        self.ingest_with_repairs(entries, BTreeSet::new())
     }
 
     /// The same; some of them were held before and could not be read any more.
-    pub fn take_with(
+    pub fn ingest_with_repairs(
         &mut self,
         entries: Vec<Arc<CheckedEntry>>,
-        mended: BTreeSet<EntryHash>,
+        repaired: BTreeSet<EntryHash>,
     ) -> (Vec<(EventType, RecordId)>, usize) {
         self.batches += 1;
         let logs = [UA, LT].map(|writer| {
             let (height, head) = self.heads.get(&writer).copied().unwrap_or((0, EntryHash::ZERO));
             (log_of(writer), log_row(writer, Head { height, head }))
         });
-        let batch = Batch { id: self.batches, entries, mended, logs: logs.to_vec(), ..Batch::default() };
+        let batch = Batch { id: self.batches, entries, repaired, logs: logs.to_vec(), ..Batch::default() };
         let (mut events, mut commits, mut next) = (Vec::new(), 0, 0);
         while next < batch.entries.len() {
             let end = self.store.next_position();
-            let part = self.projector.project(&batch, next, secret(UA).node_key(), end, now()).expect("a part");
-            self.store.commit(&part.commit).expect("memory has room");
-            self.projector.after_commit(&part);
-            assert!(part.next_entry > next, "every part takes an entry");
-            next = part.next_entry;
+            let chunk = self
+                .projector
+                .project(&batch, next, secret(UA).node_key(), end, now())
+                .expect("projection should succeed");
+            self.store.commit(&chunk.commit).expect("commit should succeed");
+            self.projector.after_commit(&chunk);
+            assert!(chunk.next_entry > next, "every chunk must consume an entry");
+            next = chunk.next_entry;
             commits += 1;
-            events.extend(part.events.iter().map(|event| (event.event_type, event.record)));
+            events.extend(chunk.events.iter().map(|event| (event.event_type, event.record)));
         }
         (events, commits)
     }
 
     /// The first entry of UA cannot be read any more, by a node that starts anew and so remembers nothing decoded.
-    pub fn damage_first_of_ua(&mut self) {
+    pub fn corrupt_first_ua_entry(&mut self) {
         let row = EntryRow { log: log_of(UA), seq: Seq(0), bytes: b"damaged".to_vec() };
-        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("memory has room");
+        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
 
     /// Takes a charter, and does all that it makes necessary; what readers are told.
-    pub fn take_charter(&mut self, charter: &Charter) -> Vec<StoredEvent> {
+    pub fn ingest_charter(&mut self, charter: &Charter) -> Vec<StoredEvent> {
         let batch = Batch { charter: Some(charter.encode()), ..Batch::default() };
-        let mut told = self.part(&batch);
-        told.extend(self.finish());
-        told
+        let mut emitted = self.commit_chunk(&batch);
+        emitted.extend(self.finish());
+        emitted
     }
 
-    pub fn part(&mut self, batch: &Batch) -> Vec<StoredEvent> {
-        let part =
-            self.projector.project(batch, 0, secret(UA).node_key(), self.store.next_position(), now()).expect("a part");
-        self.store.commit(&part.commit).expect("memory has room");
-        self.projector.after_commit(&part);
-        part.events
+    pub fn commit_chunk(&mut self, batch: &Batch) -> Vec<StoredEvent> {
+        let chunk = self
+            .projector
+            .project(batch, 0, secret(UA).node_key(), self.store.next_position(), now())
+            .expect("projection should succeed");
+        self.store.commit(&chunk.commit).expect("commit should succeed");
+        self.projector.after_commit(&chunk);
+        chunk.events
     }
 
     /// Goes on until nothing is left to be done.
     pub fn finish(&mut self) -> Vec<StoredEvent> {
-        let mut told = Vec::new();
+        let mut emitted = Vec::new();
         for round in 0.. {
-            assert!(round < 1_000, "it comes to an end");
+            assert!(round < 1_000, "background work must terminate");
             if !self.projector.has_work() {
                 break;
             }
-            told.extend(self.part(&Batch::default()));
+            emitted.extend(self.commit_chunk(&Batch::default()));
         }
-        told
+        emitted
     }
 
     /// The process ends and starts again from its store.
     pub fn restart(&mut self, charter: &Charter) {
         self.projector = projector(&self.store, self.projector.state);
-        let snapshot = self.store.reader().snapshot().expect("memory");
-        self.projector.apply_charter(charter, &snapshot).expect("readable");
+        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
+        self.projector.apply_charter(charter, &snapshot).expect("store should be readable");
     }
 
     /// An entry cannot be read any more, by a node that starts anew and so remembers nothing decoded.
-    pub fn damage(&mut self, stored: LogId, entry: &CheckedEntry) {
+    pub fn corrupt_entry(&mut self, stored: LogId, entry: &CheckedEntry) {
         let row = EntryRow { log: stored, seq: entry.header().seq, bytes: b"damaged".to_vec() };
-        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("memory has room");
+        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
     /// One commit of what is in the backlog; how many events it told.
     pub fn process_backlog(&mut self) -> usize {
         let batch = Batch::default();
-        let part = self
+        let chunk = self
             .projector
             .project(&batch, 0, secret(UA).node_key(), self.store.next_position(), now())
-            .expect("a part");
-        self.store.commit(&part.commit).expect("memory has room");
-        self.projector.after_commit(&part);
-        part.events.len()
+            .expect("projection should succeed");
+        self.store.commit(&chunk.commit).expect("commit should succeed");
+        self.projector.after_commit(&chunk);
+        chunk.events.len()
     }
 
     pub fn publish(&mut self, writer: u8, change: Change) -> Vec<EventType> {
         let entry = self.entry(writer, &[change]);
-        self.take(vec![entry]).0.into_iter().map(|(event_type, _)| event_type).collect()
+        self.ingest(vec![entry]).0.into_iter().map(|(event_type, _)| event_type).collect()
     }
 
     pub fn view(&self, record: RecordId) -> Option<View> {
-        self.projector.views.view(&self.store.reader().snapshot().expect("memory"), record).expect("readable")
+        self.projector
+            .views
+            .view(&self.store.reader().snapshot().expect("in-memory store should not fail"), record)
+            .expect("store should be readable")
     }
 
     pub fn alert(&self, record: RecordId) -> AlertView {
         match self.view(record) {
             Some(View::Alert(alert)) => *alert,
-            other => panic!("no alert but {other:?}"),
+            other => panic!("expected an alert, found {other:?}"),
         }
     }
 
     pub fn history_len(&self, record: RecordId) -> usize {
-        let snapshot = self.store.reader().snapshot().expect("memory");
-        snapshot.history(record, Position(0), PAGE_ROWS_MAX).expect("readable").len()
+        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
+        snapshot.history(record, Position(0), PAGE_ROWS_MAX).expect("store should be readable").len()
     }
 
     /// Places in their entries of the changes without effect, and why.
@@ -233,8 +242,8 @@ impl Desk {
     }
 
     pub fn pending_count(&self, record: RecordId) -> usize {
-        let snapshot = self.store.reader().snapshot().expect("memory");
-        pending::places(&snapshot, record).expect("readable").len()
+        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
+        pending::locations(&snapshot, record).expect("store should be readable").len()
     }
 }
 
@@ -246,19 +255,25 @@ pub fn create(number: u32) -> Create {
     let mut nonce = [0; 16];
     nonce[..4].copy_from_slice(&number.to_be_bytes());
     let ops = vec![text("kind", "outage"), text("title", "t"), text("severity", "minor"), text("tlp", "green")];
-    Create { kind: RecordKind::Alert, writers: vec![member(UA)], naming: Naming::Nonce(nonce), ops, audience: None }
+    Create {
+        kind: RecordKind::Alert,
+        writers: vec![member(UA)],
+        id_source: IdSource::Nonce(nonce),
+        ops,
+        audience: None,
+    }
 }
 
 pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -> Change {
     Change::Edit(Edit { record, section, deps, ops: vec![op], audience: None })
 }
 
-pub fn answer(record: RecordId, note: &str) -> Change {
+pub fn response_edit(record: RecordId, note: &str) -> Change {
     edit(record, SectionId::Response(member(LT)), Vec::new(), text("note", note))
 }
 
 /// A charter that revokes a writer's key after the entry of its log at a place; all of it, if none is given.
-pub fn revoking(writer: u8, last: Option<&CheckedEntry>) -> Charter {
+pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
     let listed = |writer: u8| CharterMember {
         code: member(writer),
         name: "Centre".into(),
@@ -282,11 +297,11 @@ pub fn revoking(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         groups: Default::default(),
         retention: None,
     };
-    Charter::found(by_both(epoch)).expect("both have signed")
+    Charter::from_first_epoch(sign_by_both(epoch)).expect("both members should have signed")
 }
 
-pub fn by_both(epoch: CharterEpoch) -> SignedEpoch {
-    let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
+pub fn sign_by_both(epoch: CharterEpoch) -> SignedEpoch {
+    let mut signed = SignedEpoch::draft(epoch).expect("epoch should be valid");
     for writer in [UA, LT] {
         signed.sign(&root(writer));
     }
@@ -301,12 +316,12 @@ pub fn id_of(entry: &CheckedEntry) -> ChangeId {
     ChangeId::derive(&entry.hash(), 0)
 }
 
-pub fn retitled(record: RecordId, deps: Vec<ChangeId>, title: &str) -> Change {
+pub fn title_edit(record: RecordId, deps: Vec<ChangeId>, title: &str) -> Change {
     edit(record, SectionId::Core, deps, text("title", title))
 }
 
 /// Another node of UA's, which took over, creates a record.
-pub fn made_by_another_node(named: Create) -> Batch {
+pub fn batch_from_another_node(named: Create) -> Batch {
     let log = LogId([0x77; 16]);
     let draft = EntryDraft {
         realm: Realm::OPS,
@@ -317,7 +332,8 @@ pub fn made_by_another_node(named: Create) -> Batch {
         class: Class::Routine,
         expires_hours: 0,
     };
-    let entry = Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33)).expect("small");
+    let entry =
+        Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33)).expect("input should be within limits");
     let certificate = NodeCertificate {
         member: member(UA),
         site: "site".into(),
@@ -326,7 +342,7 @@ pub fn made_by_another_node(named: Create) -> Batch {
         not_before: WallMs(0),
         serial: 1,
     };
-    let signed = certificate.sign(&Secret::from_seed(&[91; 32])).expect("good names");
+    let signed = certificate.sign(&Secret::from_seed(&[91; 32])).expect("certificate should be valid");
     let mut row = log_row(UA, Head { height: 1, head: entry.hash() });
     row.descriptor.certificate = signed.encode().into();
     Batch { entries: vec![Arc::new(entry)], logs: vec![(log, row)], ..Batch::default() }

@@ -8,12 +8,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use vatra_model::draft::HeldPart;
+use vatra_model::draft::StoredPart;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
-use vatra_model::part::NamedPart;
+use vatra_model::part::PartRef;
 use vatra_model::view::{AlertView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
@@ -29,21 +29,22 @@ use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
 
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
-use items::KeptItems;
-pub use items::{Answer, ListItem, SourceEntry, answers, received_at};
+use items::ItemCache;
+pub use items::{ListItem, ResponseStatus, SourceEntry, received_at, response_statuses};
 pub use source_states::{SOURCE_STATES, source_state};
 
 /// Decoded entries kept, because neighbours in the stream are mostly of one entry.
-const ENTRIES_KEPT: usize = 8;
+const ENTRY_CACHE_CAPACITY: usize = 8;
 /// Packers kept for the next reader.
-const PACKERS_KEPT: usize = 8;
+const PACKER_POOL_CAPACITY: usize = 8;
 
 /// Bit of [`vatra_store::IdRow::flags`]`[0]`: the record has a document row.
 pub const FLAG_EDITED: u8 = 1;
 /// Bit of the same: some of the record's changes have no place in the stream.
 pub const FLAG_PENDING: u8 = 2;
 
-const NO_KEY: &str = "it is sealed to a key that this node lacks; give it with `vatra node key add`";
+const NO_KEY: &str =
+    "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
 
 thread_local! {
     /// Unpacks sealed changes, each when it is asked for.
@@ -58,23 +59,23 @@ pub struct Views {
     pub origins: Arc<Origins>,
     packers: Mutex<Vec<Packer>>,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
-    items: Mutex<KeptItems>,
+    items: Mutex<ItemCache>,
 }
 
 /// A record with the parts that people see as one with it.
-pub struct WithParts {
+pub struct RecordWithParts {
     record: RecordId,
-    parts: Vec<NamedPart>,
+    parts: Vec<PartRef>,
 }
 
-impl WithParts {
+impl RecordWithParts {
     /// All of these records.
     pub fn records(&self) -> impl Iterator<Item = RecordId> {
         std::iter::once(self.record).chain(self.parts.iter().map(|part| part.id))
     }
 
     /// The part that a record is, if it is one.
-    pub fn part(&self, record: RecordId) -> Option<&NamedPart> {
+    pub fn part(&self, record: RecordId) -> Option<&PartRef> {
         self.parts.iter().find(|part| part.id == record)
     }
 
@@ -111,9 +112,9 @@ impl Views {
     pub fn record(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<Record>> {
         let Some(id) = snapshot.id(record)? else { return Ok(None) };
         if id.flags[0] & FLAG_EDITED != 0 {
-            return self.edited(snapshot, record).map(|(_, loaded)| Some(loaded));
+            return self.load_edited(snapshot, record).map(|(_, loaded)| Some(loaded));
         }
-        let row = snapshot.stream_row(id.created)?.with_context(|| format!("position {} is gone", id.created))?;
+        let row = snapshot.stream_row(id.created)?.with_context(|| format!("stream row {} is missing", id.created))?;
         let decoded = self.entry(snapshot, row.log, row.seq)?;
         let change = decoded.change(row.change_index)?;
         let mut loaded = Record::new(record);
@@ -139,41 +140,41 @@ impl Views {
         if id.flags[0] & FLAG_EDITED != 0 {
             return Ok(self.record(snapshot, record)?.and_then(|record| record.view()));
         }
-        let row = snapshot.stream_row(id.created)?.with_context(|| format!("position {} is gone", id.created))?;
+        let row = snapshot.stream_row(id.created)?.with_context(|| format!("stream row {} is missing", id.created))?;
         let decoded = self.entry(snapshot, row.log, row.seq)?;
         decoded.view_of_create(record, row.change_index).map(Some)
     }
 
     /// A record and, if it is an alert, all parts that it ever had.
-    pub fn with_parts(&self, snapshot: &Snapshot, record: RecordId) -> Result<WithParts> {
+    pub fn with_parts(&self, snapshot: &Snapshot, record: RecordId) -> Result<RecordWithParts> {
         let parts = match self.view(snapshot, record)? {
             Some(View::Alert(alert)) => alert.all_parts(),
             _ => Vec::new(),
         };
-        Ok(WithParts { record, parts })
+        Ok(RecordWithParts { record, parts })
     }
 
     /// The parts of an alert that are held here.
-    pub fn held_parts(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<HeldPart>> {
-        let mut held = Vec::new();
-        for part in alert.named_parts() {
+    pub fn stored_parts(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<StoredPart>> {
+        let mut parts = Vec::new();
+        for part in alert.active_parts() {
             // Most parts are never edited; their views need no document.
             if snapshot.id(part.id)?.is_some_and(|id| id.flags[0] & FLAG_EDITED != 0) {
-                held.extend(self.record(snapshot, part.id)?.and_then(|record| record.held_part()));
+                parts.extend(self.record(snapshot, part.id)?.and_then(|record| record.stored_part()));
             } else if let Some(View::Part(view)) = self.view(snapshot, part.id)? {
-                held.push(HeldPart::unedited(*view));
+                parts.push(StoredPart::unedited(*view));
             }
         }
-        Ok(held)
+        Ok(parts)
     }
 
     /// Whether a record that was told of is shown still: a revocation may have taken it back.
-    pub fn is_shown(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
-        Ok(!self.origins.any_ended() || self.view(snapshot, record)?.is_some())
+    pub fn is_visible(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
+        Ok(!self.origins.has_revocations() || self.view(snapshot, record)?.is_some())
     }
 
     /// The record's view as people see it: marked if a change of it lies past a fork.
-    pub fn shown(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+    pub fn user_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         let Some(mut view) = self.view(snapshot, record)? else { return Ok(None) };
         if self.is_forked(snapshot, record)? {
             view.mark_forked();
@@ -191,8 +192,8 @@ impl Views {
             let Some(row) = snapshot.stream_row(position)? else { continue };
             // A stray's name is no log's.
             let is_stray = || self.origins.get(&row.log).is_none();
-            let is_past_fork = forks.get(&row.log).is_some_and(|place| row.seq.0 >= *place) || is_stray();
-            if is_past_fork && !self.is_without_effect(snapshot, &row)? {
+            let is_past_fork = forks.get(&row.log).is_some_and(|location| row.seq.0 >= *location) || is_stray();
+            if is_past_fork && !self.is_revoked(snapshot, &row)? {
                 return Ok(true);
             }
         }
@@ -200,19 +201,19 @@ impl Views {
     }
 
     /// Whether a revocation took the effect of a stream row's change away.
-    pub fn is_without_effect(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
-        if !self.origins.any_ended() {
+    pub fn is_revoked(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
+        if !self.origins.has_revocations() {
             return Ok(false);
         }
         match self.origins.end_of(&row.log) {
             // Whether it can be read or not.
-            Some(end) if row.seq.0 >= end.place() => Ok(true),
+            Some(end) if row.seq.0 >= end.height() => Ok(true),
             Some(end) if end.last.is_some_and(|(last, _)| row.seq < last) => Ok(false),
             None if self.origins.get(&row.log).is_some() => Ok(false),
             // In the last valid place, and of what is stored beside a log, the hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {
                 Ok(decoded) => Ok(self.is_past_end(&decoded)),
-                Err(error) if !error.is_of_the_disk() && self.is_past_unread(snapshot, row)? => Ok(true),
+                Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => Ok(true),
                 Err(error) => Err(error),
             },
         }
@@ -220,14 +221,14 @@ impl Views {
 
     /// Whether the entry of a row, which cannot be read, is past the end of its log; if it lies beside a log, the rows of
     /// strays tell of which.
-    pub fn is_past_unread(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
+    pub fn is_unreadable_past_end(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
         if let Some(end) = self.origins.end_of(&row.log) {
-            return Ok(row.seq.0 >= end.place());
+            return Ok(row.seq.0 >= end.height());
         }
         if self.origins.get(&row.log).is_some() {
             return Ok(false);
         }
-        for (log, end) in self.origins.ended() {
+        for (log, end) in self.origins.revoked_logs() {
             let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
             if let Some(stray) = strays.iter().find(|stray| stray_log(log, stray.hash) == row.log) {
                 return Ok(!end.covers(stray.seq, stray.hash));
@@ -244,54 +245,57 @@ impl Views {
 
     /// A stored entry, decoded.
     pub fn entry(&self, snapshot: &Snapshot, log: LogId, seq: Seq) -> Result<Arc<DecodedEntry>> {
-        if let Some(kept) = self.kept(log, seq) {
-            return Ok(kept);
+        if let Some(cached) = self.cached_entry(log, seq) {
+            return Ok(cached);
         }
-        let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is gone"))?;
+        let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is missing"))?;
         let mut packer = lock(&self.packers).pop().unwrap_or_default();
         let entry = unpack_entry(&mut packer, &bytes);
         let mut packers = lock(&self.packers);
-        if packers.len() < PACKERS_KEPT {
+        if packers.len() < PACKER_POOL_CAPACITY {
             packers.push(packer);
         }
         drop(packers);
-        let entry = entry.with_context(|| format!("entry {seq} of log {log}"))?;
-        let of = entry.header.log;
-        let origin = self.origins.get(&of).with_context(|| format!("log {of} has no descriptor"))?;
+        let entry = entry.with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
+        let log_id = entry.header.log;
+        let origin = self.origins.get(&log_id).with_context(|| format!("log {log_id} has no descriptor"))?;
         let decoded = Arc::new(DecodedEntry { hash: entry.header.hash(), entry, stored: log, origin });
         let mut entries = lock(&self.entries);
         entries.push_front(decoded.clone());
-        entries.truncate(ENTRIES_KEPT);
+        entries.truncate(ENTRY_CACHE_CAPACITY);
         Ok(decoded)
     }
 
     /// Entries have lost changes: they are read anew.
-    pub(crate) fn forget_entries(&self) {
+    pub(crate) fn clear_entry_cache(&self) {
         lock(&self.entries).clear();
     }
 
     /// Of more waiting changes than are read at once, some keys outlast their entries, or even their log.
-    pub(crate) fn is_pruned(&self, place: &crate::pending::ChangeLocation) -> bool {
-        let (forgotten, origin) = (self.origins.forgotten(), self.origins.get(&place.log));
-        let has_pruned = |(member, dropped): (_, &vatra_model::erasure::Dropped)| {
-            dropped.pruned.has_change(place.log, place.seq, place.index)
+    pub(crate) fn is_pruned(&self, location: &crate::pending::ChangeLocation) -> bool {
+        let (ledger, origin) = (self.origins.erasure_ledger(), self.origins.get(&location.log));
+        let has_pruned = |(member, dropped): (_, &vatra_model::erasure::DroppedChanges)| {
+            dropped.pruned.has_change(location.log, location.seq, location.index)
                 && match &origin {
                     Some(origin) => origin.member == member,
-                    None => matches!(self.reader.entry(place.log, place.seq), Ok(None)),
+                    None => matches!(self.reader.entry(location.log, location.seq), Ok(None)),
                 }
         };
-        forgotten.iter().any(has_pruned)
+        ledger.iter().any(has_pruned)
     }
 
     /// All changes of a record that are held, with a place in the stream or without.
     pub fn changes_of(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
-        let mut places = std::collections::BTreeSet::from_iter(crate::pending::places(snapshot, record)?);
-        places.retain(|place| !self.is_pruned(place));
+        let mut locations = std::collections::BTreeSet::from_iter(crate::pending::locations(snapshot, record)?);
+        locations.retain(|location| !self.is_pruned(location));
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-            places.insert(crate::pending::ChangeLocation::of(&row));
+            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            locations.insert(crate::pending::ChangeLocation::of(&row));
         }
-        places.into_iter().map(|place| Ok((self.entry(snapshot, place.log, place.seq)?, place.index))).collect()
+        locations
+            .into_iter()
+            .map(|location| Ok((self.entry(snapshot, location.log, location.seq)?, location.index)))
+            .collect()
     }
 
     /// The entry of a change, in its log or beside it, unless it is not held or a revocation ends the log before it.
@@ -309,35 +313,35 @@ impl Views {
         read(change.log).or_else(stray).filter(|entry| !self.is_past_end(entry))
     }
 
-    fn kept(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
+    fn cached_entry(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
         let entries = lock(&self.entries);
-        entries.iter().find(|kept| kept.stored == log && kept.entry.header.seq == seq).cloned()
+        entries.iter().find(|cached| cached.stored == log && cached.entry.header.seq == seq).cloned()
     }
 
     /// Events after a position as the store has them, each with its record's present view. What cannot be read is left out;
     /// it is told again once its entry is put back.
     pub fn events(&self, after: Position, limit: usize) -> Result<(Vec<StoredEvent>, Position), ReadError> {
         let snapshot = self.reader.snapshot()?;
-        let told_to = expiry::told_to(&snapshot)?;
+        let watermark = expiry::watermark(&snapshot)?;
         let page = snapshot.stream_after(after, limit)?;
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {
-            match self.event(&snapshot, row, told_to) {
+            match self.event(&snapshot, row, watermark) {
                 Ok(Some(event)) => events.push(event),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::error!(position = row.position.0, error = format!("{error:#}"), "an event cannot be read");
+                    tracing::error!(position = row.position.0, error = format!("{error:#}"), "failed to read event");
                 }
             }
         }
         // The last rows may have been deleted.
-        let end = if page.is_cut { page.last.unwrap_or(after) } else { snapshot.last_position()?.max(after) };
+        let end = if page.has_more { page.last.unwrap_or(after) } else { snapshot.last_position()?.max(after) };
         Ok((events, end))
     }
 
     /// The event of a stream row, with its record's present view; `None` if there is nothing to tell: the record is not
     /// shown, or a revocation took the change's effect away. Readers were told of what has expired up to `told_to`.
-    pub fn event(&self, snapshot: &Snapshot, row: &StreamRow, told_to: Expiry) -> Result<Option<StoredEvent>> {
+    pub fn event(&self, snapshot: &Snapshot, row: &StreamRow, watermark: Expiry) -> Result<Option<StoredEvent>> {
         let row = &self.origins.unmasked(*row);
         if is_masked(row) {
             return Ok(None);
@@ -356,15 +360,15 @@ impl Views {
         if is_void && row.before.is_none() {
             return Ok(None);
         }
-        match self.shown(snapshot, row.record)? {
+        match self.user_view(snapshot, row.record)? {
             Some(view) => {
-                let now = expiry::summary(&view, told_to);
-                let event = decoded.event(row, Some(now), expiry::marked(view.canonical_bytes(), &now))?;
+                let now = expiry::summary(&view, watermark);
+                let event = decoded.event(row, Some(now), expiry::with_expired_flag(view.canonical_bytes(), &now))?;
                 Ok(Some(StoredEvent { is_void, ..event }))
             }
             None if is_retraction => {
-                let told = Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")?;
-                decoded.event(row, None, not_shown(row.record, told.record_kind)).map(Some)
+                let retracted = Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")?;
+                decoded.event(row, None, tombstone_json(row.record, retracted.record_kind)).map(Some)
             }
             None => Ok(None),
         }
@@ -372,7 +376,7 @@ impl Views {
 }
 
 /// What an event tells of a record that is shown no longer.
-pub fn not_shown(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
+pub fn tombstone_json(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
     let kind = if kind == RecordKind::Contact { "contact" } else { "alert" };
     format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}").into_bytes().into()
 }
@@ -380,7 +384,7 @@ pub fn not_shown(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
 impl DecodedEntry {
     /// One change, decoded. Sealed ones are opened here and nowhere else.
     pub fn change(&self, index: u16) -> Result<Change> {
-        let slot = self.entry.changes.get(usize::from(index)).context("the entry has fewer changes")?;
+        let slot = self.entry.changes.get(usize::from(index)).context("change index is out of range")?;
         let bytes = slot.bytes().context("the change was erased")?;
         if !self.origin.is_sealed() {
             return Ok(Change::decode(bytes)?);
@@ -388,12 +392,13 @@ impl DecodedEntry {
         if self.entry.header.seq == Seq(0) {
             // It is in clear, and what else stood in it would count for the federation at readers only.
             let open = Some(Change::decode(bytes)?).filter(|change| matches!(change, Change::Open(_)));
-            return open.context("entry 0 of a sealed log only opens it");
+            return open.context("entry 0 of a sealed log may only open the log");
         }
         let key = self.origin.key().context(NO_KEY)?;
         match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
-            plain => Ok(Change::decode(&plain.context("a sealed change")?)?.within(key.readers().audience())),
+            plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
+                .with_audience(key.readers().audience())),
         }
     }
 
@@ -436,30 +441,30 @@ impl DecodedEntry {
     fn view_of_create(&self, record: RecordId, index: u16) -> Result<View> {
         let change = self.change(index)?;
         let Change::Create(create) = &change else {
-            return Err(ProjectionError::damaged(format!(
-                "change {index} of entry {} creates nothing",
+            return Err(ProjectionError::corrupt(format!(
+                "change {index} of entry {} is not a create",
                 self.entry.header.seq
             )));
         };
         let authored = self.authored(index, &change);
         vatra_record::view_of_create(record, authored.id, authored.author, authored.hlc, create)
-            .with_context(|| format!("record {record} cannot be shown"))
+            .with_context(|| format!("failed to build the view of record {record}"))
     }
 
     /// When a change was made. Only one whose stamp is ahead of its arrival may say another time than its stamp.
     fn made_at(&self, row: &StreamRow) -> Result<WallMs> {
-        let stamp = self.entry.header.hlc;
-        if stamp.wall() <= row.received || self.is_dropped(row.change_index) {
-            Ok(stamp.wall())
+        let hlc = self.entry.header.hlc;
+        if hlc.wall() <= row.received || self.is_dropped(row.change_index) {
+            Ok(hlc.wall())
         } else {
-            Ok(self.change(row.change_index)?.made_at(stamp))
+            Ok(self.change(row.change_index)?.authored_at(hlc))
         }
     }
 
     /// The event of one of the entry's changes, or of what became of its record since.
     pub fn event(&self, row: &StreamRow, summary: Option<Summary>, view: Arc<[u8]>) -> Result<StoredEvent> {
-        let event_type = event_type(row.kind).context("a stream row is of no known kind")?;
-        let told = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
+        let event_type = event_type(row.kind).context("stream row has an unknown event kind")?;
+        let retracted = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
         Ok(StoredEvent {
             position: row.position,
             event_type,
@@ -471,7 +476,7 @@ impl DecodedEntry {
             is_notice: row.is_notice(),
             is_void: false,
             summary,
-            earlier: [row.before.as_ref().and_then(Summary::from_bytes), told],
+            earlier: [row.before.as_ref().and_then(Summary::from_bytes), retracted],
             view,
         })
     }
@@ -479,8 +484,9 @@ impl DecodedEntry {
 
 /// The stored number of an event type.
 pub fn event_kind(event_type: EventType) -> u8 {
-    let place = EventType::ALL.iter().position(|known| *known == event_type).expect("ALL names every type");
-    u8::try_from(place).expect("there are few types")
+    let index =
+        EventType::ALL.iter().position(|known| *known == event_type).expect("`EventType::ALL` should list every type");
+    u8::try_from(index).expect("event kinds should fit in a byte")
 }
 
 /// The event type of a stream row's kind.

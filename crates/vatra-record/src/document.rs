@@ -61,7 +61,7 @@ impl Document {
         let put = tx
             .put(ROOT, GENESIS_RECORD, record.to_string())
             .and_then(|()| tx.put(ROOT, GENESIS_SECTION, section.to_string()));
-        put.expect("an empty document takes two texts at its root");
+        put.expect("putting strings at the root of an empty document cannot fail");
         let (hash, _) = tx.commit_with(at_time_zero());
         let genesis = hash.expect("the change is not empty").0;
         Document { automerge, genesis }
@@ -169,9 +169,9 @@ fn commit(automerge: &mut Automerge, writes: &[Write<'_>]) -> Result<DerivedHash
 
 fn perform(tx: &mut Transaction<'_>, write: &Write<'_>) -> Result<(), AutomergeError> {
     match write {
-        Write::Delete(place) => tx.delete(ROOT, place.to_key()),
-        Write::Put(place, value) => {
-            let key = place.to_key();
+        Write::Delete(field) => tx.delete(ROOT, field.to_key()),
+        Write::Put(field, value) => {
+            let key = field.to_key();
             let new = to_scalar(value);
             // Automerge drops a put of the value that is there, and with it what the author affirmed against
             // concurrent changes. Deleting first makes the put count.
@@ -190,7 +190,7 @@ fn perform(tx: &mut Transaction<'_>, write: &Write<'_>) -> Result<(), AutomergeE
 fn to_scalar(value: &Value) -> ScalarValue {
     match value {
         Value::Null => ScalarValue::Null,
-        Value::Bool(yes) => ScalarValue::Boolean(*yes),
+        Value::Bool(flag) => ScalarValue::Boolean(*flag),
         Value::Int(number) => ScalarValue::Int(*number),
         Value::Text(text) => ScalarValue::Str(text.as_str().into()),
     }
@@ -206,7 +206,7 @@ fn read_value(value: &AmValue<'_>) -> Option<Value> {
 fn scalar_value(scalar: &ScalarValue) -> Option<Value> {
     match scalar {
         ScalarValue::Null => Some(Value::Null),
-        ScalarValue::Boolean(yes) => Some(Value::Bool(*yes)),
+        ScalarValue::Boolean(flag) => Some(Value::Bool(*flag)),
         ScalarValue::Int(number) => Some(Value::Int(*number)),
         ScalarValue::Str(text) => Some(Value::Text(text.to_string())),
         _ => None,

@@ -2,7 +2,7 @@
 
 use vatra_model::change::{Op, Value};
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::schema::{Join, Rule, SetJoin, Table};
+use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
 /// A place in a section: a register, or an element of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ impl<'a> FieldKey<'a> {
     }
 
     /// The place with this flat key.
-    pub(crate) fn of_key(key: &'a str) -> FieldKey<'a> {
+    pub(crate) fn from_key(key: &'a str) -> FieldKey<'a> {
         match key.split_once(SEPARATOR) {
             None => FieldKey { name: key, element: None },
             Some((name, element)) => FieldKey { name, element: Some(element) },
@@ -36,62 +36,62 @@ impl<'a> FieldKey<'a> {
 
 /// What an op does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Meaning<'a> {
+pub(crate) enum Effect<'a> {
     /// Puts a value somewhere.
     Put(FieldKey<'a>, &'a Value),
     /// Removes an element in a way that a concurrent put survives.
     Delete(FieldKey<'a>),
     /// Nothing, by the rules of this version.
-    Nothing,
+    Ignored,
     /// Something that only a newer version knows.
     Newer,
 }
 
 /// Whether ops come with a record's create or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum ChangeKind {
     /// With a create.
-    Creation,
+    Create,
     /// With an edit.
-    Later,
+    Edit,
 }
 
 static NULL: Value = Value::Null;
 
 /// What an op does to a section of this table.
-pub(crate) fn meaning<'a>(table: Option<Table>, moment: Moment, op: &'a Op) -> Meaning<'a> {
-    let Some(table) = table else { return Meaning::Newer };
+pub(crate) fn effect_of<'a>(schema: Option<SectionSchema>, kind: ChangeKind, op: &'a Op) -> Effect<'a> {
+    let Some(schema) = schema else { return Effect::Newer };
     match op {
-        Op::Set { field, value } => match table.rule(field) {
-            Some(Rule::Register(Join::Immutable)) if moment == Moment::Later => Meaning::Nothing,
-            Some(Rule::Register(_)) => Meaning::Put(FieldKey { name: field, element: None }, value),
-            Some(Rule::Set(_)) | None => Meaning::Newer,
+        Op::Set { field, value } => match schema.rule(field) {
+            Some(Rule::Register(Join::Immutable)) if kind == ChangeKind::Edit => Effect::Ignored,
+            Some(Rule::Register(_)) => Effect::Put(FieldKey { name: field, element: None }, value),
+            Some(Rule::Set(_)) | None => Effect::Newer,
         },
-        Op::Add { set, key, value } => match table.rule(set) {
-            Some(Rule::Set(_)) => Meaning::Put(FieldKey { name: set, element: Some(key) }, value),
-            Some(Rule::Register(_)) | None => Meaning::Newer,
+        Op::Add { set, key, value } => match schema.rule(set) {
+            Some(Rule::Set(_)) => Effect::Put(FieldKey { name: set, element: Some(key) }, value),
+            Some(Rule::Register(_)) | None => Effect::Newer,
         },
         Op::Remove { set, key } => {
-            let place = FieldKey { name: set, element: Some(key) };
-            match table.rule(set) {
-                Some(Rule::Set(SetJoin::AddWins)) => Meaning::Delete(place),
+            let field_key = FieldKey { name: set, element: Some(key) };
+            match schema.rule(set) {
+                Some(Rule::Set(SetJoin::AddWins)) => Effect::Delete(field_key),
                 // A null that stands beside a concurrent value shows that somebody removed it.
-                Some(Rule::Set(SetJoin::RemoveWins)) => Meaning::Put(place, &NULL),
-                Some(Rule::Set(SetJoin::GrowOnly)) => Meaning::Nothing,
-                Some(Rule::Register(_)) | None => Meaning::Newer,
+                Some(Rule::Set(SetJoin::RemoveWins)) => Effect::Put(field_key, &NULL),
+                Some(Rule::Set(SetJoin::GrowOnly)) => Effect::Ignored,
+                Some(Rule::Register(_)) | None => Effect::Newer,
             }
         }
-        Op::Unknown { .. } => Meaning::Newer,
+        Op::Unknown { .. } => Effect::Newer,
     }
 }
 
 /// The status that ops give an alert, if they speak of it; the last one counts. Clearing it makes it active.
-pub(crate) fn status_given(table: Option<Table>, ops: &[Op]) -> Option<AlertStatus> {
-    if table != Some(Table::Alert) {
+pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Option<AlertStatus> {
+    if schema != Some(SectionSchema::Alert) {
         return None;
     }
     ops.iter().rev().find_map(|op| match op {
-        Op::Set { field, value: Value::Text(word) } if field == "status" => AlertStatus::find(word),
+        Op::Set { field, value: Value::Text(text) } if field == "status" => AlertStatus::find(text),
         Op::Set { field, value: Value::Null } if field == "status" => Some(AlertStatus::Active),
         _ => None,
     })

@@ -66,7 +66,7 @@ pub(crate) struct Extent {
 
 /// Where an alert stands by the changes of its core.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct MergedStatus {
     pub(crate) status: AlertStatus,
     /// Somebody ended the alert without having seen another change.
     pub(crate) disputed: bool,
@@ -102,7 +102,7 @@ impl Graph {
 
     /// Adds a change whose deps are all there.
     pub(crate) fn insert(&mut self, id: ChangeId, node: Node) {
-        assert!(node.deps.iter().all(|dep| self.contains(dep)), "a change is inserted after its deps");
+        assert!(node.deps.iter().all(|dep| self.contains(dep)), "a change must be inserted after its dependencies");
         for dep in &node.deps {
             self.heads.remove(dep);
         }
@@ -113,18 +113,18 @@ impl Graph {
     }
 
     /// Everything that these changes rest on, themselves included.
-    fn past(&self, deps: &[ChangeId]) -> BTreeSet<ChangeId> {
+    fn causal_history(&self, deps: &[ChangeId]) -> BTreeSet<ChangeId> {
         let mut past: BTreeSet<ChangeId> = deps.iter().copied().collect();
-        let mut open: Vec<ChangeId> = deps.to_vec();
-        while let Some(node) = open.pop().and_then(|id| self.nodes.get(&id)) {
-            open.extend(node.deps.iter().copied().filter(|dep| past.insert(*dep)));
+        let mut stack: Vec<ChangeId> = deps.to_vec();
+        while let Some(node) = stack.pop().and_then(|id| self.nodes.get(&id)) {
+            stack.extend(node.deps.iter().copied().filter(|dep| past.insert(*dep)));
         }
         past
     }
 
     /// How much there is in the past of a change with these deps.
     pub(crate) fn extent_of_past(&self, deps: &[ChangeId]) -> Extent {
-        let past = self.past(deps);
+        let past = self.causal_history(deps);
         let weight = past.iter().filter_map(|id| self.nodes.get(id)).map(|node| node.weight as usize).sum();
         Extent { count: past.len(), weight }
     }
@@ -133,13 +133,13 @@ impl Graph {
     pub(crate) fn derived_deps(&self, deps: &[ChangeId]) -> Vec<DerivedHash> {
         let mut hashes = BTreeSet::new();
         let mut seen: BTreeSet<ChangeId> = deps.iter().copied().collect();
-        let mut open: Vec<ChangeId> = deps.to_vec();
-        while let Some(node) = open.pop().and_then(|id| self.nodes.get(&id)) {
+        let mut stack: Vec<ChangeId> = deps.to_vec();
+        while let Some(node) = stack.pop().and_then(|id| self.nodes.get(&id)) {
             match node.outcome {
                 Outcome::Derived(hash) => {
                     hashes.insert(hash);
                 }
-                Outcome::Quarantined(_) => open.extend(node.deps.iter().copied().filter(|dep| seen.insert(*dep))),
+                Outcome::Quarantined(_) => stack.extend(node.deps.iter().copied().filter(|dep| seen.insert(*dep))),
             }
         }
         hashes.into_iter().collect()
@@ -149,22 +149,22 @@ impl Graph {
     ///
     /// An ending holds when its author had seen every change but other endings. One that is concurrent with
     /// something else is disputed: the alert stands until a change that saw both settles it.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn merged_status(&self) -> MergedStatus {
         let mut claims = self.claims();
         claims.sort_by_key(|(id, node, _)| std::cmp::Reverse((node.hlc, **id)));
-        let endings = || claims.iter().filter(|(_, _, status)| status.is_ending());
-        let undisputed = endings().filter(|(id, _, _)| !self.is_disputed(id)).map(|(_, _, status)| *status).min();
-        let disputed = undisputed.is_none() && endings().next().is_some();
-        let mut words = Vec::new();
+        let terminal = || claims.iter().filter(|(_, _, status)| status.is_terminal());
+        let undisputed = terminal().filter(|(id, _, _)| !self.is_disputed(id)).map(|(_, _, status)| *status).min();
+        let disputed = undisputed.is_none() && terminal().next().is_some();
+        let mut distinct = Vec::new();
         for (_, _, status) in &claims {
-            if !words.contains(status) {
-                words.push(*status);
+            if !distinct.contains(status) {
+                distinct.push(*status);
             }
         }
-        if words.len() == 1 {
-            words.clear();
+        if distinct.len() == 1 {
+            distinct.clear();
         }
-        Standing { status: undisputed.unwrap_or(AlertStatus::Active), disputed, claims: words }
+        MergedStatus { status: undisputed.unwrap_or(AlertStatus::Active), disputed, claims: distinct }
     }
 
     /// What was said of the status by changes that no later change of the status rests on.
@@ -175,15 +175,15 @@ impl Graph {
         }
         let mut superseded = BTreeSet::new();
         for (_, node, _) in &all {
-            superseded.append(&mut self.past(&node.deps));
+            superseded.append(&mut self.causal_history(&node.deps));
         }
         all.into_iter().filter(|(id, _, _)| !superseded.contains(id)).collect()
     }
 
     /// Whether an ending is concurrent with a change that is not one.
-    fn is_disputed(&self, ending: &ChangeId) -> bool {
-        let past = self.past(&[*ending]);
-        let mut future = BTreeSet::from([*ending]);
+    fn is_disputed(&self, terminal: &ChangeId) -> bool {
+        let past = self.causal_history(&[*terminal]);
+        let mut future = BTreeSet::from([*terminal]);
         for (id, node) in self.iter() {
             if node.deps.iter().any(|dep| future.contains(dep)) {
                 future.insert(*id);
@@ -191,7 +191,7 @@ impl Graph {
         }
         self.applied().any(|(id, node)| {
             let concurrent = !past.contains(id) && !future.contains(id);
-            concurrent && !node.status.is_some_and(AlertStatus::is_ending)
+            concurrent && !node.status.is_some_and(AlertStatus::is_terminal)
         })
     }
 }

@@ -91,7 +91,7 @@ fn item(section_id: SectionId, section: &Section, change: &ChangeId, node: &Node
 fn scalar(value: Option<Value>) -> Scalar {
     match value {
         None | Some(Value::Null) => Scalar::Null(()),
-        Some(Value::Bool(yes)) => Scalar::Bool(yes),
+        Some(Value::Bool(flag)) => Scalar::Bool(flag),
         Some(Value::Int(number)) => Scalar::Int(number),
         Some(Value::Text(text)) => Scalar::Text(text),
     }

@@ -23,9 +23,9 @@ mod project;
 mod source;
 mod unedited;
 
-pub use authority::RefuseReason;
+pub use authority::RejectReason;
 pub use history::{HistoryField, HistoryItem};
-pub use record::{Applied, AuthoredChange, MissingDependency, QuarantineReason, Record};
+pub use record::{ApplyOutcome, AuthoredChange, MissingDependency, QuarantineReason, Record};
 pub use snapshot::LoadError;
 pub use source::SourceChanges;
 pub use unedited::view_of_create;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 use vatra_model::change::{Change, Create, Edit};
-use vatra_model::draft::HeldPart;
-use vatra_model::schema::Table;
+use vatra_model::draft::StoredPart;
+use vatra_model::schema::SectionSchema;
 use vatra_model::view::View;
 use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
-use crate::authority::{self, Identity, RefuseReason};
-use crate::effect::Moment;
+use crate::authority::{self, Identity, RejectReason};
+use crate::effect::ChangeKind;
 use crate::graph::Outcome;
 use crate::project;
-use crate::section::{Body, Section};
+use crate::section::{Section, SectionChange};
 
 /// A change with what its verified entry says of it.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct AuthoredChange<'a> {
 
 /// What became of a change. Only `Overflow` depends on the order in which changes came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// It is part of the record, and so may be others that waited for it.
     Applied,
     /// It was there already.
@@ -43,7 +43,7 @@ pub enum Applied {
     /// Bring it again when [`Record::missing`] has changed.
     Overflow,
     /// It has no effect and never will have.
-    Refused(RefuseReason),
+    Rejected(RejectReason),
     /// It stands in the record's graph, so that others may rest on it, but has no effect.
     Quarantined(QuarantineReason),
 }
@@ -92,7 +92,7 @@ impl Record {
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
             let before = rest.len();
-            rest.retain(|change| record.apply(*change) == Applied::Overflow);
+            rest.retain(|change| record.apply(*change) == ApplyOutcome::Overflow);
             if rest.is_empty() || rest.len() == before {
                 return record;
             }
@@ -112,16 +112,16 @@ impl Record {
         loop {
             let before = rest.len();
             rest.retain(|change| {
-                let dependencies = record.missing_dependency(*change).is_some();
-                if !dependencies {
+                let is_blocked = record.missing_dependency(*change).is_some();
+                if !is_blocked {
                     record.apply(*change);
                 }
-                dependencies
+                is_blocked
             });
             if rest.len() == before {
-                let lacking =
+                let blocked =
                     rest.iter().filter_map(|change| Some((*change, record.missing_dependency(*change)?))).collect();
-                return (record, lacking);
+                return (record, blocked);
             }
         }
     }
@@ -139,56 +139,56 @@ impl Record {
     }
 
     /// Brings a change to the record.
-    pub fn apply(&mut self, authored: AuthoredChange<'_>) -> Applied {
+    pub fn apply(&mut self, authored: AuthoredChange<'_>) -> ApplyOutcome {
         let verdict = match authored.change {
             Change::Create(create) => self.apply_create(authored, create),
             Change::Edit(edit) => self.apply_edit(authored, edit),
-            Change::Open(_) | Change::Unknown { .. } => Err(RefuseReason::NoRecordChange),
+            Change::Open(_) | Change::Unknown { .. } => Err(RejectReason::NotRecordChange),
         };
-        verdict.unwrap_or_else(Applied::Refused)
+        verdict.unwrap_or_else(ApplyOutcome::Rejected)
     }
 
-    fn apply_create(&mut self, authored: AuthoredChange<'_>, create: &Create) -> Result<Applied, RefuseReason> {
-        let identity = Identity::of_create(self.id, authored.author, create)?;
-        if self.knows(SectionId::Core, &authored.id) {
-            return Ok(Applied::Duplicate);
+    fn apply_create(&mut self, authored: AuthoredChange<'_>, create: &Create) -> Result<ApplyOutcome, RejectReason> {
+        let identity = Identity::from_create(self.id, authored.author, create)?;
+        if self.has_or_buffers(SectionId::Core, &authored.id) {
+            return Ok(ApplyOutcome::Duplicate);
         }
-        let table = Table::of(identity.kind, SectionId::Core);
+        let schema = SectionSchema::of(identity.kind, SectionId::Core);
         let is_first = self.identity.is_none();
         if is_first {
-            self.judge_waiting(&identity);
+            self.drop_unauthorised_waiting(&identity);
             self.identity = Some(identity);
         }
-        let body = body(authored, Vec::new(), create.ops.clone(), Moment::Creation);
-        let verdict = self.section(SectionId::Core).add(table, authored.id, body);
+        let body = body(authored, Vec::new(), create.ops.clone(), ChangeKind::Create);
+        let verdict = self.section(SectionId::Core).add(schema, authored.id, body);
         if is_first {
-            self.take_waiting();
+            self.apply_waiting();
         }
         Ok(verdict)
     }
 
-    fn apply_edit(&mut self, authored: AuthoredChange<'_>, edit: &Edit) -> Result<Applied, RefuseReason> {
+    fn apply_edit(&mut self, authored: AuthoredChange<'_>, edit: &Edit) -> Result<ApplyOutcome, RejectReason> {
         authority::check_edit(self.id, authored.author, edit)?;
         match &self.identity {
             Some(identity) => identity.allows_edit(authored.author, edit)?,
             // A record without its create is saved in clear, so nothing sealed waits in it.
-            None if edit.audience.is_some() => return Ok(Applied::Overflow),
+            None if edit.audience.is_some() => return Ok(ApplyOutcome::Overflow),
             None => {}
         }
-        if self.knows(edit.section, &authored.id) {
-            return Ok(Applied::Duplicate);
+        if self.has_or_buffers(edit.section, &authored.id) {
+            return Ok(ApplyOutcome::Duplicate);
         }
-        let table = self.identity.as_ref().map(|identity| Table::of(identity.kind, edit.section));
-        let body = body(authored, edit.deps.clone(), edit.ops.clone(), Moment::Later);
+        let schema = self.identity.as_ref().map(|identity| SectionSchema::of(identity.kind, edit.section));
+        let body = body(authored, edit.deps.clone(), edit.ops.clone(), ChangeKind::Edit);
         let section = self.section(edit.section);
-        Ok(match table {
-            Some(table) => section.add(table, authored.id, body),
-            None => section.wait(authored.id, body),
+        Ok(match schema {
+            Some(schema) => section.add(schema, authored.id, body),
+            None => section.buffer(authored.id, body),
         })
     }
 
-    fn knows(&self, section: SectionId, id: &ChangeId) -> bool {
-        self.sections.get(&section).is_some_and(|section| section.knows(id))
+    fn has_or_buffers(&self, section: SectionId, id: &ChangeId) -> bool {
+        self.sections.get(&section).is_some_and(|section| section.has_or_buffers(id))
     }
 
     fn section(&mut self, id: SectionId) -> &mut Section {
@@ -197,7 +197,7 @@ impl Record {
     }
 
     /// The create has come and says who may write: drops what waited for it and has no right to.
-    fn judge_waiting(&mut self, identity: &Identity) {
+    fn drop_unauthorised_waiting(&mut self, identity: &Identity) {
         for (id, section) in &mut self.sections {
             section.waiting.retain(|_, body| identity.audience.is_none() && identity.allows(body.author, *id).is_ok());
         }
@@ -205,10 +205,10 @@ impl Record {
     }
 
     /// Applies what waited for nothing but the create.
-    fn take_waiting(&mut self) {
+    fn apply_waiting(&mut self) {
         let Some(identity) = &self.identity else { return };
         for (id, section) in &mut self.sections {
-            section.take_ready(Table::of(identity.kind, *id));
+            section.apply_ready(SectionSchema::of(identity.kind, *id));
         }
     }
 
@@ -229,7 +229,7 @@ impl Record {
 
     /// Why a change that is part of a section has no effect; `None` if it has, or is no part of it.
     #[must_use]
-    pub fn quarantine_of(&self, section: SectionId, change: &ChangeId) -> Option<QuarantineReason> {
+    pub fn quarantine_reason(&self, section: SectionId, change: &ChangeId) -> Option<QuarantineReason> {
         match self.sections.get(&section)?.graph.node(change)?.outcome {
             Outcome::Derived(_) => None,
             Outcome::Quarantined(reason) => Some(reason),
@@ -238,8 +238,8 @@ impl Record {
 
     /// Why an edit made now would have no effect, so that it need not be made; `None` if it has room.
     #[must_use]
-    pub fn refuses(&self, edit: &Edit) -> Option<QuarantineReason> {
-        self.sections.get(&edit.section)?.full(&edit.deps, &edit.ops)
+    pub fn would_quarantine(&self, edit: &Edit) -> Option<QuarantineReason> {
+        self.sections.get(&edit.section)?.exceeds_limits(&edit.deps, &edit.ops)
     }
 
     /// The newest changes of a section, sorted; none when it has no changes.
@@ -262,7 +262,7 @@ impl Record {
             .values()
             .flat_map(|section| {
                 let deps = section.waiting.values().flat_map(|body| &body.deps);
-                deps.filter(|dep| !section.knows(dep))
+                deps.filter(|dep| !section.has_or_buffers(dep))
             })
             .copied()
             .collect();
@@ -293,7 +293,7 @@ impl Record {
 
     /// Whether a change is kept in a section until what it rests on has come.
     #[must_use]
-    pub fn awaits(&self, section: SectionId, change: &ChangeId) -> bool {
+    pub fn is_waiting(&self, section: SectionId, change: &ChangeId) -> bool {
         self.sections.get(&section).is_some_and(|section| section.waiting.contains_key(change))
     }
 
@@ -317,9 +317,9 @@ impl Record {
 
     /// The part of an alert that the record is, with what it has taken of its room; `None` for other records.
     #[must_use]
-    pub fn held_part(&self) -> Option<HeldPart> {
+    pub fn stored_part(&self) -> Option<StoredPart> {
         match self.view()? {
-            View::Part(view) => Some(HeldPart { view: *view, bytes: self.weight(), changes: self.change_count() }),
+            View::Part(view) => Some(StoredPart { view: *view, bytes: self.weight(), changes: self.change_count() }),
             View::Alert(_) | View::Contact(_) => None,
         }
     }
@@ -331,6 +331,11 @@ impl Record {
     }
 }
 
-fn body(authored: AuthoredChange<'_>, deps: Vec<ChangeId>, ops: Vec<vatra_model::Op>, moment: Moment) -> Body {
-    Body { author: authored.author, origin: authored.origin, hlc: authored.hlc, deps, ops, moment }
+fn body(
+    authored: AuthoredChange<'_>,
+    deps: Vec<ChangeId>,
+    ops: Vec<vatra_model::Op>,
+    kind: ChangeKind,
+) -> SectionChange {
+    SectionChange { author: authored.author, origin: authored.origin, hlc: authored.hlc, deps, ops, kind }
 }

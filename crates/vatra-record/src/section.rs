@@ -5,13 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use vatra_model::change::Op;
 use vatra_model::limits::{CHANGE_DEPS_MAX, PENDING_CHANGES_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
-use vatra_model::schema::Table;
+use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::document::{DerivedHash, Document, Write};
-use crate::effect::{Meaning, Moment, meaning, only_status, status_given, weight};
+use crate::effect::{ChangeKind, Effect, assigned_status, effect_of, only_status, weight};
 use crate::graph::{Graph, Node, Outcome};
-use crate::record::{Applied, QuarantineReason};
+use crate::record::{ApplyOutcome, QuarantineReason};
 
 /// Changes past the limit of a full section that may still say where the alert stands, so that no alert
 /// becomes impossible to cancel.
@@ -21,13 +21,13 @@ pub(crate) const SECTION_RESERVE_CHANGE_BYTES: usize = 1024;
 
 /// A change of a section with what is known of its author.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Body {
+pub(crate) struct SectionChange {
     pub(crate) author: MemberCode,
     pub(crate) origin: NodeKey,
     pub(crate) hlc: Hlc,
     pub(crate) deps: Vec<ChangeId>,
     pub(crate) ops: Vec<Op>,
-    pub(crate) moment: Moment,
+    pub(crate) kind: ChangeKind,
 }
 
 /// A section of a record.
@@ -35,7 +35,7 @@ pub(crate) struct Body {
 pub(crate) struct Section {
     pub(crate) document: Document,
     pub(crate) graph: Graph,
-    pub(crate) waiting: BTreeMap<ChangeId, Body>,
+    pub(crate) waiting: BTreeMap<ChangeId, SectionChange>,
 }
 
 impl Section {
@@ -44,80 +44,80 @@ impl Section {
         Section { document, graph: Graph::default(), waiting: BTreeMap::new() }
     }
 
-    pub(crate) fn knows(&self, id: &ChangeId) -> bool {
+    pub(crate) fn has_or_buffers(&self, id: &ChangeId) -> bool {
         self.graph.contains(id) || self.waiting.contains_key(id)
     }
 
     /// Keeps a change until it can be applied.
-    pub(crate) fn wait(&mut self, id: ChangeId, body: Body) -> Applied {
+    pub(crate) fn buffer(&mut self, id: ChangeId, change: SectionChange) -> ApplyOutcome {
         if self.waiting.len() >= PENDING_CHANGES_MAX {
-            return Applied::Overflow;
+            return ApplyOutcome::Overflow;
         }
-        self.waiting.insert(id, body);
-        Applied::Waiting
+        self.waiting.insert(id, change);
+        ApplyOutcome::Waiting
     }
 
     /// Applies a change now, or keeps it until what it rests on is there.
-    pub(crate) fn add(&mut self, table: Option<Table>, id: ChangeId, body: Body) -> Applied {
-        if !self.is_ready(&body) {
-            return self.wait(id, body);
+    pub(crate) fn add(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: SectionChange) -> ApplyOutcome {
+        if !self.is_ready(&change) {
+            return self.buffer(id, change);
         }
-        let verdict = self.insert(table, id, body);
-        self.take_ready(table);
+        let verdict = self.insert(schema, id, change);
+        self.apply_ready(schema);
         verdict
     }
 
     /// Applies the waiting changes that have what they rest on.
-    pub(crate) fn take_ready(&mut self, table: Option<Table>) {
+    pub(crate) fn apply_ready(&mut self, schema: Option<SectionSchema>) {
         loop {
             let ready: Vec<ChangeId> =
-                self.waiting.iter().filter(|(_, body)| self.is_ready(body)).map(|(id, _)| *id).collect();
+                self.waiting.iter().filter(|(_, change)| self.is_ready(change)).map(|(id, _)| *id).collect();
             if ready.is_empty() {
                 return;
             }
             for id in ready {
-                if let Some(body) = self.waiting.remove(&id) {
-                    self.insert(table, id, body);
+                if let Some(change) = self.waiting.remove(&id) {
+                    self.insert(schema, id, change);
                 }
             }
         }
     }
 
-    fn is_ready(&self, body: &Body) -> bool {
-        body.deps.iter().all(|dep| self.graph.contains(dep))
+    fn is_ready(&self, change: &SectionChange) -> bool {
+        change.deps.iter().all(|dep| self.graph.contains(dep))
     }
 
-    fn insert(&mut self, table: Option<Table>, id: ChangeId, body: Body) -> Applied {
-        let ops = weight(&body.ops);
-        let outcome = match self.full(&body.deps, &body.ops) {
+    fn insert(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: SectionChange) -> ApplyOutcome {
+        let ops = weight(&change.ops);
+        let outcome = match self.exceeds_limits(&change.deps, &change.ops) {
             Some(reason) => Outcome::Quarantined(reason),
-            None => match self.derive(table, id, &body) {
+            None => match self.derive(schema, id, &change) {
                 Some(hash) => Outcome::Derived(hash),
                 None => Outcome::Quarantined(QuarantineReason::Underivable),
             },
         };
-        let is_newer = body.ops.iter().any(|op| matches!(meaning(table, body.moment, op), Meaning::Newer));
+        let is_newer = change.ops.iter().any(|op| matches!(effect_of(schema, change.kind, op), Effect::Newer));
         let node = Node {
-            author: body.author,
-            origin: body.origin,
-            hlc: body.hlc,
-            deps: body.deps,
+            author: change.author,
+            origin: change.origin,
+            hlc: change.hlc,
+            deps: change.deps,
             weight: u32::try_from(ops).unwrap_or(u32::MAX),
-            is_create: body.moment == Moment::Creation,
+            is_create: change.kind == ChangeKind::Create,
             is_newer,
-            status: status_given(table, &body.ops),
+            status: assigned_status(schema, &change.ops),
             outcome,
         };
         self.graph.insert(id, node);
         match outcome {
-            Outcome::Derived(_) => Applied::Applied,
-            Outcome::Quarantined(reason) => Applied::Quarantined(reason),
+            Outcome::Derived(_) => ApplyOutcome::Applied,
+            Outcome::Quarantined(reason) => ApplyOutcome::Quarantined(reason),
         }
     }
 
     /// Why the section has no room for a change: by the extent of what the change rests on, so that all
     /// replicas find the same.
-    pub(crate) fn full(&self, deps: &[ChangeId], ops: &[Op]) -> Option<QuarantineReason> {
+    pub(crate) fn exceeds_limits(&self, deps: &[ChangeId], ops: &[Op]) -> Option<QuarantineReason> {
         let bytes = weight(ops);
         let fits = |count: usize, weight: usize| {
             let reserve = if only_status(ops) { SECTION_RESERVE_CHANGES } else { 0 };
@@ -136,21 +136,21 @@ impl Section {
 
     /// Derives and applies the Automerge change. Automerge may panic and leave a document half changed, so it
     /// works on a copy; `None` leaves the section as it was.
-    fn derive(&mut self, table: Option<Table>, id: ChangeId, body: &Body) -> Option<DerivedHash> {
-        let deps = self.graph.derived_deps(&body.deps);
-        let writes: Vec<Write<'_>> = body
+    fn derive(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: &SectionChange) -> Option<DerivedHash> {
+        let deps = self.graph.derived_deps(&change.deps);
+        let writes: Vec<Write<'_>> = change
             .ops
             .iter()
-            .filter_map(|op| match meaning(table, body.moment, op) {
-                Meaning::Put(place, value) => Some(Write::Put(place, value)),
-                Meaning::Delete(place) => Some(Write::Delete(place)),
-                Meaning::Nothing | Meaning::Newer => None,
+            .filter_map(|op| match effect_of(schema, change.kind, op) {
+                Effect::Put(field, value) => Some(Write::Put(field, value)),
+                Effect::Delete(field) => Some(Write::Delete(field)),
+                Effect::Ignored | Effect::Newer => None,
             })
             .collect();
         let mut copy = self.document.clone();
         let derived = catch_unwind(AssertUnwindSafe(move || {
             #[cfg(test)]
-            provoke_panic(body);
+            provoke_panic(change);
             copy.derive(id, &deps, &writes).map(|hash| (copy, hash))
         }));
         let (document, hash) = derived.ok()?.ok()?;
@@ -172,10 +172,10 @@ impl Section {
 
 /// Lets a test see what happens when Automerge panics.
 #[cfg(test)]
-fn provoke_panic(body: &Body) {
-    let asked =
+fn provoke_panic(change: &SectionChange) {
+    let is_trigger =
         |op: &Op| matches!(op, Op::Set { value: vatra_model::Value::Text(text), .. } if text == "panic, please");
-    assert!(!body.ops.iter().any(asked), "a test asked for a panic");
+    assert!(!change.ops.iter().any(is_trigger), "injected panic");
 }
 
 #[cfg(test)]

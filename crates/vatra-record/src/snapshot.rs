@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, Naming, RecordKind};
+use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind};
 use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::enums::AlertStatus;
@@ -15,10 +15,10 @@ use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::Identity;
 use crate::document::Document;
-use crate::effect::Moment;
+use crate::effect::ChangeKind;
 use crate::graph::{Graph, Node, Outcome};
 use crate::record::{QuarantineReason, Record};
-use crate::section::{Body, Section};
+use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
 /// Version of the bytes, of the schema that they were derived with, and of Automerge. Raise it when any changes.
@@ -27,21 +27,21 @@ const VERSION: u8 = 1;
 /// Saved bytes do not give back a record. The record is whole in its changes: rebuild it with
 /// [`Record::from_changes`] and save it anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum LoadError {
     /// A node of another version saved it.
-    #[error("the record was saved in version {found}, this node reads version {VERSION}")]
+    #[error("unsupported record snapshot version {found} (this node supports version {VERSION})")]
     OtherVersion { found: u8 },
     /// The bytes are damaged.
-    #[error("the saved record is damaged: {what}")]
-    Damaged {
+    #[error("the record snapshot is corrupt: {what}")]
+    Corrupt {
         /// The part that cannot be read.
         what: &'static str,
     },
 }
 
-fn damaged(what: &'static str) -> LoadError {
-    LoadError::Damaged { what }
+fn corrupt(what: &'static str) -> LoadError {
+    LoadError::Corrupt { what }
 }
 
 impl Record {
@@ -76,7 +76,7 @@ impl Record {
     /// Bytes of another version, or damaged ones.
     pub fn load(saved: &[u8]) -> Result<Record, LoadError> {
         // Automerge panics on some damaged documents.
-        catch_unwind(AssertUnwindSafe(|| load(saved))).unwrap_or(Err(damaged("a document")))
+        catch_unwind(AssertUnwindSafe(|| load(saved))).unwrap_or(Err(corrupt("invalid document")))
     }
 }
 
@@ -91,13 +91,17 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
         0 => None,
         1 => Some(read_identity(&mut r)?),
         form @ (2 | 3) => {
-            let exercise =
-                if form == 3 { Some(Exercise::named(r.text()?).map_err(|_| damaged("the exercise"))?) } else { None };
-            let audience =
-                Audience::try_from(read_members(&mut r)?).map_err(|_| damaged("the audience"))?.within(exercise);
+            let exercise = if form == 3 {
+                Some(Exercise::from_name(r.text()?).map_err(|_| corrupt("invalid exercise"))?)
+            } else {
+                None
+            };
+            let audience = Audience::try_from(read_members(&mut r)?)
+                .map_err(|_| corrupt("invalid audience"))?
+                .with_exercise(exercise);
             Some(Identity { audience: Some(audience), ..read_identity(&mut r)? })
         }
-        _ => return Err(damaged("the identity")),
+        _ => return Err(corrupt("invalid identity")),
     };
     let mut sections = BTreeMap::new();
     for _ in 0..r.count()? {
@@ -112,12 +116,12 @@ fn write_identity(w: &mut Writer, identity: &Identity) {
     w.u8(identity.kind as u8);
     w.text(identity.owner.as_str());
     write_members(w, &identity.writers);
-    match &identity.naming {
-        Naming::Nonce(nonce) => {
+    match &identity.id_source {
+        IdSource::Nonce(nonce) => {
             w.u8(0);
             w.raw(nonce);
         }
-        Naming::External(id) => {
+        IdSource::External(id) => {
             w.u8(1);
             w.text(id);
         }
@@ -125,15 +129,15 @@ fn write_identity(w: &mut Writer, identity: &Identity) {
 }
 
 fn read_identity(r: &mut Reader<'_>) -> Result<Identity, LoadError> {
-    let kind = RecordKind::from_u8(r.u8()?).ok_or(damaged("the kind"))?;
+    let kind = RecordKind::from_u8(r.u8()?).ok_or(corrupt("invalid record kind"))?;
     let owner = read_member(r)?;
     let writers = read_members(r)?;
-    let naming = match r.u8()? {
-        0 => Naming::Nonce(r.array()?),
-        1 => Naming::External(r.text()?.to_owned()),
-        _ => return Err(damaged("the naming")),
+    let id_source = match r.u8()? {
+        0 => IdSource::Nonce(r.array()?),
+        1 => IdSource::External(r.text()?.to_owned()),
+        _ => return Err(corrupt("invalid id source")),
     };
-    Ok(Identity { kind, owner, writers, naming, audience: None })
+    Ok(Identity { kind, owner, writers, id_source, audience: None })
 }
 
 fn write_members(w: &mut Writer, members: &[MemberCode]) {
@@ -146,7 +150,7 @@ fn read_members(r: &mut Reader<'_>) -> Result<Vec<MemberCode>, LoadError> {
 }
 
 fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
-    r.text()?.parse().map_err(|_| damaged("a member code"))
+    r.text()?.parse().map_err(|_| corrupt("invalid member code"))
 }
 
 /// Stands for the hash of a document that is not saved.
@@ -183,11 +187,11 @@ fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Sect
 fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Section), LoadError> {
     let id = match r.text()? {
         "" => SectionId::Core,
-        member => SectionId::Response(member.parse().map_err(|_| damaged("a section"))?),
+        member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
     let document = match r.array()? {
         NO_DOCUMENT => Document::genesis(record, id),
-        genesis => Document::load(genesis, r.blob()?).map_err(|_| damaged("a document"))?,
+        genesis => Document::load(genesis, r.blob()?).map_err(|_| corrupt("invalid document"))?,
     };
     let mut origins = Vec::new();
     for _ in 0..r.count()? {
@@ -197,7 +201,7 @@ fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Sect
     for _ in 0..r.count()? {
         let (change_id, node) = read_node(r, &origins)?;
         if graph.contains(&change_id) || !node.deps.iter().all(|dep| graph.contains(dep)) {
-            return Err(damaged("the order of changes"));
+            return Err(corrupt("changes are not in causal order"));
         }
         graph.insert(change_id, node);
     }
@@ -217,7 +221,7 @@ const NO_STATUS: u8 = u8::MAX;
 fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
     w.raw(&id.0);
     w.text(node.author.as_str());
-    w.count(origins.binary_search(&node.origin).expect("the table was made of these nodes"));
+    w.count(origins.binary_search(&node.origin).expect("the origin table was built from these nodes"));
     w.u64(node.hlc.0);
     write_deps(w, &node.deps);
     w.u64(u64::from(node.weight));
@@ -238,20 +242,20 @@ fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
 fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node), LoadError> {
     let id = ChangeId(r.array()?);
     let author = read_member(r)?;
-    let origin = *origins.get(r.count()?).ok_or(damaged("an origin"))?;
+    let origin = *origins.get(r.count()?).ok_or(corrupt("invalid origin"))?;
     let hlc = vatra_model::Hlc(r.u64()?);
     let deps = read_deps(r)?;
-    let weight = u32::try_from(r.u64()?).map_err(|_| damaged("a weight"))?;
+    let weight = u32::try_from(r.u64()?).map_err(|_| corrupt("invalid weight"))?;
     let flags = r.u8()?;
     let status = match r.u8()? {
         NO_STATUS => None,
-        number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(damaged("a status"))?),
+        number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(corrupt("invalid status"))?),
     };
     let outcome = match r.u8()? {
         0 => Outcome::Derived(r.array()?),
         1 => Outcome::Quarantined(QuarantineReason::SectionFull),
         2 => Outcome::Quarantined(QuarantineReason::Underivable),
-        _ => return Err(damaged("an outcome")),
+        _ => return Err(corrupt("invalid outcome")),
     };
     let (is_create, is_newer) = (flags & FLAG_CREATE != 0, flags & FLAG_NEWER != 0);
     Ok((id, Node { author, origin, hlc, deps, weight, is_create, is_newer, status, outcome }))
@@ -273,7 +277,7 @@ fn read_deps(r: &mut Reader<'_>) -> Result<Vec<ChangeId>, LoadError> {
 }
 
 /// A waiting change is kept as the edit it came as. Creates rest on nothing and never wait.
-fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &ChangeId, body: &Body) {
+fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &ChangeId, body: &SectionChange) {
     w.raw(&id.0);
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
@@ -282,15 +286,17 @@ fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &Chan
     w.blob(&Change::Edit(edit).encode());
 }
 
-fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, Body), LoadError> {
+fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, SectionChange), LoadError> {
     let id = ChangeId(r.array()?);
     let author = read_member(r)?;
     let origin = NodeKey(r.array()?);
     let hlc = vatra_model::Hlc(r.u64()?);
-    match Change::decode(r.blob()?).map_err(|_| damaged("a waiting change"))? {
+    match Change::decode(r.blob()?).map_err(|_| corrupt("invalid buffered change"))? {
         Change::Edit(Edit { deps, ops, .. }) => {
-            Ok((id, Body { author, origin, hlc, deps, ops, moment: Moment::Later }))
+            Ok((id, SectionChange { author, origin, hlc, deps, ops, kind: ChangeKind::Edit }))
         }
-        Change::Create(Create { .. }) | Change::Open(_) | Change::Unknown { .. } => Err(damaged("a waiting change")),
+        Change::Create(Create { .. }) | Change::Open(_) | Change::Unknown { .. } => {
+            Err(corrupt("invalid buffered change"))
+        }
     }
 }

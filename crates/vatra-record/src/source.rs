@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::SectionId;
 use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, Value};
-use vatra_model::schema::{Join, Rule, SetJoin, Table};
+use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
-use crate::effect::{FieldKey, Meaning, Moment, meaning};
+use crate::effect::{ChangeKind, Effect, FieldKey, effect_of};
 use crate::record::Record;
 
 /// What a new state of a source comes to.
@@ -29,30 +29,30 @@ impl Record {
     #[must_use]
     pub fn source_changes(&self, before: &[Op], now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
-        let table = self.identity.as_ref().and_then(|identity| Table::of(identity.kind, SectionId::Core));
-        let (Some(table), Some(core)) = (table, self.sections.get(&SectionId::Core)) else { return changes };
-        let (before, now) = (state(table, before), state(table, now));
+        let schema = self.identity.as_ref().and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
+        let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else { return changes };
+        let (before, now) = (state(schema, before), state(schema, now));
         let cells = core.document.cells();
-        let mut here: BTreeMap<FieldKey<'_>, Vec<&Value>> = BTreeMap::new();
+        let mut local: BTreeMap<FieldKey<'_>, Vec<&Value>> = BTreeMap::new();
         for cell in &cells {
-            here.entry(FieldKey::of_key(&cell.key)).or_default().push(&cell.value);
+            local.entry(FieldKey::from_key(&cell.key)).or_default().push(&cell.value);
         }
-        let places: BTreeSet<FieldKey<'_>> = before.keys().chain(now.keys()).copied().collect();
-        for place in places.into_iter().filter(|place| follows(table, place)) {
-            let (old, new) = (before.get(&place).copied(), now.get(&place).copied());
-            let stays = only_grows(table, &place) || (is_partial && place.element.is_some());
-            if old == new || (new.is_none() && stays) {
+        let fields: BTreeSet<FieldKey<'_>> = before.keys().chain(now.keys()).copied().collect();
+        for field in fields.into_iter().filter(|field| is_source_controlled(schema, field)) {
+            let (old, new) = (before.get(&field).copied(), now.get(&field).copied());
+            let keep_if_absent = is_grow_only(schema, &field) || (is_partial && field.element.is_some());
+            if old == new || (new.is_none() && keep_if_absent) {
                 continue;
             }
-            let values = here.get(&place).map(Vec::as_slice).unwrap_or_default();
-            let is = |wanted: Option<&Value>| match wanted {
+            let values = local.get(&field).map(Vec::as_slice).unwrap_or_default();
+            let local_equals = |wanted: Option<&Value>| match wanted {
                 Some(wanted) => !values.is_empty() && values.iter().all(|value| *value == wanted),
                 None => values.iter().all(|value| **value == Value::Null),
             };
-            if is(old) || is(new) {
-                changes.ops.push(op(place, new));
+            if local_equals(old) || local_equals(new) {
+                changes.ops.push(op(field, new));
             } else {
-                changes.kept.insert(place.name.to_owned());
+                changes.kept.insert(field.name.to_owned());
             }
         }
         changes
@@ -60,35 +60,35 @@ impl Record {
 }
 
 /// What ops make of an empty record.
-fn state(table: Table, ops: &[Op]) -> State<'_> {
+fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
     let mut state = State::new();
     for op in ops {
-        match meaning(Some(table), Moment::Creation, op) {
-            Meaning::Put(place, Value::Null) | Meaning::Delete(place) => {
-                state.remove(&place);
+        match effect_of(Some(schema), ChangeKind::Create, op) {
+            Effect::Put(field, Value::Null) | Effect::Delete(field) => {
+                state.remove(&field);
             }
-            Meaning::Put(place, value) => {
-                state.insert(place, value);
+            Effect::Put(field, value) => {
+                state.insert(field, value);
             }
-            Meaning::Nothing | Meaning::Newer => {}
+            Effect::Ignored | Effect::Newer => {}
         }
     }
     state
 }
 
 /// Whether a source has a say there: not in what never changes, nor in what is about the changes themselves.
-fn follows(table: Table, place: &FieldKey<'_>) -> bool {
-    let is_fixed = table.rule(place.name) == Some(Rule::Register(Join::Immutable));
-    !is_fixed && !matches!(place.name, ISSUED_AT | MODIFIED_AT | SERIAL | "status" | "source_states")
+fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
+    let is_fixed = schema.rule(field.name) == Some(Rule::Register(Join::Immutable));
+    !is_fixed && !matches!(field.name, ISSUED_AT | MODIFIED_AT | SERIAL | "status" | "source_states")
 }
 
-fn only_grows(table: Table, place: &FieldKey<'_>) -> bool {
-    table.rule(place.name) == Some(Rule::Set(SetJoin::GrowOnly))
+fn is_grow_only(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
+    schema.rule(field.name) == Some(Rule::Set(SetJoin::GrowOnly))
 }
 
-fn op(place: FieldKey<'_>, value: Option<&Value>) -> Op {
-    let name = place.name.to_owned();
-    match (place.element, value) {
+fn op(target: FieldKey<'_>, value: Option<&Value>) -> Op {
+    let name = target.name.to_owned();
+    match (target.element, value) {
         (None, value) => Op::Set { field: name, value: value.cloned().unwrap_or(Value::Null) },
         (Some(key), Some(value)) => Op::Add { set: name, key: key.to_owned(), value: value.clone() },
         (Some(key), None) => Op::Remove { set: name, key: key.to_owned() },

@@ -3,44 +3,44 @@
 use std::collections::BTreeMap;
 
 use vatra_model::change::{Create, RecordKind, SectionId};
-use vatra_model::schema::Table;
+use vatra_model::schema::SectionSchema;
 use vatra_model::view::View;
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId};
 
 use crate::authority::Identity;
-use crate::effect::{Meaning, Moment, meaning, status_given};
-use crate::graph::Standing;
-use crate::project::{self, Cell, CoreFacts, Facts};
+use crate::effect::{ChangeKind, Effect, assigned_status, effect_of};
+use crate::graph::MergedStatus;
+use crate::project::{self, Cell, CoreMeta, SectionMeta};
 
 /// The view of a record of which there is one create and nothing else; the same as [`crate::Record`] shows.
 /// `None` for a create that its author may not make.
 #[must_use]
 pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: Hlc, create: &Create) -> Option<View> {
-    let identity = Identity::of_create(record, author, create).ok()?;
-    let table = Table::of(create.kind, SectionId::Core);
+    let identity = Identity::from_create(record, author, create).ok()?;
+    let schema = SectionSchema::of(create.kind, SectionId::Core);
     let mut is_newer = false;
     let mut cells: Vec<Cell<'_>> = Vec::with_capacity(create.ops.len());
     let mut repeats = false;
     for op in &create.ops {
-        match meaning(table, Moment::Creation, op) {
-            Meaning::Put(place, value) => cells.push(Cell { place, value, hlc, writer: id }),
-            Meaning::Delete(place) => cells.retain(|cell| cell.place != place),
-            Meaning::Nothing => {}
-            Meaning::Newer => is_newer = true,
+        match effect_of(schema, ChangeKind::Create, op) {
+            Effect::Put(field, value) => cells.push(Cell { field, value, hlc, writer: id }),
+            Effect::Delete(field) => cells.retain(|cell| cell.field != field),
+            Effect::Ignored => {}
+            Effect::Newer => is_newer = true,
         }
     }
     // The last put of a place counts. The sort is stable, so it is the last of its group.
-    cells.sort_by_key(|cell| cell.place);
-    repeats |= cells.windows(2).any(|pair| pair[0].place == pair[1].place);
+    cells.sort_by_key(|cell| cell.field);
+    repeats |= cells.windows(2).any(|pair| pair[0].field == pair[1].field);
     if repeats {
-        cells = cells.chunk_by(|a, b| a.place == b.place).filter_map(|group| group.last().copied()).collect();
+        cells = cells.chunk_by(|a, b| a.field == b.field).filter_map(|group| group.last().copied()).collect();
     }
-    let newest_at = project::made_at(hlc, &cells);
-    let core = CoreFacts {
-        facts: Facts { heads: vec![id], newest: hlc, newest_at, is_newer },
-        standing: match (create.kind, status_given(table, &create.ops)) {
-            (RecordKind::Alert, Some(status)) => Standing { status, ..Standing::active() },
-            _ => Standing::active(),
+    let newest_at = project::authored_at(hlc, &cells);
+    let core = CoreMeta {
+        section: SectionMeta { heads: vec![id], newest: hlc, newest_at, is_newer },
+        merged_status: match (create.kind, assigned_status(schema, &create.ops)) {
+            (RecordKind::Alert, Some(status)) => MergedStatus { status, ..MergedStatus::active() },
+            _ => MergedStatus::active(),
         },
         created: hlc,
     };

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use crate::writes::EntrySource;
 
 pub use stranded::UNSOLICITED;
-pub(crate) use stranded::{EntriesBeyondGaps, SentUpTo};
+pub(crate) use stranded::{StrandedEntries, StrandedProgress};
 
 /// Announcements to a peer are collected for this long, in milliseconds; over a metered link; of urgent entries.
 const ANNOUNCE_MS: u64 = 250;
@@ -30,7 +30,7 @@ const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
 /// What telling of entries works with: it changes what is noted for peers, and nothing else.
-struct Spreader<'r> {
+struct Broadcaster<'r> {
     topology: &'r mut Topology,
     peers: &'r mut Peers,
     logs: &'r Logs,
@@ -38,21 +38,21 @@ struct Spreader<'r> {
 
 impl Replica {
     /// Passes on what became durable.
-    pub(crate) fn spread(
+    pub(crate) fn broadcast(
         &mut self,
         now: Now,
         entries: &[Arc<CheckedEntry>],
-        source: &[EntrySource],
+        sources: &[EntrySource],
         effects: &mut Vec<Effect>,
     ) {
-        for (entry, _) in entries.iter().zip(source).filter(|(_, source)| **source != EntrySource::Local) {
+        for (entry, _) in entries.iter().zip(sources).filter(|(_, sources)| **sources != EntrySource::Local) {
             if let Some(state) = self.logs.get(&entry.header().log) {
-                self.fetch.paces.note(now.mono, state.member(), 1);
+                self.fetch.rates.record(now.mono, state.member(), 1);
             }
         }
         let topology = self.gossip.topology(self.identity.key(), &mut self.peers);
-        Spreader { topology, peers: &mut self.peers, logs: &self.logs }.spread(now, entries, source, effects);
-        self.gossiper().note_heights(now, entries.iter().map(|entry| entry.header().log));
+        Broadcaster { topology, peers: &mut self.peers, logs: &self.logs }.broadcast(now, entries, sources, effects);
+        self.gossiper().record_heights(now, entries.iter().map(|entry| entry.header().log));
     }
 
     /// Notes to tell all peers that may lack them of these logs.
@@ -60,32 +60,38 @@ impl Replica {
         if !logs.is_empty() {
             self.peers.announce(logs, |_, peer| peer.greeted.then(|| now.mono.plus(ANNOUNCE_URGENT_MS)));
         }
-        self.gossiper().note_heights(now, logs.iter().copied());
+        self.gossiper().record_heights(now, logs.iter().copied());
     }
 
     /// A push to this peer was shed: tell it everything that it may lack.
     pub(crate) fn announce_everything(&mut self, now: Now, key: NodeKey) {
         let Some(peer) = self.peers.get(&key) else { return };
-        let lacking = self.logs.iter().filter(|(log, held)| peer.heights.of(log) < held.durable().height);
-        let lacking: Vec<LogId> = lacking.map(|(log, _)| *log).collect();
+        let missing = self.logs.iter().filter(|(log, state)| peer.heights.of(log) < state.durable().height);
+        let missing: Vec<LogId> = missing.map(|(log, _)| *log).collect();
         let due = announcement_due(now, Class::Routine, peer);
-        self.peers.announce(&lacking, |other, _| (*other == key).then_some(due));
+        self.peers.announce(&missing, |other, _| (*other == key).then_some(due));
     }
 
     pub(crate) fn send_announcements(&mut self, now: Now, key: NodeKey, effects: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(&key) else { return };
         let logs = peer.outgoing.take_announced().into_iter();
         let heights = logs.map(|log| (log, self.logs.durable_height(&log)));
-        let lacking: Vec<_> = heights.filter(|(log, height)| *height > peer.heights.of(log)).collect();
-        for heights in lacking.chunks(ANNOUNCE_LOGS_MAX) {
+        let missing: Vec<_> = heights.filter(|(log, height)| *height > peer.heights.of(log)).collect();
+        for heights in missing.chunks(ANNOUNCE_LOGS_MAX) {
             peer.outgoing.announced_at = Some(now.mono);
             effects.push(Effect::Send { peer: key, message: Message::Have { heights: heights.to_vec() } });
         }
     }
 }
 
-impl Spreader<'_> {
-    fn spread(&mut self, now: Now, entries: &[Arc<CheckedEntry>], source: &[EntrySource], effects: &mut Vec<Effect>) {
+impl Broadcaster<'_> {
+    fn broadcast(
+        &mut self,
+        now: Now,
+        entries: &[Arc<CheckedEntry>],
+        source: &[EntrySource],
+        effects: &mut Vec<Effect>,
+    ) {
         let mut pushes: Vec<(Class, Vec<NodeKey>, Vec<Arc<CheckedEntry>>)> = Vec::new();
         for (entry, source) in entries.iter().zip(source) {
             let targets = self.push_targets(entry, *source);
@@ -105,7 +111,7 @@ impl Spreader<'_> {
         for (class, peers, entries) in pushes {
             effects.push(Effect::Push { peers, class, entries });
         }
-        self.announce_past_gaps(now, entries, source);
+        self.announce_closed_gaps(now, entries, source);
     }
 
     /// Children in the origin's tree that are not known to hold the entry. What was fetched or came in a file is
@@ -114,12 +120,12 @@ impl Spreader<'_> {
         let header = entry.header();
         let is_pushed = source.is_along_tree() || header.class.is_urgent();
         let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else { return Vec::new() };
-        let lacks = |peer: &NodeKey| {
+        let is_missing = |peer: &NodeKey| {
             let state = self.peers.get(peer);
             Some(*peer) != source.peer()
                 && state.is_some_and(|peer| peer.greeted && peer.heights.of(&header.log) <= header.seq.0)
         };
-        self.topology.children(&state.origin()).iter().filter(|child| lacks(child)).copied().collect()
+        self.topology.children(&state.origin()).iter().filter(|child| is_missing(child)).copied().collect()
     }
 
     /// Notes to tell those who may lack it and do not get it pushed: the neighbours that this node watches over,
@@ -129,17 +135,17 @@ impl Spreader<'_> {
         let height = self.logs.durable_height(&log);
         let topology = &self.topology;
         self.peers.announce(&[log], |key, peer| {
-            let is_told = match source {
-                EntrySource::Pushed(_) => !peer.outgoing.is_told_by_others,
-                EntrySource::Fetched(sender) => !peer.outgoing.is_told_by_others || !topology.linked(&sender, key),
+            let is_responsible = match source {
+                EntrySource::Pushed(_) => !peer.outgoing.is_watched_by_others,
+                EntrySource::Fetched(sender) => !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key),
                 // Nobody else has it yet: a child that keeps it to itself must not hide it from our neighbours.
                 EntrySource::Local | EntrySource::File => true,
             };
             let is_pushed = pushed.contains(key);
             // An urgent entry that was fetched is pushed on past what lies below it, which is only announced.
-            let lacks = !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
+            let is_missing = !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
             let class = if is_pushed { Class::Routine } else { class };
-            (peer.greeted && is_told && Some(*key) != source.peer() && lacks)
+            (peer.greeted && is_responsible && Some(*key) != source.peer() && is_missing)
                 .then(|| announcement_due(now, class, peer))
         });
     }
@@ -147,24 +153,25 @@ impl Spreader<'_> {
     /// Notes to tell of logs whose gaps these entries closed. What lay beyond a gap came earlier and from others, when
     /// the height did not show it: whoever gave what closed the gap need not have it, nor need those whom he does not
     /// reach.
-    fn announce_past_gaps(&mut self, now: Now, entries: &[Arc<CheckedEntry>], source: &[EntrySource]) {
+    fn announce_closed_gaps(&mut self, now: Now, entries: &[Arc<CheckedEntry>], source: &[EntrySource]) {
         let mut ends: BTreeMap<LogId, (u64, Class, BTreeSet<NodeKey>)> = BTreeMap::new();
         for (header, source) in entries.iter().map(|entry| entry.header()).zip(source) {
-            let (end, class, givers) = ends.entry(header.log).or_insert((0, header.class, BTreeSet::new()));
+            let (end, class, senders) = ends.entry(header.log).or_insert((0, header.class, BTreeSet::new()));
             *end = (*end).max(header.seq.0.saturating_add(1));
             *class = (*class).min(header.class);
-            givers.extend(source.peer());
+            senders.extend(source.peer());
         }
-        for (log, (end, class, givers)) in ends {
+        for (log, (end, class, senders)) in ends {
             let height = self.logs.durable_height(&log);
             if height <= end {
                 continue;
             }
             let topology = &self.topology;
             self.peers.announce(&[log], |key, peer| {
-                let is_reached = givers.iter().any(|giver| giver != key && topology.linked(giver, key));
-                let is_told = !peer.outgoing.is_told_by_others || !is_reached;
-                (peer.greeted && peer.heights.of(&log) < height && is_told).then(|| announcement_due(now, class, peer))
+                let is_reached = senders.iter().any(|sender| sender != key && topology.linked(sender, key));
+                let is_responsible = !peer.outgoing.is_watched_by_others || !is_reached;
+                (peer.greeted && peer.heights.of(&log) < height && is_responsible)
+                    .then(|| announcement_due(now, class, peer))
             });
         }
     }
@@ -178,6 +185,6 @@ fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
         (false, _) => ANNOUNCE_MS,
     };
     let gap_ms = if class == Class::Flash { ANNOUNCE_FLASH_GAP_MS } else { ANNOUNCE_GAP_MS };
-    let rested = peer.outgoing.announced_at.map_or(now.mono, |last| last.plus(gap_ms));
-    now.mono.plus(collect_ms).max(rested)
+    let earliest = peer.outgoing.announced_at.map_or(now.mono, |last| last.plus(gap_ms));
+    now.mono.plus(collect_ms).max(earliest)
 }

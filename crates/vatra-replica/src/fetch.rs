@@ -22,10 +22,10 @@ use crate::replica::Replica;
 use crate::trust::Trust;
 
 use planner::FetchState;
-pub(crate) use planner::{grows, held_height};
-use rate::Paces;
+pub(crate) use planner::{accepted_height, is_growing};
+use rate::IngestRates;
 use rejected_logs::RejectedLogs;
-pub(crate) use rejected_logs::may_hold_nothing;
+pub(crate) use rejected_logs::is_void_log;
 use repair::Repair;
 use unsaved::Unsaved;
 
@@ -40,7 +40,7 @@ pub(crate) struct Fetch {
     rejected_logs: RejectedLogs,
     behind_since: BTreeMap<LogId, MonoMs>,
     /// How fast entries of each member come in.
-    pub(crate) paces: Paces,
+    pub(crate) rates: IngestRates,
     /// Entries that the store cannot read any more.
     pub(crate) repair: Repair,
     unsaved: Unsaved,
@@ -69,13 +69,13 @@ impl Replica {
 
 impl Fetcher<'_> {
     /// A link is gone: what its peer was asked for may be asked of others.
-    pub(crate) fn peer_is_gone(&mut self, key: &NodeKey, peer: &Peer) {
+    pub(crate) fn handle_link_down(&mut self, key: &NodeKey, peer: &Peer) {
         self.fetch.changed.extend(peer.heights.iter().map(|(log, _)| *log));
         self.release(&peer.requests.iter().copied().collect::<Vec<_>>());
         // Over the next link it gives all anew.
         self.fetch.unsaved.retain(|(from, _), _| from != key);
         for (log, _) in peer.heights.iter() {
-            self.forget_behind(log);
+            self.clear_behind(log);
         }
         self.fetch.is_plan_stale = true;
     }
@@ -83,7 +83,7 @@ impl Fetcher<'_> {
 
 impl Fetch {
     /// Requests are planned anew at the end of this round.
-    pub(crate) fn plan_again(&mut self) {
+    pub(crate) fn invalidate_plan(&mut self) {
         self.is_plan_stale = true;
     }
 
@@ -97,8 +97,8 @@ impl Fetch {
     }
 
     /// What came was lost again.
-    pub(crate) fn forget_answers(&mut self) {
-        self.states.values_mut().for_each(FetchState::forget_answers);
+    pub(crate) fn clear_responses(&mut self) {
+        self.states.values_mut().for_each(FetchState::clear_responses);
     }
 
     /// How many logs are being fetched, and how many ranges are remembered of them.

@@ -17,7 +17,7 @@ use crate::trust::Trust;
 pub(crate) use beacons::{Beacons, KnownBeacon};
 use schedule::BeaconSchedule;
 pub use topology::Cost;
-use topology::Reported;
+use topology::ReportedLinks;
 pub(crate) use topology::Topology;
 
 /// What this node says of itself, what others said, and the map of links.
@@ -68,7 +68,7 @@ impl Gossip {
     }
 
     /// Forgets nodes that the charter admits no more.
-    pub(crate) fn forget_others(&mut self, trust: &Trust) {
+    pub(crate) fn retain_admitted(&mut self, trust: &Trust) {
         self.beacons.retain(|node| trust.node(node).is_some());
     }
 
@@ -77,14 +77,14 @@ impl Gossip {
         if !std::mem::replace(&mut self.is_topology_fresh, true) {
             self.topology.rebuild(me, self.reported_links(me, peers));
             for (key, peer) in peers.iter_mut() {
-                peer.outgoing.is_told_by_others = !self.topology.watches(key);
+                peer.outgoing.is_watched_by_others = !self.topology.watches(key);
             }
         }
         &mut self.topology
     }
 
     /// The map as it would be worked out now. The map itself is renewed only when something is to be sent along it.
-    pub(crate) fn present_topology(&self, me: NodeKey, peers: &Peers) -> Topology {
+    pub(crate) fn topology_snapshot(&self, me: NodeKey, peers: &Peers) -> Topology {
         let mut topology = self.topology.clone();
         if !self.is_topology_fresh {
             topology.rebuild(me, self.reported_links(me, peers));
@@ -93,15 +93,16 @@ impl Gossip {
     }
 
     /// Who is linked with whom, as the last beacons say.
-    pub(crate) fn reported_links(&self, me: NodeKey, peers: &Peers) -> Reported {
-        let mut reported = Reported::new();
-        for (node, heard) in self.beacons.iter() {
-            let links = &heard.beacon.neighbours;
+    pub(crate) fn reported_links(&self, me: NodeKey, peers: &Peers) -> ReportedLinks {
+        let mut reported = ReportedLinks::new();
+        for (node, known) in self.beacons.iter() {
+            let links = &known.beacon.neighbours;
             let links = links.iter().map(|link| (link.node, (link.rtt_ms, Cost::from_u8(link.cost))));
             reported.insert(*node, links.collect());
         }
-        let told = |key: &NodeKey, peer: &Peer| self.schedule.told_link(key).unwrap_or(peer.path.told());
-        reported.insert(me, peers.greeted().map(|(key, peer)| (*key, told(key, peer))).collect());
+        let advertised =
+            |key: &NodeKey, peer: &Peer| self.schedule.advertised_link(key).unwrap_or(peer.path.advertised());
+        reported.insert(me, peers.greeted().map(|(key, peer)| (*key, advertised(key, peer))).collect());
         reported
     }
 }

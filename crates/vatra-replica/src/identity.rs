@@ -95,7 +95,7 @@ impl Identity {
         }
     }
 
-    pub(crate) fn latest_stamp(&self) -> Hlc {
+    pub(crate) fn latest_hlc(&self) -> Hlc {
         self.hlc
     }
 
@@ -156,7 +156,7 @@ impl Identity {
             class,
             expires_hours: 0,
         };
-        Entry::sign(&draft, changes, &self.secret).expect("groups stay within the entry limits")
+        Entry::sign(&draft, changes, &self.secret).expect("changes are grouped within the entry limits")
     }
 
     /// Begins a new incarnation: the old logs are left as they are and pulled back from peers, writing goes on in new ones.
@@ -166,7 +166,7 @@ impl Identity {
         let after = WallMs(self.opened.0.saturating_add(1));
         self.opened = self.wall.max(self.hlc.wall()).max(after);
         self.own_log = self.certificate.certificate().log(self.incarnation, &AudienceId::FEDERATION);
-        self.sealer.forget();
+        self.sealer.clear();
         self.confirm();
     }
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::{CheckedEntry, LogId, NodeKey};
 
-use crate::fetch::held_height;
+use crate::fetch::accepted_height;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
-use crate::log::Accepted;
+use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
 use crate::writes::{EntrySource, Placement};
@@ -28,11 +28,11 @@ impl Replica {
     ) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
         let came_with = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
-        let (entries, pruned) = self.begin_logs(peer, logs, entries, effects);
-        if !self.writes.are_taken() {
+        let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
+        if !self.writes.can_write() {
             // They could not be kept; they are asked for when writing works again.
             for (peer, entry) in peer.iter().flat_map(|peer| entries.iter().map(move |entry| (*peer, entry))) {
-                self.fetcher().note_unsaved(peer, entry.header().log, entry.header().seq.0);
+                self.fetcher().record_unsaved(peer, entry.header().log, entry.header().seq.0);
             }
             return;
         }
@@ -42,43 +42,44 @@ impl Replica {
             (Some(peer), None) => EntrySource::Pushed(peer),
             (Some(peer), Some(_)) => EntrySource::Fetched(peer),
         };
-        self.beyond_gaps.note_unsolicited(now, request, &entries);
-        let asked = peer.and_then(|peer| self.peers.get(&peer)?.requests.get(request?)).map(|asked| asked.want);
-        let (mut held, mut new, mut next) = (if peer.is_none() { pruned } else { 0 }, 0, 0);
-        let answers = |entry: &CheckedEntry| {
+        self.stranded.record_unsolicited(now, request, &entries);
+        let requested =
+            peer.and_then(|peer| self.peers.get(&peer)?.requests.get(request?)).map(|requested| requested.want);
+        let (mut counted, mut new, mut next) = (if peer.is_none() { pruned } else { 0 }, 0, 0);
+        let is_requested = |entry: &CheckedEntry| {
             let header = entry.header();
-            asked.is_some_and(|want| want.log == header.log && (want.from..want.to).contains(&header.seq.0))
+            requested.is_some_and(|want| want.log == header.log && (want.from..want.to).contains(&header.seq.0))
         };
         if let (Some(peer), Some(request)) = (peer, request)
-            && entries.iter().any(|entry| answers(entry))
+            && entries.iter().any(|entry| is_requested(entry))
         {
-            self.fetcher().request_given(now, &peer, request);
+            self.fetcher().record_delivery(now, &peer, request);
         }
         for entry in entries {
             let header = *entry.header();
             if let Some(state) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
-                state.heights.sent(header.log, header.seq.0);
+                state.heights.record_entry(header.log, header.seq.0);
             }
             let is_below = self.logs.get(&header.log).is_some_and(|state| header.seq.0 < state.accepted().height);
-            match self.offer(now, &entry, source, effects) {
-                Ok(Accepted::Doubtful) if !is_below => {}
+            match self.ingest_entry(now, &entry, source, effects) {
+                Ok(InsertOutcome::Suspect) if !is_below => {}
                 // Not on disk, and of many not even kept: whoever has the file gives it again.
-                Ok(Accepted::Later) if peer.is_none() => {}
+                Ok(InsertOutcome::Deferred) if peer.is_none() => {}
                 Ok(accepted) => {
-                    new += u64::from(matches!(accepted, Accepted::New | Accepted::Stray));
-                    if peer.is_none() || answers(&entry) {
-                        held += 1;
+                    new += u64::from(matches!(accepted, InsertOutcome::New | InsertOutcome::Stray));
+                    if peer.is_none() || is_requested(&entry) {
+                        counted += 1;
                         next = next.max(header.seq.0.saturating_add(1));
                     }
                 }
-                Err(refused) => effects.push(reject(refused)),
+                Err(rejection) => effects.push(reject(rejection)),
             }
         }
         match (peer, request) {
-            (None, _) => effects.push(Effect::Event(Event::FileTaken { new, held: held - new })),
+            (None, _) => effects.push(Effect::Event(Event::FileImported { new, duplicates: counted - new })),
             (Some(peer), Some(request)) => {
                 if let Some(peer) = self.peers.get_mut(&peer) {
-                    peer.requests.progressed(now.mono, request, (held, next), came_with);
+                    peer.requests.record_progress(now.mono, request, (counted, next), came_with);
                 }
             }
             (Some(_), None) => {}
@@ -86,7 +87,7 @@ impl Replica {
     }
 
     /// Begins the logs of entries, as far as they are new; the entries of those that were not turned away, and how many are pruned.
-    fn begin_logs(
+    fn register_logs(
         &mut self,
         peer: Option<NodeKey>,
         logs: Vec<CheckedLog>,
@@ -97,8 +98,9 @@ impl Replica {
         // A peer that is behind does not bring a closed log back.
         let is_pruned = |entry: &CheckedEntry| {
             let mut of_entry = logs.iter().filter(|log| log.id == entry.header().log);
-            of_entry
-                .any(|log| self.forgotten().of(log.certificate.member).pruned.has_entry(log.id, entry.header().seq.0))
+            of_entry.any(|log| {
+                self.removals().for_member(log.certificate.member).pruned.has_entry(log.id, entry.header().seq.0)
+            })
         };
         let pruned =
             entries.extract_if(.., |entry| self.logs.get(&entry.header().log).is_none() && is_pruned(entry)).count();
@@ -107,67 +109,67 @@ impl Replica {
         // Anybody can describe a log of anybody.
         for log in logs.into_iter().filter(|log| with_entries.contains(&log.id)) {
             let (id, certificate) = (log.id, log.descriptor.certificate.clone());
-            match self.describe(log) {
+            match self.register_log(log) {
                 Ok(()) if self.has_written(&id) && self.learn_from(&certificate) => effects.push(Effect::TrustChanged),
                 Ok(()) => {}
                 Err(Reject::NotEntitled { .. }) => drop(may_write_nothing.insert(id)),
-                Err(refused) => {
+                Err(rejection) => {
                     // Once for all its entries.
-                    effects.push(reject(refused));
+                    effects.push(reject(rejection));
                     rejected_logs.insert(id);
                 }
             }
         }
-        let mut taken = Vec::with_capacity(entries.len());
+        let mut admitted = Vec::with_capacity(entries.len());
         for entry in entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
             if may_write_nothing.contains(&log) {
                 effects.push(reject(Reject::NotEntitled { log, seq }));
             } else if !rejected_logs.contains(&log) {
-                taken.push(entry);
+                admitted.push(entry);
             }
         }
-        (taken, pruned as u64)
+        (admitted, pruned as u64)
     }
 
     /// Offers an entry to its log and stages it if it is new.
-    pub(crate) fn offer(
+    pub(crate) fn ingest_entry(
         &mut self,
         now: Now,
         entry: &Arc<CheckedEntry>,
         source: EntrySource,
         effects: &mut Vec<Effect>,
-    ) -> Result<Accepted, Reject> {
-        if self.logs.get(&entry.header().log).is_some_and(|state| state.dropped.excuses(entry))
-            && let Some(found) = self.fetch.repair.fill(now.mono, entry)
+    ) -> Result<InsertOutcome, Reject> {
+        if self.logs.get(&entry.header().log).is_some_and(|state| state.removals.permits_omissions(entry))
+            && let Some(found) = self.fetch.repair.accept_replacement(now.mono, entry)
         {
-            found.into_iter().for_each(|entry| self.writes.stage(entry, source, Placement::Again));
-            return Ok(Accepted::Mends);
+            found.into_iter().for_each(|entry| self.writes.stage(entry, source, Placement::Repair));
+            return Ok(InsertOutcome::Repair);
         }
         let header = *entry.header();
-        let before = held_height(self.logs.get(&header.log));
-        let accepted = self.logs.offer(entry)?;
+        let before = accepted_height(self.logs.get(&header.log));
+        let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);
-        if matches!(source, EntrySource::Pushed(_)) && held_height(self.logs.get(&header.log)) > before {
-            self.logs.note_growth(&header.log, now.mono);
+        if matches!(source, EntrySource::Pushed(_)) && accepted_height(self.logs.get(&header.log)) > before {
+            self.logs.record_growth(&header.log, now.mono);
         }
         if before == 0 && self.learn_writer(&header.log) {
             effects.push(Effect::TrustChanged);
         }
         match accepted {
-            Accepted::New | Accepted::Stray => {
+            InsertOutcome::New | InsertOutcome::Stray => {
                 if self.is_own(&header.log) {
                     // Our own entry from elsewhere: this store is an old copy of itself.
-                    self.begin_incarnation(IncarnationReason::Revealed, effects);
+                    self.begin_incarnation(IncarnationReason::StaleStore, effects);
                 }
                 self.identity.observe(header.hlc, now);
-                let placement = if accepted == Accepted::Stray { Placement::Beside } else { Placement::InPlace };
+                let placement = if accepted == InsertOutcome::Stray { Placement::Stray } else { Placement::InPlace };
                 self.writes.stage(entry.clone(), source, placement);
             }
-            Accepted::Doubtful => self.forks.suspect(entry.clone(), effects),
-            Accepted::Duplicate | Accepted::Later | Accepted::Mends => {}
+            InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),
+            InsertOutcome::Duplicate | InsertOutcome::Deferred | InsertOutcome::Repair => {}
         }
-        self.forks.look_into(&header.log, &mut self.logs);
+        self.forks.check_broken_chain(&header.log, &mut self.logs);
         Ok(accepted)
     }
 
@@ -185,11 +187,11 @@ impl Replica {
 
     fn learn_from(&mut self, certificate: &[u8]) -> bool {
         let certificate = SignedCertificate::decode(certificate);
-        certificate.is_ok_and(|certificate| self.trust.learn_from_itself(&certificate) == Ok(true))
+        certificate.is_ok_and(|certificate| self.trust.learn_from_node(&certificate) == Ok(true))
     }
 
     /// Takes heights that a peer announced.
-    pub(crate) fn learn_peers_heights(
+    pub(crate) fn learn_peer_heights(
         &mut self,
         now: Now,
         peer: NodeKey,
@@ -198,15 +200,15 @@ impl Replica {
     ) {
         let heights: Vec<(LogId, u64)> = heights.into_iter().collect();
         self.fetcher().learn_heights(now, peer, heights.iter().copied());
-        heights.into_iter().for_each(|(log, height)| self.hear_of_own(log, height, effects));
+        heights.into_iter().for_each(|(log, height)| self.check_own_height(log, height, effects));
     }
 
     /// A peer says how much of a log somebody holds. More of our own than we do means that this store is an old copy
     /// of itself; but a peer can say much, so only its first word is taken without the entries themselves.
-    pub(crate) fn hear_of_own(&mut self, log: LogId, height: u64, effects: &mut Vec<Effect>) {
-        let is_more = height.min(self.logs.end(&log)) > held_height(self.logs.get(&log));
+    pub(crate) fn check_own_height(&mut self, log: LogId, height: u64, effects: &mut Vec<Effect>) {
+        let is_more = height.min(self.logs.end(&log)) > accepted_height(self.logs.get(&log));
         if is_more && self.is_own(&log) && self.identity.trusts_unproven_height() {
-            self.begin_incarnation(IncarnationReason::Revealed, effects);
+            self.begin_incarnation(IncarnationReason::StaleStore, effects);
         }
     }
 }

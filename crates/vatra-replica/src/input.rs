@@ -25,7 +25,7 @@ pub struct Now {
 
 /// Something that happened.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Input {
     /// A link to an admitted node is live.
     LinkUp { peer: NodeKey, cost: Cost },
@@ -78,7 +78,7 @@ pub enum Input {
     /// A fork whose proof was checked came in a file; those from peers come as messages.
     Fork { log: Box<CheckedLog>, fork: Box<CheckedFork> },
     /// Answers [`Effect::Recall`].
-    Recalled {
+    HeadersLoaded {
         log: LogId,
         /// First place that was looked for.
         from: u64,
@@ -90,7 +90,7 @@ pub enum Input {
         stray: Option<Box<SignedHeader>>,
     },
     /// Entries that the store holds can no longer be read. They are fetched again; what is told of the log stays.
-    Damaged { log: LogId, places: Vec<Seq> },
+    Corrupt { log: LogId, seqs: Vec<Seq> },
     /// Time has passed; due at [`crate::Replica::deadline`] at the latest.
     Tick,
 }
@@ -110,7 +110,7 @@ pub struct RestoredLog {
 
 /// Something to do. The order matters; a `Persist` comes alone in its flush.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Effect {
     /// Make this durable in one atomic batch, then answer [`Input::Persisted`] or [`Input::PersistFailed`].
     Persist(Arc<Batch>),
@@ -141,7 +141,7 @@ pub enum Effect {
     ServeHeader { peer: NodeKey, log: LogId, seq: u64 },
     /// Look through a log's places in the store and answer [`Input::Recalled`] with the headers of its entries from a
     /// place on, over gaps, and of one stray kept beside it.
-    Recall {
+    LoadHeaders {
         log: LogId,
         /// First place.
         from: u64,
@@ -156,10 +156,10 @@ pub enum Effect {
         /// This node's log for their audience.
         log: LogId,
         /// The entry and the change's index in it, per change.
-        places: Vec<(Seq, u16)>,
+        locations: Vec<(Seq, u16)>,
     },
     /// A local publication was not made.
-    Refused { token: u64 },
+    PublishRejected { token: u64 },
     /// Close the link, with a reason for the log.
     Close { peer: NodeKey, reason: Reject },
     /// The set of admitted node keys changed, or where nodes can be reached: read it from [`crate::Replica::trust`] and
@@ -173,13 +173,13 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncarnationReason {
     /// Entries of its log came up that its store lacks: the store is an old copy, or another process has its key.
-    Revealed,
+    StaleStore,
     /// Since the start no peer confirmed that its store lacks nothing of its log.
     Unconfirmed,
     /// Logs of the present one are pruned.
     Pruned,
     /// A part of its log is damaged, and nobody has it.
-    Damaged,
+    Corrupt,
 }
 
 /// What one flush makes durable.
@@ -194,7 +194,7 @@ pub struct Batch {
     /// Those of them that are kept beside their log, under [`vatra_model::fork::stray_log`].
     pub strays: BTreeSet<EntryHash>,
     /// Those of them that were held before and could not be read any more: only their rows are put back.
-    pub mended: BTreeSet<EntryHash>,
+    pub repaired: BTreeSet<EntryHash>,
     /// Forks that were proved. Records of entries at and past their places are shown as forked from now on.
     pub forks: Vec<CheckedFork>,
     /// Logs whose contiguous height or descriptor changed.
@@ -202,7 +202,7 @@ pub struct Batch {
     /// A newer charter.
     pub charter: Option<Vec<u8>>,
     /// All that is erased and pruned, if that has grown.
-    pub forgotten: Option<vatra_model::erasure::Forgotten>,
+    pub removals: Option<vatra_model::erasure::ErasureLedger>,
     /// A new incarnation, when it began, and why.
     pub incarnation: Option<(vatra_model::Incarnation, WallMs, IncarnationReason)>,
     /// The highest stamp given or seen.
@@ -211,12 +211,12 @@ pub struct Batch {
 
 /// State changes worth a log line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Event {
     /// A peer introduced itself.
     Joined { peer: NodeKey },
     /// A peer will not link with this node.
-    RefusedBy {
+    RejectedByPeer {
         peer: NodeKey,
         /// Why, in its words.
         reason: String,
@@ -230,14 +230,14 @@ pub enum Event {
     /// A log's origin contradicted itself, and that is proved: nothing belongs to the log from this place on.
     Forked { log: LogId, seq: u64 },
     /// An entry that is held can no longer be read. It is fetched again.
-    Damaged { log: LogId, seq: Seq },
+    Corrupt { log: LogId, seq: Seq },
     /// A damaged entry was fetched again and put back.
-    Mended { log: LogId, seq: Seq },
+    Repaired { log: LogId, seq: Seq },
     /// An entry that may contradict what is held was not looked into, as enough others wait for that. Nobody is at
     /// fault, and it is most likely held; a fork shows again with the log's next comparison.
-    DoubtDropped { log: LogId },
+    ForkCheckDropped { log: LogId },
     /// This node's store is older than what its peers hold of it: a new incarnation was opened.
-    NewIncarnation { incarnation: vatra_model::Incarnation, why: IncarnationReason },
+    NewIncarnation { incarnation: vatra_model::Incarnation, reason: IncarnationReason },
     /// A newer charter came into force.
     CharterInstalled { epoch: u64 },
     /// A peer's clock differs by more than the limit.
@@ -247,11 +247,11 @@ pub enum Event {
         ahead_ms: i64,
     },
     /// Entries that came in a file were taken in; those that were refused are told one by one.
-    FileTaken {
+    FileImported {
         /// How many were new.
         new: u64,
         /// How many were held already.
-        held: u64,
+        duplicates: u64,
     },
     /// Nothing of what caught up: a node that we had missing entries of has all of them here.
     CaughtUp { log: LogId, height: u64 },

@@ -33,7 +33,7 @@ mod status;
 pub use broadcast::UNSOLICITED;
 pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
-pub use link::{Received, ReceivedDescriptors, SentDescriptors};
+pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};
 pub use log::{AheadRow, CheckedFork, LogRow};
 pub use publish::{FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
 pub use replica::{Replica, ReplicaConfig, Restored};

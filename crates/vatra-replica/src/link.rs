@@ -51,13 +51,13 @@ impl SentDescriptors {
     }
 
     /// The frame is on its way: its logs need not be told again.
-    pub fn sent(&mut self, frame: &EntriesFrame) {
+    pub fn mark_sent(&mut self, frame: &EntriesFrame) {
         self.0.extend(frame.runs.iter().map(|run| run.log));
     }
 
     /// Whether a frame with these entries would be the same for another link that was told the same.
     #[must_use]
-    pub fn knows(&self, log: &LogId) -> bool {
+    pub fn contains(&self, log: &LogId) -> bool {
         self.0.contains(log)
     }
 }
@@ -68,18 +68,18 @@ pub struct ReceivedDescriptors {
     logs: BTreeMap<LogId, CheckedLog>,
     /// Logs that could not be believed when they were told, such as those of a member that a newer charter
     /// names: they are told once, so they are looked at again when entries come.
-    doubtful: BTreeMap<LogId, LogDescriptor>,
+    unverified: BTreeMap<LogId, LogDescriptor>,
 }
 
 /// Entries out of a frame, with their signatures checked.
 #[derive(Clone, Debug)]
-pub struct Received {
+pub struct ReceivedEntries {
     /// The request that they answer.
     pub request: Option<u32>,
     /// The entries.
     pub entries: Vec<Arc<CheckedEntry>>,
     /// Why some entries were left out: their log is not one that this node can believe or keep at present.
-    pub left_out: Option<Reject>,
+    pub skipped: Option<Reject>,
 }
 
 impl ReceivedDescriptors {
@@ -88,22 +88,22 @@ impl ReceivedDescriptors {
     ///
     /// # Errors
     /// [`Reject`] at the first thing that does not hold; nothing of the frame is believed then.
-    pub fn open(&mut self, trust: &Trust, frame: EntriesFrame) -> Result<Received, Reject> {
-        let mut received = Received { request: frame.request, entries: Vec::new(), left_out: None };
+    pub fn verify(&mut self, trust: &Trust, frame: EntriesFrame) -> Result<ReceivedEntries, Reject> {
+        let mut received = ReceivedEntries { request: frame.request, entries: Vec::new(), skipped: None };
         for descriptor in frame.logs {
-            self.hear(trust, descriptor, &mut received)?;
+            self.add_descriptor(trust, descriptor, &mut received)?;
         }
         for run in frame.runs {
-            if let Some(doubtful) = self.doubtful.remove(&run.log) {
-                self.hear(trust, doubtful, &mut received)?;
+            if let Some(unverified) = self.unverified.remove(&run.log) {
+                self.add_descriptor(trust, unverified, &mut received)?;
             }
-            if self.doubtful.contains_key(&run.log) {
+            if self.unverified.contains_key(&run.log) {
                 continue;
             }
             let log = self.logs.get(&run.log).ok_or(Reject::UndescribedLog(run.log))?;
             let id = run.log;
-            let refuse = |(seq, source): (Seq, EntryError)| Reject::Entry { log: id, seq: seq.0, source };
-            received.entries.extend(run.check(log.descriptor.realm, &log.public).map_err(refuse)?);
+            let reject = |(seq, source): (Seq, EntryError)| Reject::Entry { log: id, seq: seq.0, source };
+            received.entries.extend(run.check(log.descriptor.realm, &log.public).map_err(reject)?);
         }
         Ok(received)
     }
@@ -122,12 +122,17 @@ impl ReceivedDescriptors {
         self.logs.get(log).map(|log| log.certificate.key)
     }
 
-    fn hear(&mut self, trust: &Trust, descriptor: LogDescriptor, received: &mut Received) -> Result<(), Reject> {
+    fn add_descriptor(
+        &mut self,
+        trust: &Trust,
+        descriptor: LogDescriptor,
+        received: &mut ReceivedEntries,
+    ) -> Result<(), Reject> {
         let certificate = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let id = certificate.certificate().described_log(&descriptor);
-        let known = self.logs.contains_key(&id) || self.doubtful.contains_key(&id);
-        if !known && self.logs.len() + self.doubtful.len() >= LOGS_MAX {
-            return Err(Reject::Full { what: "logs of a link", limit: LOGS_MAX });
+        let known = self.logs.contains_key(&id) || self.unverified.contains_key(&id);
+        if !known && self.logs.len() + self.unverified.len() >= LOGS_MAX {
+            return Err(Reject::Full { what: "logs on a link", limit: LOGS_MAX });
         }
         match trust.check_log(descriptor.clone()) {
             Ok(log) => {
@@ -138,8 +143,8 @@ impl ReceivedDescriptors {
                 reject @ (Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
                 | Reject::ForeignLog(_)),
             ) => {
-                self.doubtful.insert(id, descriptor);
-                received.left_out.get_or_insert(reject);
+                self.unverified.insert(id, descriptor);
+                received.skipped.get_or_insert(reject);
             }
             Err(reject) => return Err(reject),
         }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use vatra_model::charter::MemberRole;
-use vatra_model::erasure::{Dropped, Forgotten};
+use vatra_model::erasure::{DroppedChanges, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader};
 
 use crate::input::Batch;
 use crate::trust::CheckedLog;
 
-pub(crate) use append::Accepted;
+pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;
 
@@ -75,7 +75,7 @@ pub(crate) struct LogState {
     /// Where the log ends and why, if its origin contradicted itself.
     pub(crate) fork: Option<Fork>,
     /// Where it ends because its key is revoked. A fork lies below that.
-    ended: Option<truncation::Ended>,
+    revocation: Option<truncation::RevokedEnd>,
     /// An entry beyond the gap turned out not to follow; its place.
     broken: Option<u64>,
     /// The descriptor is not yet on disk.
@@ -83,7 +83,7 @@ pub(crate) struct LogState {
     /// Pushes make the contiguous part longer: more of them are likely to be on their way.
     growth: Option<growth::Growth>,
     /// What its member has erased and pruned. Entries that are gone count as held.
-    pub(crate) dropped: Arc<Dropped>,
+    pub(crate) removals: Arc<DroppedChanges>,
 }
 
 /// All logs.
@@ -92,15 +92,15 @@ pub(crate) struct Logs {
     logs: BTreeMap<LogId, LogState>,
     /// Logs that may have something to be written: all others have not.
     touched: BTreeSet<LogId>,
-    forgotten: Forgotten,
+    removals: ErasureLedger,
     /// No batch has the latest of that yet.
     has_new_statements: bool,
 }
 
 impl LogState {
-    fn new(checked: CheckedLog, head: Head, unsaved: bool, forgotten: &Forgotten) -> LogState {
+    fn new(checked: CheckedLog, head: Head, unsaved: bool, removals: &ErasureLedger) -> LogState {
         LogState {
-            dropped: forgotten.of(checked.certificate.member).clone(),
+            removals: removals.for_member(checked.certificate.member).clone(),
             checked,
             accepted: head,
             durable: head,
@@ -108,7 +108,7 @@ impl LogState {
             closing: BTreeSet::new(),
             recent: VecDeque::new(),
             fork: None,
-            ended: None,
+            revocation: None,
             broken: None,
             unsaved,
             growth: None,
@@ -151,7 +151,7 @@ impl LogState {
     }
 
     /// Whether the entry is held, staged ones included.
-    pub(crate) fn holds(&self, seq: u64) -> bool {
+    pub(crate) fn contains(&self, seq: u64) -> bool {
         seq < self.accepted.height || self.ahead.contains_key(&seq)
     }
 
@@ -161,7 +161,7 @@ impl LogState {
     }
 
     /// Whether the entry is on disk.
-    pub(crate) fn holds_durably(&self, seq: u64) -> bool {
+    pub(crate) fn contains_durable(&self, seq: u64) -> bool {
         let is_beyond = self.ahead.get(&seq).is_some_and(|ahead| ahead.durable);
         (seq < self.durable.height || is_beyond || self.closing.contains(&seq)) && !self.is_pruned(seq)
     }
@@ -169,40 +169,40 @@ impl LogState {
     /// The fork place, or that at which a revocation ends the log: nothing from there on belongs to it any more. Without
     /// either, past everything.
     pub(crate) fn end(&self) -> u64 {
-        let revoked = self.ended.map_or(u64::MAX, |ended| ended.end.place());
-        self.fork.as_ref().map_or(u64::MAX, |fork| fork.place).min(revoked)
+        let revoked = self.revocation.map_or(u64::MAX, |revocation| revocation.end.height());
+        self.fork.as_ref().map_or(u64::MAX, |fork| fork.seq).min(revoked)
     }
 
     /// Whether it is not known yet how much of the log is left: the store is being looked through.
-    fn is_open(&self) -> bool {
-        self.fork.as_ref().is_some_and(|fork| !fork.is_scanned) || self.open_end().is_some()
+    fn is_unresolved(&self) -> bool {
+        self.fork.as_ref().is_some_and(|fork| !fork.is_scanned) || self.unresolved_end().is_some()
     }
 
     /// What of the log is compared with others: contiguous entries, and where it is forked the strays with them.
-    pub(crate) fn told(&self) -> Option<Head> {
+    pub(crate) fn advertised_head(&self) -> Option<Head> {
         match &self.fork {
-            Some(fork) => Some(Head { height: self.durable.height.min(fork.place), head: fork.head()? }),
-            None if self.open_end().is_some() => None,
+            Some(fork) => Some(Head { height: self.durable.height.min(fork.seq), head: fork.head()? }),
+            None if self.unresolved_end().is_some() => None,
             _ => Some(self.durable),
         }
     }
 
     /// Whether the trunk is whole and durable; its last hash then.
-    pub(crate) fn whole_trunk(&self) -> Option<EntryHash> {
+    pub(crate) fn complete_trunk_hash(&self) -> Option<EntryHash> {
         let fork = self.fork.as_ref().filter(|fork| fork.is_scanned && fork.is_saved)?;
-        (self.durable.height == fork.place && !self.ends_in_pruned()).then_some(self.durable.head)
+        (self.durable.height == fork.seq && !self.ends_in_pruned()).then_some(self.durable.head)
     }
 
-    fn renew_fork_head(&mut self) {
+    fn update_fork_head(&mut self) {
         let (log, trunk) = (self.checked.id, if self.ends_in_pruned() { EntryHash::ZERO } else { self.durable.head });
         if let Some(fork) = self.fork.as_mut().filter(|fork| fork.is_scanned && fork.is_saved) {
-            fork.renew_head(log, trunk);
+            fork.update_head(log, trunk);
         }
     }
 
     fn row(&self) -> LogRow {
         // A row may be behind its entries.
-        let head = if self.is_open() { Head::EMPTY } else { self.accepted };
+        let head = if self.is_unresolved() { Head::EMPTY } else { self.accepted };
         LogRow { descriptor: self.checked.descriptor.clone(), head }
     }
 
@@ -211,7 +211,7 @@ impl LogState {
     }
 
     fn is_unsaved(&self) -> bool {
-        self.unsaved || (self.accepted != self.durable && !self.is_open())
+        self.unsaved || (self.accepted != self.durable && !self.is_unresolved())
     }
 }
 
@@ -219,7 +219,7 @@ impl Logs {
     /// Takes a log as the disk has it. A fork that was proved since and is not on disk yet stays known.
     pub(crate) fn restore(&mut self, checked: CheckedLog, head: Head, ahead: Vec<AheadRow>, fork: Option<Fork>) {
         let known = self.logs.remove(&checked.id).and_then(|known| known.fork);
-        let mut state = LogState::new(checked, head, false, &self.forgotten);
+        let mut state = LogState::new(checked, head, false, &self.removals);
         for row in ahead {
             state.ahead.insert(row.seq, Ahead { hash: row.hash, prev: row.prev, durable: true });
         }
@@ -228,11 +228,11 @@ impl Logs {
         state.durable = state.accepted;
         state.closing.clear();
         if let Some(known) = known
-            && known.place < state.end()
+            && known.seq < state.end()
         {
-            state.part(known.place, known.proof);
+            state.set_fork(known.seq, known.proof);
         }
-        state.renew_fork_head();
+        state.update_fork_head();
         self.touched.insert(state.checked.id);
         self.logs.insert(state.checked.id, state);
     }
@@ -298,18 +298,21 @@ impl Logs {
                 rows.push((*log, state.row()));
             }
             if let Some(fork) = fork {
-                forks.push(CheckedFork { log: *log, place: fork.place, proof: fork.proof.clone() });
+                forks.push(CheckedFork { log: *log, seq: fork.seq, proof: fork.proof.clone() });
             }
             is_unsaved || fork.is_some()
         });
         let is_open = |state: &LogState| state.is_unsaved() || state.unsaved_fork().is_some();
-        debug_assert!(logs.iter().all(|(log, state)| self.touched.contains(log) || !is_open(state)), "all are touched");
+        debug_assert!(
+            logs.iter().all(|(log, state)| self.touched.contains(log) || !is_open(state)),
+            "every log with unwritten changes is in `touched`"
+        );
         (rows, forks)
     }
 
     /// Marks what a batch wrote as durable. Entries accepted since then stay staged. Gives the logs whose strays
     /// became more.
-    pub(crate) fn written(&mut self, batch: &Batch) -> Vec<(LogId, (u64, EntryHash))> {
+    pub(crate) fn mark_durable(&mut self, batch: &Batch) -> Vec<(LogId, (u64, EntryHash))> {
         let mut forked = BTreeSet::new();
         for (log, row) in &batch.logs {
             if let Some(state) = self.logs.get_mut(log) {
@@ -322,14 +325,14 @@ impl Logs {
                     state.durable = row.head;
                     state.closing = state.closing.split_off(&row.head.height);
                     if let Some(fork) = &mut state.fork {
-                        fork.forget_head();
+                        fork.invalidate_head();
                     }
                 }
             }
         }
         for fork in &batch.forks {
             if let Some(known) = self.logs.get_mut(&fork.log).and_then(|state| state.fork.as_mut()) {
-                known.is_saved |= known.place == fork.place;
+                known.is_saved |= known.seq == fork.seq;
                 forked.insert(fork.log);
             }
         }
@@ -339,7 +342,7 @@ impl Logs {
             let Some(state) = self.logs.get_mut(&header.log) else { continue };
             let stray = (header.seq.0, entry.hash());
             if batch.strays.contains(&entry.hash()) {
-                if state.fork.as_mut().is_some_and(|fork| fork.saved(stray)) {
+                if state.fork.as_mut().is_some_and(|fork| fork.mark_durable(stray)) {
                     strays.push((header.log, stray));
                     forked.insert(header.log);
                 }
@@ -351,7 +354,7 @@ impl Logs {
         }
         for log in forked {
             if let Some(state) = self.logs.get_mut(&log) {
-                state.renew_fork_head();
+                state.update_fork_head();
             }
         }
         strays
@@ -359,23 +362,23 @@ impl Logs {
 
     /// Forgets what is held, to be restored from what is on disk. Logs stay described: their descriptors are told
     /// once on each link and would not come again.
-    pub(crate) fn forget_entries(&mut self) {
+    pub(crate) fn reset_entries(&mut self) {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
-            let (fork, ended) = (state.fork.take(), state.ended);
-            *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.forgotten);
-            (state.fork, state.ended) = (fork, ended);
+            let (fork, revocation) = (state.fork.take(), state.revocation);
+            *state = LogState::new(state.checked.clone(), Head::EMPTY, true, &self.removals);
+            (state.fork, state.revocation) = (fork, revocation);
             state.end_at_fork();
             if let Some(fork) = &mut state.fork {
-                fork.forget_unsaved();
+                fork.discard_unsaved();
             }
         }
     }
 
     /// What may be told: durable contiguous heights, and of forked logs what they came to.
     pub(crate) fn frontier(&self) -> Frontier {
-        let told = self.logs.iter().filter_map(|(log, state)| Some((*log, state.told()?)));
-        Frontier(told.filter(|(_, head)| *head != Head::EMPTY).collect())
+        let heads = self.logs.iter().filter_map(|(log, state)| Some((*log, state.advertised_head()?)));
+        Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
     }
 
     /// Whether the next entry of a log can be appended to it: nothing conflicting lies in its way.

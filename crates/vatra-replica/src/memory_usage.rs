@@ -22,22 +22,22 @@ const HEIGHT_BYTES: usize = 40;
 impl Replica {
     /// Bytes held, to within a small factor.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let logs: usize = self.logs.iter().map(|(_, log)| log_bytes(log)).sum();
         let kept = self.forks.suspects().chain(self.fetch.repair.candidates());
         let waiting: usize = self.writes.entries().chain(kept).map(entry_bytes).sum();
         let peers: usize = self.peers.iter().map(|(_, peer)| peer_bytes(peer)).sum();
-        let heard: usize = self.gossip.beacons().iter().map(|(_, heard)| heard_bytes(heard)).sum();
+        let beacons: usize = self.gossip.beacons().iter().map(|(_, beacons)| beacon_bytes(beacons)).sum();
         let (fetched, ranges) = self.fetch.counts();
-        let (heads, shown) = self.peers.memory.counts();
-        let records = self.peers.memory.allowance_count() + self.fetch.repair.len();
+        let (heads, versions) = self.peers.cache.counts();
+        let records = self.peers.cache.rate_limiter_count() + self.fetch.repair.len();
         let items = fetched + self.fetch.rejected_count() + heads;
         logs + waiting
             + peers
-            + heard
+            + beacons
             + records * RECORD_BYTES
             + items * ITEM_BYTES
-            + shown * HEIGHT_BYTES
+            + versions * HEIGHT_BYTES
             + ranges * 16
     }
 }
@@ -53,12 +53,12 @@ fn log_bytes(log: &LogState) -> usize {
 }
 
 fn peer_bytes(peer: &Peer) -> usize {
-    let named = peer.heights.len() + peer.sent_up_to.len() + peer.outgoing.len();
+    let named = peer.heights.len() + peer.stranded_progress.len() + peer.outgoing.len();
     named * HEIGHT_BYTES + peer.requests.iter().len() * ITEM_BYTES
 }
 
 /// What a node said is kept as it came and as it reads.
-fn heard_bytes(heard: &KnownBeacon) -> usize {
-    let pulse = heard.pulse.as_ref().map_or(0, |(_, signed)| signed.body.len());
-    RECORD_BYTES + 2 * (heard.signed.body.len() + pulse) + heard.heights.len() * HEIGHT_BYTES
+fn beacon_bytes(known: &KnownBeacon) -> usize {
+    let pulse = known.pulse.as_ref().map_or(0, |(_, signed)| signed.body.len());
+    RECORD_BYTES + 2 * (known.signed.body.len() + pulse) + known.heights.len() * HEIGHT_BYTES
 }

@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::wire::{Hello, Message, Want};
 use vatra_model::{LogId, MonoMs, NodeKey};
 
-use crate::broadcast::SentUpTo;
+use crate::broadcast::StrandedProgress;
 use crate::gossip::Cost;
 use crate::input::{Effect, Now};
 
-use cache::Memory;
-pub(crate) use cache::Shown;
+pub(crate) use cache::BeaconVersion;
+use cache::PeerCache;
 use heights::ReportedHeights;
 pub(crate) use outgoing::METERED_MS;
 use outgoing::Outgoing;
@@ -46,13 +46,13 @@ pub(crate) struct Peer {
     pub(crate) requests: Requests,
     pub(crate) outgoing: Outgoing,
     /// Logs of which it was given entries from beyond a gap on this link.
-    pub(crate) sent_up_to: BTreeMap<LogId, SentUpTo>,
+    pub(crate) stranded_progress: BTreeMap<LogId, StrandedProgress>,
     /// Its hello, which the charter in force does not admit and the one that it names may.
-    waits_for_charter: Option<Box<Hello>>,
+    pending_hello: Option<Box<Hello>>,
     /// The state of our charter that it was told last, and how often there was reason to since.
-    charter_told: Option<([u8; 32], u32)>,
+    charter_sent: Option<([u8; 32], u32)>,
     /// The frontier of ours that it says it heard last, until it is told the next.
-    resumes: Option<[u8; 32]>,
+    resume_from: Option<[u8; 32]>,
 }
 
 impl Peer {
@@ -65,37 +65,37 @@ impl Peer {
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),
             outgoing: Outgoing::default(),
-            sent_up_to: BTreeMap::new(),
-            waits_for_charter: None,
-            charter_told: None,
-            resumes: None,
+            stranded_progress: BTreeMap::new(),
+            pending_hello: None,
+            charter_sent: None,
+            resume_from: None,
         }
     }
 
     /// How long a request may go without progress, in milliseconds: from the round trip, and from the time that
     /// what was asked for takes at the rate at which answers come.
-    pub(crate) fn patience_ms(&self) -> u64 {
-        self.path.patience_ms() + self.requests.transfer_ms()
+    pub(crate) fn timeout_ms(&self) -> u64 {
+        self.path.timeout_ms() + self.requests.transfer_ms()
     }
 
     /// When a request is given up, unless it moves on: it stands still, or it trickles for ever.
-    fn given_up_at(&self, request: &OpenRequest) -> MonoMs {
-        let most = if request.want.classes.is_urgent() { URGENT_REQUEST_MS_MAX } else { REQUEST_MS_MAX };
-        let endless = request.asked.plus(most + 4 * self.path.patience_ms());
-        request.progress.plus(self.patience_ms()).min(endless)
+    fn request_deadline(&self, request: &OpenRequest) -> MonoMs {
+        let duration_max = if request.want.classes.is_urgent() { URGENT_REQUEST_MS_MAX } else { REQUEST_MS_MAX };
+        let endless = request.sent_at.plus(duration_max + 4 * self.path.timeout_ms());
+        request.progress_at.plus(self.timeout_ms()).min(endless)
     }
 
     /// When its next request is given up, unless it moves on, or it may be asked again.
     fn next_stall(&self) -> Option<MonoMs> {
-        let requests = self.requests.iter().map(|request| self.given_up_at(request));
-        requests.chain(self.requests.rests_until()).min()
+        let requests = self.requests.iter().map(|request| self.request_deadline(request));
+        requests.chain(self.requests.backoff_until()).min()
     }
 
     /// Gives up requests without progress.
     pub(crate) fn drop_stalled(&mut self, now: MonoMs) -> Vec<OpenRequest> {
         let stalled: Vec<_> =
-            self.requests.iter().filter(|request| self.given_up_at(request) <= now).copied().collect();
-        self.requests.give_up(now, &stalled);
+            self.requests.iter().filter(|request| self.request_deadline(request) <= now).copied().collect();
+        self.requests.cancel_stalled(now, &stalled);
         stalled
     }
 }
@@ -106,7 +106,7 @@ pub(crate) struct Peers {
     links: BTreeMap<NodeKey, Peer>,
     /// Nothing is to be said to any peer before this, so that not all are looked at in every step.
     due: Option<MonoMs>,
-    pub(crate) memory: Memory,
+    pub(crate) cache: PeerCache,
     /// When the last link with a node that has none ended; admitted nodes only.
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
     /// Nodes whose charter goes another way than ours, as far as it came to light when they sent it.
@@ -115,7 +115,7 @@ pub(crate) struct Peers {
     /// taken for another's.
     next_request: u32,
     /// The peer that was last asked, in turn, for its frontier.
-    turn: Option<NodeKey>,
+    last_polled: Option<NodeKey>,
 }
 
 impl Peers {
@@ -161,7 +161,7 @@ impl Peers {
 
     /// Asks a peer for entries of a log; the number of the request, unless the link is gone.
     pub(crate) fn request(&mut self, now: Now, peer: NodeKey, want: Want, effects: &mut Vec<Effect>) -> Option<u32> {
-        let want = Want { request: self.number_request(), ..want };
+        let want = Want { request: self.next_request_id(), ..want };
         self.links.get_mut(&peer).filter(|peer| peer.greeted)?.requests.begin(now.mono, want);
         effects.push(Effect::Send { peer, message: Message::Want(want) });
         Some(want.request)
@@ -173,7 +173,7 @@ impl Peers {
         peer.requests.finish(now.mono, request, peer.path.idle_rtt_ms(), more)
     }
 
-    pub(crate) fn number_request(&mut self) -> u32 {
+    pub(crate) fn next_request_id(&mut self) -> u32 {
         let request = self.next_request;
         self.next_request = self.next_request.wrapping_add(1).max(1);
         request
@@ -190,10 +190,16 @@ impl Peers {
     }
 
     /// Notes beacons and pulses of nodes to pass on to a peer after a while, more seldom over a metered link.
-    pub(crate) fn pass_on(&mut self, now: Now, peer: &NodeKey, wait_ms: u64, note: impl FnOnce(&mut Peer) -> bool) {
+    pub(crate) fn queue_gossip(
+        &mut self,
+        now: Now,
+        peer: &NodeKey,
+        wait_ms: u64,
+        enqueue: impl FnOnce(&mut Peer) -> bool,
+    ) {
         let Some(peer) = self.links.get_mut(peer).filter(|peer| peer.greeted) else { return };
-        if note(peer) {
-            let due = peer.outgoing.show_by(now.mono.plus(wait_ms), peer.path.cost());
+        if enqueue(peer) {
+            let due = peer.outgoing.schedule_gossip(now.mono.plus(wait_ms), peer.path.cost());
             self.due = self.due.into_iter().chain([due]).min();
         }
     }
@@ -204,10 +210,10 @@ impl Peers {
         let due = |which: fn(&Outgoing) -> Option<MonoMs>| {
             self.links.iter().filter(|(_, peer)| is_due(which(&peer.outgoing))).map(|(key, _)| *key).collect()
         };
-        let (shows, announces) = (due(Outgoing::show_at), due(Outgoing::announce_at));
-        let all = self.links.values().flat_map(|peer| [peer.outgoing.show_at(), peer.outgoing.announce_at()]);
+        let (gossip_due, announces) = (due(Outgoing::gossip_at), due(Outgoing::announce_at));
+        let all = self.links.values().flat_map(|peer| [peer.outgoing.gossip_at(), peer.outgoing.announce_at()]);
         self.due = all.flatten().filter(|due| *due > now.mono).min();
-        (shows, announces)
+        (gossip_due, announces)
     }
 
     /// When the next request is given up, unless it moves on, or a peer may be asked again.
@@ -221,7 +227,7 @@ impl Peers {
     }
 
     /// Whether a linked peer has told all that it holds.
-    pub(crate) fn has_any_told_frontier(&self) -> bool {
-        self.greeted().any(|(key, _)| self.memory.get(key).is_some_and(|known| known.heard.is_some()))
+    pub(crate) fn has_any_frontier(&self) -> bool {
+        self.greeted().any(|(key, _)| self.cache.get(key).is_some_and(|known| known.received.is_some()))
     }
 }

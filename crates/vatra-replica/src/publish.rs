@@ -10,7 +10,7 @@ use vatra_model::{Audience, AudienceId, Change, Class, LogId, MemberCode, MonoMs
 use vatra_seal::{PLAIN_BYTES_MAX, Readers, SealedLog};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
-use crate::log::{Accepted, LogState};
+use crate::log::{InsertOutcome, LogState};
 use crate::replica::Replica;
 use crate::writes::{EntrySource, Placement};
 
@@ -31,11 +31,11 @@ fn lane(class: Class, readers: &Readers) -> Class {
 /// Local changes that wait to be signed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingPublication>,
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct PendingPublication {
     token: u64,
     class: Class,
     readers: Option<Arc<Readers>>,
@@ -44,15 +44,15 @@ struct Waiting {
 
 /// Where the changes of one call went.
 #[derive(Clone, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct SignedPublication {
     pub(crate) token: u64,
     pub(crate) log: LogId,
-    pub(crate) places: Vec<(Seq, u16)>,
+    pub(crate) locations: Vec<(Seq, u16)>,
 }
 
 impl Outbox {
-    pub(crate) fn refuse_all(&mut self, effects: &mut Vec<Effect>) {
-        effects.extend(self.waiting.drain(..).map(|waiting| Effect::Refused { token: waiting.token }));
+    pub(crate) fn reject_all(&mut self, effects: &mut Vec<Effect>) {
+        effects.extend(self.waiting.drain(..).map(|waiting| Effect::PublishRejected { token: waiting.token }));
     }
 }
 
@@ -62,15 +62,15 @@ struct Group {
     audience: AudienceId,
     changes: Vec<Vec<u8>>,
     bytes: usize,
-    answers: Vec<(usize, usize)>,
+    sources: Vec<(usize, usize)>,
 }
 
 impl Group {
     fn new(class: Class, audience: AudienceId) -> Group {
-        Group { class, audience, changes: Vec::new(), bytes: 0, answers: Vec::new() }
+        Group { class, audience, changes: Vec::new(), bytes: 0, sources: Vec::new() }
     }
 
-    fn has_room(&self, class: Class, audience: AudienceId, bytes: usize) -> bool {
+    fn can_add(&self, class: Class, audience: AudienceId, bytes: usize) -> bool {
         let (changes_max, bytes_max) = match class {
             Class::Flash => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
             _ => (ENTRY_CHANGES_MAX, ENTRY_BYTES_MAX),
@@ -90,13 +90,13 @@ impl Replica {
     ) {
         let bytes_max = if readers.is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
         if changes.iter().any(|change| change.len() > bytes_max) {
-            return effects.push(Effect::Refused { token });
+            return effects.push(Effect::PublishRejected { token });
         }
         if changes.is_empty() {
-            return effects.push(Effect::Published { token, log: self.own_log(), places: Vec::new() });
+            return effects.push(Effect::Published { token, log: self.own_log(), locations: Vec::new() });
         }
         let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
-        self.writes.outbox.waiting.push(Waiting { token, class, readers, changes });
+        self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
     }
 
     /// Goes on writing a sealed log after a start, if it is one of this node's present ones.
@@ -108,15 +108,15 @@ impl Replica {
 
     /// Whether these readers have a log of this node, `me`, or there is room for one. Each new key of a reader takes another.
     #[must_use]
-    pub fn has_room_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
+    pub fn has_log_quota_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
         self.identity.sealer.has_log(readers)
-            || (self.logs.room().has_reserve(me)
+            || (self.logs.quota_usage().has_reserve(me)
                 && (readers.audience().exercise().is_none() || self.exercise_logs() < EXERCISE_LOGS_MAX))
     }
 
     /// Whether the node may write to an exercise without a person's word. Anybody can invite it to any number of them.
     #[must_use]
-    pub fn has_room_to_spare(&self, audience: &Audience) -> bool {
+    pub fn has_spare_exercise_quota(&self, audience: &Audience) -> bool {
         self.writes_to(audience) || self.exercise_logs() < EXERCISE_LOGS_MAX / 2
     }
 
@@ -160,7 +160,7 @@ impl Replica {
     }
 
     /// Signs what waits, most urgent first, and stages it. Gives each call's places.
-    pub(crate) fn sign_outbox(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<Placed> {
+    pub(crate) fn sign_outbox(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<SignedPublication> {
         if self.writes.outbox.waiting.is_empty() || self.identity.unconfirmed_until().is_some() {
             return Vec::new();
         }
@@ -173,39 +173,39 @@ impl Replica {
             if self.open_own_log(now, audience, sealed.as_deref(), effects) {
                 waiting.push((audience, call));
             } else {
-                effects.push(Effect::Refused { token: call.token });
+                effects.push(Effect::PublishRejected { token: call.token });
             }
         }
         waiting.sort_by_key(|(audience, call)| (call.class, *audience));
-        let placed = waiting.iter().map(|(audience, waiting)| Placed {
+        let signed = waiting.iter().map(|(audience, waiting)| SignedPublication {
             token: waiting.token,
             log: self.identity.own_log(*audience),
-            places: vec![(Seq(0), 0); waiting.changes.len()],
+            locations: vec![(Seq(0), 0); waiting.changes.len()],
         });
-        let mut placed: Vec<Placed> = placed.collect();
+        let mut signed: Vec<SignedPublication> = signed.collect();
         let mut group = Group::new(Class::Flash, AudienceId::FEDERATION);
-        for (call, (audience, Waiting { class, changes, .. })) in waiting.into_iter().enumerate() {
+        for (call, (audience, PendingPublication { class, changes, .. })) in waiting.into_iter().enumerate() {
             for (index, change) in changes.into_iter().enumerate() {
-                if !group.has_room(class, audience, change.len()) {
+                if !group.can_add(class, audience, change.len()) {
                     let full = std::mem::replace(&mut group, Group::new(class, audience));
-                    self.sign_group(now, full, &mut placed);
+                    self.sign_group(now, full, &mut signed);
                 }
                 group.bytes += change.len();
                 group.changes.push(change);
-                group.answers.push((call, index));
+                group.sources.push((call, index));
             }
         }
-        self.sign_group(now, group, &mut placed);
-        placed
+        self.sign_group(now, group, &mut signed);
+        signed
     }
 
-    fn sign_group(&mut self, now: Now, group: Group, placed: &mut [Placed]) {
+    fn sign_group(&mut self, now: Now, group: Group, signed: &mut [SignedPublication]) {
         if group.changes.is_empty() {
             return;
         }
         let seq = self.sign_entry(now, group.class, group.audience, group.changes);
-        for (index, (call, answer)) in (0_u16..).zip(group.answers) {
-            placed[call].places[answer] = (seq, index);
+        for (index, (call, change_index)) in (0_u16..).zip(group.sources) {
+            signed[call].locations[change_index] = (seq, index);
         }
     }
 
@@ -213,8 +213,8 @@ impl Replica {
         let log = self.identity.own_log(audience);
         let (seq, prev) = self.logs.next(&log);
         let entry = self.identity.sign(now, (audience, seq, prev), class, changes);
-        let offered = self.logs.offer(&entry);
-        assert_eq!(offered, Ok(Accepted::New), "our own next entry fits our own log");
+        let offered = self.logs.insert(&entry);
+        assert_eq!(offered, Ok(InsertOutcome::New), "a newly signed entry must extend our own log");
         self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
         seq
     }
@@ -236,7 +236,7 @@ impl Replica {
             return self.logs.can_append(&own_log);
         }
         let checked = self.trust.check_log(self.identity.descriptor(audience));
-        if let Err(reject) = checked.and_then(|checked| self.describe(checked)) {
+        if let Err(reject) = checked.and_then(|checked| self.register_log(checked)) {
             effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
             return false;
         }
@@ -278,7 +278,7 @@ impl Replica {
     }
 
     /// Leaves this node's own logs, as at a start, and goes on in new ones.
-    pub fn leave_own_logs(&mut self, why: IncarnationReason, effects: &mut Vec<Effect>) {
-        self.begin_incarnation(why, effects);
+    pub fn abandon_own_logs(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
+        self.begin_incarnation(reason, effects);
     }
 }

@@ -7,13 +7,13 @@ use vatra_model::{EntryError, LogId};
 
 /// A peer's misbehaviour or mistake. Our state did not change by what was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Reject {
     /// It speaks versions that do not overlap with ours.
-    #[error("it speaks protocol versions {min} to {max}")]
+    #[error("incompatible protocol version: the peer supports versions {min} to {max}")]
     Version { min: u16, max: u16 },
     /// It belongs to another federation.
-    #[error("the charters of the two nodes are of different federations")]
+    #[error("the two nodes have charters of different federations")]
     OtherFederation,
     /// Its certificate, or that of a log that it sent, does not hold.
     #[error(transparent)]
@@ -22,10 +22,10 @@ pub enum Reject {
     #[error("malformed {what}: {detail}")]
     Malformed { what: &'static str, detail: String },
     /// Entries of a log that it has not described.
-    #[error("entries of the undescribed log {0}")]
+    #[error("received entries of log {0} without its descriptor")]
     UndescribedLog(LogId),
     /// An entry that does not check.
-    #[error("entry {seq} of log {log}: {source}")]
+    #[error("invalid entry {seq} of log {log}: {source}")]
     Entry {
         log: LogId,
         /// The place it claims.
@@ -34,23 +34,23 @@ pub enum Reject {
         source: EntryError,
     },
     /// A log of an exercise in clear.
-    #[error("log {0} is of an exercise and not sealed")]
+    #[error("exercise log {0} is not sealed")]
     ForeignLog(LogId),
     /// An observer, or a revoked node past its last valid entry, wrote.
-    #[error("entry {seq} of log {log} was written without the right to")]
+    #[error("entry {seq} of log {log} was written by an observer or with a revoked key")]
     NotEntitled { log: LogId, seq: u64 },
     /// A fork proof that proves nothing.
-    #[error("a fork proof of log {log}: {source}")]
+    #[error("invalid fork proof for log {log}: {source}")]
     Fork {
         log: LogId,
         #[source]
         source: ForkError,
     },
     /// A bound was reached; what was refused will be asked for again.
-    #[error("{what} are at their limit of {limit}")]
+    #[error("too many {what} (limit {limit})")]
     Full { what: &'static str, limit: usize },
     /// A charter that does not verify or does not extend ours.
-    #[error("charter refused: {0}")]
+    #[error("charter rejected: {0}")]
     Charter(String),
     /// Something before its hello, or a second hello.
     #[error("unexpected {0}")]

@@ -6,7 +6,7 @@ use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{AudienceId, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs};
 
-use crate::broadcast::EntriesBeyondGaps;
+use crate::broadcast::StrandedEntries;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
 use crate::gossip::Gossip;
@@ -63,11 +63,11 @@ pub struct Replica {
     pub(crate) gossip: Gossip,
     pub(crate) fetch: Fetch,
     pub(crate) forks: Forks,
-    pub(crate) beyond_gaps: EntriesBeyondGaps,
+    pub(crate) stranded: StrandedEntries,
     /// When everything that could be missing is looked at next.
     backstop: MonoMs,
     /// Why stored logs were left out at the start.
-    left_out: Vec<Reject>,
+    skipped_logs: Vec<Reject>,
 }
 
 impl Replica {
@@ -79,7 +79,7 @@ impl Replica {
     /// [`Reject`] if this node's own certificate is not admitted by the charter, or its own log cannot be restored.
     pub fn new(mut config: ReplicaConfig, restored: Restored, now: Now) -> Result<Replica, Reject> {
         let mut trust = Trust::new(config.charter.clone()).with_scheme(config.secret.scheme());
-        trust.learn_from_itself(&config.certificate)?;
+        trust.learn_from_node(&config.certificate)?;
         trust.configure(std::mem::take(&mut config.certificates));
         let mut identity = Identity::new(config, &restored, now);
         let first_request = u32::try_from(identity.random_below(u64::from(u32::MAX))).unwrap_or(0);
@@ -92,9 +92,9 @@ impl Replica {
             gossip: Gossip::new(now),
             fetch: Fetch::default(),
             forks: Forks::default(),
-            beyond_gaps: EntriesBeyondGaps::default(),
+            stranded: StrandedEntries::default(),
             backstop: now.mono,
-            left_out: Vec::new(),
+            skipped_logs: Vec::new(),
         };
         let (me, incarnation) = (replica.identity.key(), replica.incarnation());
         for log in restored.logs {
@@ -105,7 +105,7 @@ impl Replica {
                 && SignedCertificate::decode(&descriptor.certificate).is_ok_and(is_mine);
             match replica.restore_log(log) {
                 Err(reject) if is_own => return Err(reject),
-                restored => replica.left_out.extend(restored.err()),
+                restored => replica.skipped_logs.extend(restored.err()),
             }
         }
         let has_written = replica.next_seq().0 > 0;
@@ -120,8 +120,8 @@ impl Replica {
     /// Why stored logs were left out at the start: the charter does not admit them, as when a newer one that did was not
     /// written. They are taken from peers again once a charter admits them.
     #[must_use]
-    pub fn left_out(&self) -> &[Reject] {
-        &self.left_out
+    pub fn skipped_logs(&self) -> &[Reject] {
+        &self.skipped_logs
     }
 
     /// Takes a log as the disk has it.
@@ -130,8 +130,8 @@ impl Replica {
         let id = checked.id;
         let fork = match log.fork {
             Some(proof) => {
-                let place = proof.check(id, &checked.public).map_err(|source| Reject::Fork { log: id, source })?;
-                Some(Fork::restored(place, proof, &log.strays))
+                let fork_seq = proof.check(id, &checked.public).map_err(|source| Reject::Fork { log: id, source })?;
+                Some(Fork::restored(fork_seq, proof, &log.strays))
             }
             None => None,
         };
@@ -139,7 +139,7 @@ impl Replica {
         // A revoked or departed origin keeps its log but is not admitted again.
         self.learn_writer(&id);
         self.end_log(&id);
-        self.forks.look_into(&id, &mut self.logs);
+        self.forks.check_broken_chain(&id, &mut self.logs);
         Ok(())
     }
 
@@ -147,11 +147,11 @@ impl Replica {
     pub fn handle(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.identity.set_wall(now.wall);
         match input {
-            Input::Addresses(addresses) => self.gossip.schedule.moved(now.mono, addresses),
+            Input::Addresses(addresses) => self.gossip.schedule.set_addresses(now.mono, addresses),
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),
             Input::LinkDown { peer } => self.link_down(now, peer),
             Input::RoundTrip { peer, rtt_ms } => self.round_trip(now, peer, rtt_ms),
-            Input::Message { peer, message } => self.message(now, peer, *message, effects),
+            Input::Message { peer, message } => self.handle_message(now, peer, *message, effects),
             Input::Beacon { peer, beacon } => self.handle_beacon(now, peer, *beacon, effects),
             Input::Entries { peer, request, logs, entries } => {
                 self.handle_entries(now, peer, request, logs, entries, effects);
@@ -159,53 +159,53 @@ impl Replica {
             Input::Publish { token, readers, class, changes } => {
                 self.handle_publication((token, class, readers), changes, effects);
             }
-            Input::Persisted { batch } => self.persisted(now, batch, effects),
-            Input::PersistFailed { batch, logs } => self.persist_failed(now, batch, logs, effects),
+            Input::Persisted { batch } => self.handle_persisted(now, batch, effects),
+            Input::PersistFailed { batch, logs } => self.handle_persist_failed(now, batch, logs, effects),
             Input::Shed { peer } => self.announce_everything(now, peer),
             Input::Charter { bytes } => {
                 self.handle_charter(None, &bytes, effects);
-                self.greet_waiting(now, None, effects);
+                self.retry_pending_hellos(now, None, effects);
             }
             Input::Fork { log, fork } => {
                 if let Err(reject) = self.handle_fork(*log, *fork, effects) {
                     effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
                 }
             }
-            Input::Recalled { log, from, count_max, headers, stray } => {
+            Input::HeadersLoaded { log, from, count_max, headers, stray } => {
                 self.learn_end(log, (from, count_max), &headers);
                 self.fetcher().learn_expected(now, log, from, &headers, effects);
                 if count_max > 1 || self.forks.is_bisecting(&log) {
-                    self.recalled(now, (log, from, count_max), &headers, stray.as_deref(), effects);
+                    self.handle_loaded_headers(now, (log, from, count_max), &headers, stray.as_deref(), effects);
                 }
             }
-            Input::Damaged { log, places } => self.fetcher().handle_damage(now, log, &places, effects),
+            Input::Corrupt { log, seqs } => self.fetcher().handle_corruption(now, log, &seqs, effects),
             Input::Tick => {}
         }
         self.run_timers(now, effects);
-        if self.fetch.repair.begin_look(now.mono) && self.writes.are_taken() {
-            let lost = self.fetcher().ask_for_holes(now, effects);
+        if self.fetch.repair.begin_poll(now.mono) && self.writes.can_write() {
+            let lost = self.fetcher().request_repairs(now, effects);
             if lost.iter().any(|log| self.is_own(log)) {
                 // Others may lack it too: what is written from now on must not stand behind it.
-                self.begin_incarnation(IncarnationReason::Damaged, effects);
+                self.begin_incarnation(IncarnationReason::Corrupt, effects);
             }
         }
-        self.forks.recall(&self.writes, &self.logs, effects);
+        self.forks.issue_lookups(&self.writes, &self.logs, effects);
     }
 
     /// Does what is due.
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
-            let (shows, announces) = self.peers.due_now(now);
-            shows.into_iter().for_each(|peer| self.gossiper().show(now, peer, effects));
+            let (gossip_due, announces) = self.peers.due_now(now);
+            gossip_due.into_iter().for_each(|peer| self.gossiper().send_gossip(now, peer, effects));
             announces.into_iter().for_each(|peer| self.send_announcements(now, peer, effects));
             if self.peers.next_stall().is_some_and(|due| due <= now.mono) {
-                self.fetch.plan_again();
+                self.fetch.invalidate_plan();
             }
         }
         if self.writes.end_retry(now) {
-            self.fetch.plan_again();
-            self.forks.strays.ask_again();
+            self.fetch.invalidate_plan();
+            self.forks.strays.reset_backoff();
         }
         self.fetcher().end_grace_periods(now);
         self.confirm_or_begin_incarnation(now, effects);
@@ -214,14 +214,14 @@ impl Replica {
             self.backstop = now.mono.plus(BACKSTOP_MS);
             self.fetcher().allow_fetch_of_all(now);
         }
-        if is_backstop || self.beyond_gaps.due().is_some_and(|due| due <= now.mono) {
-            self.beyond_gaps.give(now, &self.logs, &mut self.peers, effects);
+        if is_backstop || self.stranded.due().is_some_and(|due| due <= now.mono) {
+            self.stranded.send_round(now, &self.logs, &mut self.peers, effects);
         }
         if is_backstop {
             self.forks.end_stale_bisections(now);
-            self.forks.look_up_open(&self.logs);
+            self.forks.queue_unresolved_lookups(&self.logs);
             self.forks.strays.compare(now, &self.logs);
-            self.ask_in_turn(now, effects);
+            self.poll_frontiers(now, effects);
         }
         self.fork_exchange().run_timers(now, effects);
     }
@@ -231,7 +231,7 @@ impl Replica {
     pub fn deadline(&self) -> MonoMs {
         let fetch =
             [self.fetch.next_grace_end(), self.fetch.repair.due(), self.writes.retry(), self.confirm_deadline()];
-        let others = [self.peers.deadline(), self.beyond_gaps.due(), self.forks.strays.deadline(&self.peers)];
+        let others = [self.peers.deadline(), self.stranded.due(), self.forks.strays.deadline(&self.peers)];
         let always = self.backstop.min(self.gossip.deadline(&self.peers, &self.logs));
         fetch.into_iter().chain(others).flatten().fold(always, MonoMs::min)
     }
@@ -262,8 +262,8 @@ impl Replica {
 
     /// The stamp of the last entry written here, or a later one seen.
     #[must_use]
-    pub fn latest_stamp(&self) -> Hlc {
-        self.identity.latest_stamp()
+    pub fn latest_hlc(&self) -> Hlc {
+        self.identity.latest_hlc()
     }
 
     /// This node's present log for the whole federation.

@@ -23,7 +23,7 @@ impl SeededRng {
         hash.update(self.counter.to_le_bytes());
         self.counter += 1;
         let bytes: [u8; 32] = hash.finalize().into();
-        u64::from_le_bytes(*bytes.first_chunk().expect("a hash has 32 bytes"))
+        u64::from_le_bytes(*bytes.first_chunk().expect("a SHA-256 hash has 32 bytes"))
     }
 
     /// A number below `bound`, or 0 when `bound` is 0.

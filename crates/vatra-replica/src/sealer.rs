@@ -10,7 +10,7 @@ use vatra_seal::{LogKey, Readers, SealedLog};
 /// One log for each audience and set of keys.
 pub(crate) struct Sealer {
     seed: [u8; 32],
-    drawn: u64,
+    key_count: u64,
     logs: BTreeMap<Readers, (AudienceId, Arc<SealedLog>)>,
     /// Made for the first sealed change: it is large.
     packer: Option<Packer>,
@@ -18,7 +18,7 @@ pub(crate) struct Sealer {
 
 impl Sealer {
     pub(crate) fn new(seed: [u8; 32]) -> Sealer {
-        Sealer { seed, drawn: 0, logs: BTreeMap::new(), packer: None }
+        Sealer { seed, key_count: 0, logs: BTreeMap::new(), packer: None }
     }
 
     /// Seals changes in the log of their readers, which gets a key if it is new; `id_of` names this node's logs.
@@ -29,8 +29,8 @@ impl Sealer {
         id_of: impl FnOnce(&AudienceId) -> LogId,
     ) -> (AudienceId, Arc<SealedLog>) {
         if !self.logs.contains_key(readers) {
-            self.drawn += 1;
-            let key = LogKey::draw(&self.seed, self.drawn);
+            self.key_count += 1;
+            let key = LogKey::derive(&self.seed, self.key_count);
             let realm = readers.audience().realm();
             let id = realm.log(id_of(&key.audience_id(readers)));
             self.resume(Arc::new(SealedLog::new(key, realm, id, readers.clone())));
@@ -62,7 +62,7 @@ impl Sealer {
     }
 
     /// A new incarnation has new logs with new keys.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.logs.clear();
     }
 }

@@ -36,7 +36,7 @@ pub struct ReplicaStatus {
     /// Logs that peers hold and this node does not take: there is no room for them, or nothing may be of them.
     pub rejected_logs: usize,
     /// Entries held that cannot be read and are being fetched again.
-    pub damaged: usize,
+    pub corrupt: usize,
 }
 
 /// A live link.
@@ -64,7 +64,7 @@ pub struct NodeStatus {
     /// Its member, if its certificate is known.
     pub member: Option<MemberCode>,
     /// When its last beacon came; `None` if none did.
-    pub heard: Option<MonoMs>,
+    pub last_seen: Option<MonoMs>,
     /// The incarnation of its store, as that beacon tells.
     pub incarnation: Option<Incarnation>,
     /// Its store takes writes.
@@ -97,7 +97,7 @@ pub struct MemberLag {
     /// When the last link with any of its nodes ended; `None` while one is live, or if there was none.
     pub unlinked_since: Option<MonoMs>,
     /// When any of its nodes was last heard of.
-    pub heard: Option<MonoMs>,
+    pub last_seen: Option<MonoMs>,
 }
 
 /// One log.
@@ -148,7 +148,7 @@ impl Replica {
             behind: self.behind(now),
             logs: self.log_statuses(),
             rejected_logs: self.fetch.rejected_count(),
-            damaged: self.fetch.repair.len(),
+            corrupt: self.fetch.repair.len(),
         }
     }
 
@@ -170,15 +170,15 @@ impl Replica {
         let others = known.into_iter().filter(|node| *node != self.identity.key());
         let reachable = self.reachable();
         let status = |node: NodeKey| {
-            let heard = self.gossip.beacons().get(&node);
+            let latest = self.gossip.beacons().get(&node);
             NodeStatus {
                 node,
                 member: self.trust.member(&node),
-                heard: heard.map(|heard| heard.heard),
-                incarnation: heard.map(|heard| heard.beacon.incarnation),
-                writable: heard.is_some_and(crate::gossip::KnownBeacon::writable),
-                frontier_hash: heard.map_or([0; 32], crate::gossip::KnownBeacon::frontier_hash),
-                reachable: reachable.contains(&node) && self.is_passed_on(&node),
+                last_seen: latest.map(|latest| latest.last_seen),
+                incarnation: latest.map(|latest| latest.beacon.incarnation),
+                writable: latest.is_some_and(crate::gossip::KnownBeacon::writable),
+                frontier_hash: latest.map_or([0; 32], crate::gossip::KnownBeacon::frontier_hash),
+                reachable: reachable.contains(&node) && self.is_seen_since_unlink(&node),
                 linked: self.peers.is_greeted(&node),
                 unlinked_since: self.peers.unlinked.get(&node).copied(),
                 has_other_charter: self.has_other_charter(&node),
@@ -189,9 +189,9 @@ impl Replica {
 
     /// Whether a node has another epoch than this one under the same number.
     fn has_other_charter(&self, node: &NodeKey) -> bool {
-        let differs = |heard: &crate::gossip::KnownBeacon| {
-            let ours = self.trust.charter().short_hash(heard.beacon.charter_epoch);
-            ours.is_some_and(|ours| ours != heard.beacon.charter_hash)
+        let differs = |latest: &crate::gossip::KnownBeacon| {
+            let ours = self.trust.charter().short_hash(latest.beacon.charter_epoch);
+            ours.is_some_and(|ours| ours != latest.beacon.charter_hash)
         };
         self.peers.with_other_charter.contains(node) || self.gossip.beacons().get(node).is_some_and(differs)
     }
@@ -200,16 +200,17 @@ impl Replica {
     #[must_use]
     pub fn reachable(&self) -> BTreeSet<NodeKey> {
         let me = self.identity.key();
-        self.gossip.present_topology(me, &self.peers).reachable(&me)
+        self.gossip.topology_snapshot(me, &self.peers).reachable(&me)
     }
 
     /// Whether what was last heard of a node can have come after our own link with it ended. Until its other neighbours
     /// notice that it is gone, the map alone has a path to it.
-    fn is_passed_on(&self, node: &NodeKey) -> bool {
-        let (Some(ended), Some(heard)) = (self.peers.unlinked.get(node), self.gossip.beacons().get(node)) else {
+    fn is_seen_since_unlink(&self, node: &NodeKey) -> bool {
+        let (Some(unlinked_at), Some(latest)) = (self.peers.unlinked.get(node), self.gossip.beacons().get(node)) else {
             return true;
         };
-        heard.heard > *ended || heard.beacon.neighbours.iter().all(|neighbour| neighbour.node != self.identity.key())
+        latest.last_seen > *unlinked_at
+            || latest.beacon.neighbours.iter().all(|neighbour| neighbour.node != self.identity.key())
     }
 
     /// Per member: the heights that are believed to exist, minus what is held.
@@ -226,12 +227,12 @@ impl Replica {
             let Some(lag) = node.member.map(|member| lags.entry(member).or_default()) else { continue };
             lag.linked |= node.linked;
             lag.reachable |= node.reachable;
-            lag.heard = lag.heard.max(node.heard);
+            lag.last_seen = lag.last_seen.max(node.last_seen);
             lag.unlinked_since = lag.unlinked_since.max(node.unlinked_since);
         }
         for (member, lag) in &mut lags {
             lag.unlinked_since = lag.unlinked_since.filter(|_| !lag.linked);
-            lag.eta_ms = (lag.entries > 0).then(|| self.fetch.paces.eta_ms(now.mono, member, lag.entries)).flatten();
+            lag.eta_ms = (lag.entries > 0).then(|| self.fetch.rates.eta_ms(now.mono, member, lag.entries)).flatten();
         }
         lags
     }
@@ -243,7 +244,7 @@ impl Replica {
             member: state.member(),
             head: state.durable(),
             ahead: state.ahead_count(),
-            forked: state.fork.as_ref().map(|fork| fork.place),
+            forked: state.fork.as_ref().map(|fork| fork.seq),
             strays: state.fork.as_ref().map_or(0, crate::log::Fork::stray_count),
         };
         self.logs.iter().map(status).collect()
@@ -260,7 +261,7 @@ impl Replica {
             false => **height > seq.0,
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
-        if is_stray || state.is_some_and(|state| state.holds_durably(seq.0)) {
+        if is_stray || state.is_some_and(|state| state.contains_durable(seq.0)) {
             holders.insert(self.identity.key());
         }
         let admitted: BTreeSet<NodeKey> = self.trust.nodes().map(|certificate| certificate.key).collect();
@@ -272,7 +273,7 @@ impl Replica {
     fn known_heights(&self, log: &LogId) -> BTreeMap<NodeKey, u64> {
         let own = self.logs.get(log).map(|state| (self.identity.key(), state.durable().height));
         let announced =
-            self.gossip.beacons().iter().filter_map(|(node, heard)| Some((*node, *heard.heights.get(log)?)));
+            self.gossip.beacons().iter().filter_map(|(node, latest)| Some((*node, *latest.heights.get(log)?)));
         let linked = self.peers.iter().map(|(node, peer)| (*node, peer.heights.of(log)));
         let mut heights = BTreeMap::new();
         for (node, height) in own.into_iter().chain(announced).chain(linked.filter(|(_, height)| *height > 0)) {
@@ -290,8 +291,8 @@ impl Replica {
 
     /// Whether an entry is held, durable or about to be.
     #[must_use]
-    pub fn holds(&self, log: &LogId, seq: Seq) -> bool {
-        self.logs.get(log).is_some_and(|state| state.holds(seq.0))
+    pub fn has_entry(&self, log: &LogId, seq: Seq) -> bool {
+        self.logs.get(log).is_some_and(|state| state.contains(seq.0))
     }
 
     /// The heights that a node has told, in its beacons and over a link. Empty for a node that was not heard since
@@ -299,7 +300,7 @@ impl Replica {
     /// there may be other entries than ours, and pruning their places would lose them.
     #[must_use]
     pub fn heights_of(&self, node: &NodeKey) -> BTreeMap<LogId, u64> {
-        let mut heights = self.gossip.beacons().get(node).map(|heard| heard.heights.clone()).unwrap_or_default();
+        let mut heights = self.gossip.beacons().get(node).map(|latest| latest.heights.clone()).unwrap_or_default();
         for (log, known) in self.peers.get(node).into_iter().flat_map(|peer| peer.heights.iter()) {
             let height = heights.entry(*log).or_insert(0);
             *height = (*height).max(*known);
@@ -310,13 +311,13 @@ impl Replica {
 
     /// The median of what the clocks of other nodes showed when they were last heard.
     #[must_use]
-    pub fn clock_of_others(&self) -> Option<WallMs> {
-        let heard = self
+    pub fn median_remote_clock(&self) -> Option<WallMs> {
+        let latest = self
             .gossip
             .beacons()
             .iter()
-            .map(|(_, heard)| heard.pulse.as_ref().map_or(heard.beacon.clock, |(pulse, _)| pulse.clock));
-        let mut clocks = Vec::from_iter(heard);
+            .map(|(_, latest)| latest.pulse.as_ref().map_or(latest.beacon.clock, |(pulse, _)| pulse.clock));
+        let mut clocks = Vec::from_iter(latest);
         clocks.sort_unstable();
         clocks.get(clocks.len() / 2).copied()
     }
@@ -324,7 +325,7 @@ impl Replica {
     /// The hash of what each node said last that it holds.
     #[must_use]
     pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, [u8; 32]> {
-        self.gossip.beacons().iter().map(|(node, heard)| (*node, heard.frontier_hash())).collect()
+        self.gossip.beacons().iter().map(|(node, latest)| (*node, latest.frontier_hash())).collect()
     }
 
     /// All logs of which anything is described, by id.

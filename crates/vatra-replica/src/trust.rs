@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter, MemberRole};
 use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
-use vatra_model::{AudienceId, ForkProof, Injected, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
+use vatra_model::{AudienceId, ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
 
 use crate::input::Reject;
 use crate::log::CheckedFork;
@@ -19,7 +19,7 @@ const CERTIFICATES_PER_MEMBER_MAX: usize = 256;
 pub struct Trust {
     charter: Charter,
     /// How nodes sign entries and beacons; certificates and charters are always Ed25519.
-    scheme: Injected,
+    scheme: InjectedScheme,
     nodes: BTreeMap<NodeKey, KnownNode>,
     /// Certificates known from the start; a newer charter may admit those that an older one did not.
     configured: Vec<SignedCertificate>,
@@ -31,7 +31,7 @@ struct KnownNode {
     public: Public,
     role: MemberRole,
     /// The node itself has shown the certificate, or signs what it writes for this member.
-    has_agreed: bool,
+    has_consented: bool,
 }
 
 /// A log whose descriptor was checked against the charter.
@@ -69,7 +69,7 @@ impl Trust {
 
     /// The same trust, verifying entries and beacons as a simulated world signs them.
     #[must_use]
-    pub fn with_scheme(self, scheme: Injected) -> Trust {
+    pub fn with_scheme(self, scheme: InjectedScheme) -> Trust {
         Trust { scheme, ..self }
     }
 
@@ -98,33 +98,34 @@ impl Trust {
     ///
     /// # Errors
     /// [`AdmitError`] if the charter does not admit it.
-    pub fn learn_from_itself(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
+    pub fn learn_from_node(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
         self.remember(signed, true)
     }
 
-    fn remember(&mut self, signed: &SignedCertificate, has_agreed: bool) -> Result<bool, AdmitError> {
-        let (key, given) = (signed.certificate().key, signed.certificate());
+    fn remember(&mut self, signed: &SignedCertificate, has_consented: bool) -> Result<bool, AdmitError> {
+        let (key, certificate) = (signed.certificate().key, signed.certificate());
         if let Some(known) = self.nodes.get_mut(&key)
             && known.signed == *signed
         {
-            known.has_agreed |= has_agreed;
+            known.has_consented |= has_consented;
             return Ok(false);
         }
         let role = self.charter.admit(signed)?;
         let known = self.nodes.get_mut(&key);
-        let is_same_member = known.as_ref().is_some_and(|known| known.signed.certificate().member == given.member);
-        let has_agreed = match known {
+        let is_same_member =
+            known.as_ref().is_some_and(|known| known.signed.certificate().member == certificate.member);
+        let has_consented = match known {
             Some(known) if is_same_member => {
-                known.has_agreed |= has_agreed;
-                if known.signed.certificate().serial >= given.serial {
+                known.has_consented |= has_consented;
+                if known.signed.certificate().serial >= certificate.serial {
                     return Ok(false);
                 }
-                known.has_agreed
+                known.has_consented
             }
-            Some(known) if known.has_agreed || !has_agreed => return Ok(false),
-            _ => has_agreed,
+            Some(known) if known.has_consented || !has_consented => return Ok(false),
+            _ => has_consented,
         };
-        if !is_same_member && !self.has_room(signed) {
+        if !is_same_member && !self.has_capacity(signed) {
             return Ok(false);
         }
         let public = self.public(&key).map_err(|source| {
@@ -133,12 +134,12 @@ impl Trust {
                 source,
             })
         })?;
-        self.nodes.insert(key, KnownNode { signed: signed.clone(), public, role, has_agreed });
+        self.nodes.insert(key, KnownNode { signed: signed.clone(), public, role, has_consented });
         Ok(true)
     }
 
     /// Whether another node of this one's member can be remembered.
-    fn has_room(&self, signed: &SignedCertificate) -> bool {
+    fn has_capacity(&self, signed: &SignedCertificate) -> bool {
         let member = signed.certificate().member;
         let of_member = self.nodes.values().filter(|known| known.signed.certificate().member == member).count();
         self.nodes.len() < CERTIFICATES_MAX && of_member < CERTIFICATES_PER_MEMBER_MAX
@@ -165,7 +166,7 @@ impl Trust {
             Err(_) => false,
         });
         // Ours was forgotten if an epoch named our member no more, and this one does again.
-        let _ = self.learn_from_itself(own);
+        let _ = self.learn_from_node(own);
         let configured = std::mem::take(&mut self.configured);
         self.configure(configured);
     }
@@ -231,8 +232,8 @@ impl Trust {
     /// [`Reject`] if it proves nothing.
     pub fn check_fork(&self, proof: ForkProof) -> Result<(CheckedLog, CheckedFork), Reject> {
         let log = self.check_log(proof.log.clone())?;
-        let place = proof.check(log.id, &log.public).map_err(|source| Reject::Fork { log: log.id, source })?;
-        let fork = CheckedFork { log: log.id, place, proof };
+        let fork_seq = proof.check(log.id, &log.public).map_err(|source| Reject::Fork { log: log.id, source })?;
+        let fork = CheckedFork { log: log.id, seq: fork_seq, proof };
         Ok((log, fork))
     }
 
@@ -249,7 +250,7 @@ impl Trust {
             None => None,
         };
         if certificate.as_ref().is_some_and(|certificate| certificate.certificate().key != beacon.node) {
-            return Err(malformed("it brings another node's certificate".into()));
+            return Err(malformed("certificate belongs to a different node".into()));
         }
         let public = match (&certificate, self.nodes.get(&beacon.node)) {
             (_, Some(known)) => known.public.clone(),

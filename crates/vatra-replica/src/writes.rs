@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vatra_model::{CheckedEntry, LogId, MonoMs, NodeKey};
 
 use crate::input::{Batch, Effect, Event, IncarnationReason, Now, RestoredLog};
-use crate::publish::{Outbox, Placed};
+use crate::publish::{Outbox, SignedPublication};
 use crate::replica::Replica;
 
 /// Time after a failed write before the next is tried, in milliseconds.
@@ -50,9 +50,9 @@ pub(crate) enum Placement {
     /// In its place in its log.
     InPlace,
     /// Beside its log, which is forked.
-    Beside,
+    Stray,
     /// In its place, where it was before and can no longer be read.
-    Again,
+    Repair,
 }
 
 /// A batch that the caller is writing.
@@ -60,7 +60,7 @@ pub(crate) enum Placement {
 struct InFlight {
     batch: Arc<Batch>,
     source: Vec<EntrySource>,
-    tokens: Vec<Placed>,
+    publications: Vec<SignedPublication>,
 }
 
 /// What is to be written, and what is being written.
@@ -92,7 +92,7 @@ impl Writes {
     pub(crate) fn retain_of(&mut self, log: &LogId, belongs: impl Fn(&CheckedEntry) -> bool) {
         self.staged.retain(|staged| {
             // What is put back is only a row.
-            staged.placement == Placement::Again || staged.entry.header().log != *log || belongs(&staged.entry)
+            staged.placement == Placement::Repair || staged.entry.header().log != *log || belongs(&staged.entry)
         });
     }
 
@@ -111,7 +111,7 @@ impl Writes {
     }
 
     /// Whether a batch may be written now.
-    pub(crate) fn are_taken(&self) -> bool {
+    pub(crate) fn can_write(&self) -> bool {
         !self.is_read_only && self.retry.is_none()
     }
 
@@ -130,122 +130,133 @@ impl Replica {
     pub fn flush(&mut self, now: Now, effects: &mut Vec<Effect>) {
         // Once for all inputs of a round.
         if self.fetch.is_plan_stale() {
-            let takes_writes = self.writes.are_taken();
+            let takes_writes = self.writes.can_write();
             self.fetcher().plan(now, takes_writes, effects);
         }
         if self.writes.in_flight.is_some() {
             return;
         }
-        if !self.writes.are_taken() {
-            return self.writes.outbox.refuse_all(effects);
+        if !self.writes.can_write() {
+            return self.writes.outbox.reject_all(effects);
         }
         let of_others = self.writes.staged.len();
         let tokens = self.sign_outbox(now, effects);
         let own = Vec::from_iter(self.writes.staged.iter().skip(of_others).map(|staged| staged.entry.clone()));
         self.learn_statements(&own, effects);
-        let forgotten = self.logs.take_forgotten();
+        let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
         let writes = &mut self.writes;
         let charter = writes.charter.take();
-        let is_empty = logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && forgotten.is_none();
+        let is_empty = logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && removals.is_none();
         if is_empty && charter.is_none() && writes.incarnation.is_none() {
             return;
         }
         let staged = std::mem::take(&mut writes.staged);
-        let placed = |placement: Placement| {
+        let hashes_of = |placement: Placement| {
             staged.iter().filter(move |staged| staged.placement == placement).map(|staged| staged.entry.hash())
         };
-        let (strays, mended) = (placed(Placement::Beside).collect(), placed(Placement::Again).collect());
+        let (strays, repaired) = (hashes_of(Placement::Stray).collect(), hashes_of(Placement::Repair).collect());
         let identity = &self.identity;
-        let incarnation = writes.incarnation.take().map(|why| (identity.incarnation(), identity.opened(), why));
+        let incarnation = writes.incarnation.take().map(|reason| (identity.incarnation(), identity.opened(), reason));
         let is_just_signed = !staged.is_empty() && staged.iter().all(|staged| staged.source == EntrySource::Local);
         let (source, entries) =
             staged.into_iter().map(|staged| (staged.source, self.logs.stripped(staged.entry))).unzip();
         writes.last_batch += 1;
-        let (id, hlc) = (writes.last_batch, identity.latest_stamp());
+        let (id, hlc) = (writes.last_batch, identity.latest_hlc());
         let batch = Arc::new(Batch {
             id,
             entries,
             is_just_signed,
             strays,
-            mended,
+            repaired,
             forks,
             logs,
             charter,
-            forgotten,
+            removals,
             incarnation,
             hlc,
         });
         effects.push(Effect::Persist(batch.clone()));
-        writes.in_flight = Some(InFlight { batch, source, tokens });
+        writes.in_flight = Some(InFlight { batch, source, publications: tokens });
     }
 
-    pub(crate) fn persisted(&mut self, now: Now, batch: u64, effects: &mut Vec<Effect>) {
+    pub(crate) fn handle_persisted(&mut self, now: Now, batch: u64, effects: &mut Vec<Effect>) {
         let Some(done) = self.writes.in_flight.take() else { return };
-        assert_eq!(done.batch.id, batch, "one batch is written at a time");
-        let strays = self.logs.written(&done.batch);
+        assert_eq!(done.batch.id, batch, "only one batch is in flight at a time");
+        let strays = self.logs.mark_durable(&done.batch);
         for (log, stray) in strays {
-            self.forks.strays.tell(now, log, Some(stray));
-            self.forks.look_into(&log, &mut self.logs);
+            self.forks.strays.announce(now, log, Some(stray));
+            self.forks.check_broken_chain(&log, &mut self.logs);
         }
         if done.batch.incarnation.is_some() {
             // Pulses of an incarnation that no beacon told of are taken by nobody.
             self.gossip.schedule.beacon_changed(now.mono);
         }
-        self.forks_saved(&done.batch, effects);
-        self.forks.look_up_what_was_written(&self.logs);
-        let forked = |log: &LogId| self.logs.get(log).is_some_and(|state| state.whole_trunk().is_some());
+        self.handle_forks_saved(&done.batch, effects);
+        self.forks.queue_deferred_lookups(&self.logs);
+        let forked = |log: &LogId| self.logs.get(log).is_some_and(|state| state.complete_trunk_hash().is_some());
         for log in done.batch.logs.iter().map(|(log, _)| *log).filter(forked).collect::<Vec<_>>() {
             // Its trunk may have become whole: what stands at the place of the fork must follow it.
-            self.forks.strays.tell(now, log, None);
-            self.forks.look_into(&log, &mut self.logs);
+            self.forks.strays.announce(now, log, None);
+            self.forks.check_broken_chain(&log, &mut self.logs);
         }
-        for placed in done.tokens {
-            effects.push(Effect::Published { token: placed.token, log: placed.log, places: placed.places });
+        for publication in done.publications {
+            effects.push(Effect::Published {
+                token: publication.token,
+                log: publication.log,
+                locations: publication.locations,
+            });
         }
-        let is_apart = |hash| done.batch.strays.contains(&hash) || done.batch.mended.contains(&hash);
+        let is_apart = |hash| done.batch.strays.contains(&hash) || done.batch.repaired.contains(&hash);
         // A revocation that came while it was written may have ended its log before it.
         let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
         let spread = done.batch.entries.iter().zip(&done.source).filter(|(entry, _)| is_spread(entry));
         let (entries, source): (Vec<_>, Vec<_>) = spread.map(|(entry, source)| (entry.clone(), *source)).unzip();
-        self.spread(now, &entries, &source, effects);
-        for entry in done.batch.entries.iter().filter(|entry| done.batch.mended.contains(&entry.hash())) {
-            self.repaired(now, entry, effects);
+        self.broadcast(now, &entries, &source, effects);
+        for entry in done.batch.entries.iter().filter(|entry| done.batch.repaired.contains(&entry.hash())) {
+            self.finish_repair(now, entry, effects);
         }
         let mut fetcher = self.fetcher();
         for (log, row) in &done.batch.logs {
-            fetcher.note_progress(*log, row.head.height, effects);
+            fetcher.record_progress(*log, row.head.height, effects);
         }
-        if done.batch.forgotten.is_some() {
-            self.statements_saved(now);
+        if done.batch.removals.is_some() {
+            self.handle_statements_saved(now);
         }
-        self.fetch.plan_again();
+        self.fetch.invalidate_plan();
     }
 
     /// A damaged entry was put back.
-    fn repaired(&mut self, now: Now, entry: &CheckedEntry, effects: &mut Vec<Effect>) {
+    fn finish_repair(&mut self, now: Now, entry: &CheckedEntry, effects: &mut Vec<Effect>) {
         let (log, seq) = (entry.header().log, entry.header().seq);
-        if !self.fetch.repair.filled(log, seq) {
+        if !self.fetch.repair.complete(log, seq) {
             return;
         }
         let height = self.logs.get(&log).map_or(0, |state| state.accepted().height);
-        if seq.0 >= height && !self.fetch.repair.has_holes(&log, height..u64::MAX) {
+        if seq.0 >= height && !self.fetch.repair.has_corrupt_entries(&log, height..u64::MAX) {
             // Peers were given the entries beyond the gap without it.
-            self.beyond_gaps.give_again(now, log, &mut self.peers);
+            self.stranded.resend(now, log, &mut self.peers);
         }
-        effects.push(Effect::Event(Event::Mended { log, seq }));
+        effects.push(Effect::Event(Event::Repaired { log, seq }));
     }
 
-    pub(crate) fn persist_failed(&mut self, now: Now, batch: u64, logs: Vec<RestoredLog>, effects: &mut Vec<Effect>) {
+    pub(crate) fn handle_persist_failed(
+        &mut self,
+        now: Now,
+        batch: u64,
+        logs: Vec<RestoredLog>,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(failed) = self.writes.in_flight.take() else { return };
-        assert_eq!(failed.batch.id, batch, "one batch is written at a time");
-        effects.extend(failed.tokens.iter().map(|placed| Effect::Refused { token: placed.token }));
-        self.writes.outbox.refuse_all(effects);
+        assert_eq!(failed.batch.id, batch, "only one batch is in flight at a time");
+        effects
+            .extend(failed.publications.iter().map(|publication| Effect::PublishRejected { token: publication.token }));
+        self.writes.outbox.reject_all(effects);
         self.writes.charter = self.writes.charter.take().or_else(|| failed.batch.charter.clone());
-        self.writes.incarnation = self.writes.incarnation.or(failed.batch.incarnation.map(|(_, _, why)| why));
+        self.writes.incarnation = self.writes.incarnation.or(failed.batch.incarnation.map(|(_, _, reason)| reason));
         self.writes.staged.clear();
-        self.fetch.repair.lost_batch(now.mono);
-        self.logs.forget_entries();
+        self.fetch.repair.handle_write_failure(now.mono);
+        self.logs.reset_entries();
         let before: BTreeMap<LogId, u64> = self.logs.durable_heights().collect();
         for log in logs {
             // The rows were admitted before, and the charter only grows; one that cannot be read is fetched again.
@@ -257,27 +268,27 @@ impl Replica {
         self.announce_logs(now, &grown);
         for (entry, source) in failed.batch.entries.iter().zip(failed.source) {
             let (log, seq) = (entry.header().log, entry.header().seq);
-            if let Some(peer) = source.peer().filter(|_| !self.holds(&log, seq)) {
-                self.fetcher().note_unsaved(peer, log, seq.0);
+            if let Some(peer) = source.peer().filter(|_| !self.has_entry(&log, seq)) {
+                self.fetcher().record_unsaved(peer, log, seq.0);
             }
         }
         // What was refused is asked for again when the backstop comes round.
         self.writes.retry = Some(now.mono.plus(RETRY_MS));
         self.fetcher().drop_requests();
-        self.forks.look_up_what_was_written(&self.logs);
-        self.fetch.forget_answers();
+        self.forks.queue_deferred_lookups(&self.logs);
+        self.fetch.clear_responses();
     }
 
     /// Refuses what local callers want published and is not signed yet. Entries of others wait for the next flush as ever.
-    pub fn refuse_publications(&mut self, effects: &mut Vec<Effect>) {
-        self.writes.outbox.refuse_all(effects);
+    pub fn reject_publications(&mut self, effects: &mut Vec<Effect>) {
+        self.writes.outbox.reject_all(effects);
     }
 
     /// Begins a new incarnation of this node.
-    pub(crate) fn begin_incarnation(&mut self, why: IncarnationReason, effects: &mut Vec<Effect>) {
+    pub(crate) fn begin_incarnation(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
         self.identity.begin_incarnation();
-        self.writes.incarnation = Some(why);
-        effects.push(Effect::Event(Event::NewIncarnation { incarnation: self.identity.incarnation(), why }));
+        self.writes.incarnation = Some(reason);
+        effects.push(Effect::Event(Event::NewIncarnation { incarnation: self.identity.incarnation(), reason }));
     }
 
     /// Tells peers in beacons whether the store takes writes; while it does not, nothing is asked for.
@@ -285,8 +296,8 @@ impl Replica {
         if writable == self.writes.is_read_only {
             self.gossip.schedule.state_changed();
             if writable {
-                self.fetch.plan_again();
-                self.forks.strays.ask_again();
+                self.fetch.invalidate_plan();
+                self.forks.strays.reset_backoff();
             }
         }
         self.writes.is_read_only = !writable;

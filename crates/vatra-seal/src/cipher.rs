@@ -11,7 +11,7 @@ use thiserror::Error;
 use vatra_model::limits::CHANGE_BYTES_MAX;
 use zeroize::Zeroizing;
 
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const NONCE_BYTES: usize = 12;
 /// Form, nonce and tag.
 const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + 16;
@@ -24,10 +24,10 @@ pub const PLAIN_BYTES_MAX: usize = CHANGE_BYTES_MAX - OVERHEAD_BYTES - 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OpenError {
     /// A later version sealed them.
-    #[error("it is sealed in a form of a later version")]
+    #[error("the data is sealed in a newer, unsupported format")]
     Newer,
     /// They are junk, changed, or sealed under another key.
-    #[error("it does not open under its log's key")]
+    #[error("the data cannot be decrypted with its log's key")]
     Unreadable,
 }
 
@@ -41,34 +41,44 @@ impl Cipher {
     /// Both keys by HKDF-SHA-256 (RFC 5869).
     pub(crate) fn derive(salt: &[u8], secret: &[u8; 32], info: &str) -> Cipher {
         let mut keys = Zeroizing::new([0; 64]);
-        Hkdf::<Sha256>::new(Some(salt), secret).expand(info.as_bytes(), &mut *keys).expect("64 bytes are few");
-        Cipher { nonces: keyed(&keys[..32]), aead: ChaCha20Poly1305::new_from_slice(&keys[32..]).expect("32 bytes") }
+        Hkdf::<Sha256>::new(Some(salt), secret)
+            .expand(info.as_bytes(), &mut *keys)
+            .expect("64 bytes is a valid HKDF output length");
+        Cipher {
+            nonces: keyed(&keys[..32]),
+            aead: ChaCha20Poly1305::new_from_slice(&keys[32..]).expect("the key is 32 bytes long"),
+        }
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
-        let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("a hash is longer");
-        let sealed = self.aead.encrypt(&nonce.into(), Payload { msg: plain, aad: &[FORM] }).expect("far below 256 GiB");
-        [&[FORM][..], &nonce, &sealed].concat()
+        let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("the MAC is longer than the nonce");
+        let sealed = self
+            .aead
+            .encrypt(&nonce.into(), Payload { msg: plain, aad: &[FORMAT_VERSION] })
+            .expect("the plaintext is far below 256 GiB");
+        [&[FORMAT_VERSION][..], &nonce, &sealed].concat()
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
-        let ([form, nonce @ ..], msg) =
+        let ([version, nonce @ ..], msg) =
             sealed.split_first_chunk::<{ 1 + NONCE_BYTES }>().ok_or(OpenError::Unreadable)?;
-        if *form != FORM {
+        if *version != FORMAT_VERSION {
             return Err(OpenError::Newer);
         }
-        let plain =
-            self.aead.decrypt(&(*nonce).into(), Payload { msg, aad: &[FORM] }).map_err(|_| OpenError::Unreadable)?;
-        let is_its_nonce = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
-        if is_its_nonce.into() { Ok(plain) } else { Err(OpenError::Unreadable) }
+        let plain = self
+            .aead
+            .decrypt(&(*nonce).into(), Payload { msg, aad: &[FORMAT_VERSION] })
+            .map_err(|_| OpenError::Unreadable)?;
+        let nonce_matches = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
+        if nonce_matches.into() { Ok(plain) } else { Err(OpenError::Unreadable) }
     }
 
     /// Seals a text of less than 64 KiB so that the whole takes a power of two, as if the text had at least `room` bytes.
-    pub(crate) fn seal_padded(&self, text: &[u8], room: usize) -> Vec<u8> {
-        let length = u16::try_from(text.len()).expect("callers keep to the limit");
-        let whole = (OVERHEAD_BYTES + 2 + text.len().max(room)).next_power_of_two().max(PADDED_BYTES_MIN);
+    pub(crate) fn seal_padded(&self, text: &[u8], min_len: usize) -> Vec<u8> {
+        let length = u16::try_from(text.len()).expect("the plaintext is shorter than 64 KiB");
+        let sealed_len = (OVERHEAD_BYTES + 2 + text.len().max(min_len)).next_power_of_two().max(PADDED_BYTES_MIN);
         let mut plain = [&length.to_le_bytes(), text].concat();
-        plain.resize(whole - OVERHEAD_BYTES, 0);
+        plain.resize(sealed_len - OVERHEAD_BYTES, 0);
         self.seal(&plain)
     }
 

@@ -9,13 +9,13 @@ pub const SEALED_MAGIC: [u8; 8] = *b"\x89VTS\r\n\x1a\n";
 const VERSION: u8 = 1;
 /// Bytes of the file in one piece; their number stands before them.
 const DATA_BYTES: usize = 65_536 - 4;
-const PIECE_BYTES: usize = 65_536 + 16;
+const CHUNK_BYTES: usize = 65_536 + 16;
 
 /// Seals what is written to it. The file is whole only after [`SealedWriter::finish`].
 pub struct SealedWriter<W> {
     sink: W,
     context: Sender,
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl<W: Write> SealedWriter<W> {
@@ -30,9 +30,9 @@ impl<W: Write> SealedWriter<W> {
         random: &[u8; 32],
     ) -> io::Result<SealedWriter<W>> {
         let sender = keys::sender(recipient, &info(founding), random);
-        let (enc, context) = sender.ok_or_else(|| invalid("the receiver's sealing key cannot be used"))?;
+        let (enc, context) = sender.ok_or_else(|| invalid("the recipient's sealing key is invalid"))?;
         sink.write_all(&[&SEALED_MAGIC[..], &[VERSION], &enc].concat())?;
-        Ok(SealedWriter { sink, context, waiting: Vec::new() })
+        Ok(SealedWriter { sink, context, buffer: Vec::new() })
     }
 
     /// Writes the last piece.
@@ -40,13 +40,13 @@ impl<W: Write> SealedWriter<W> {
     /// # Errors
     /// The sink fails.
     pub fn finish(mut self) -> io::Result<W> {
-        self.write_piece(true)?;
+        self.write_chunk(true)?;
         Ok(self.sink)
     }
 
-    fn write_piece(&mut self, is_last: bool) -> io::Result<()> {
-        let length = u32::try_from(self.waiting.len()).expect("a piece is short");
-        let mut plain = [&length.to_le_bytes()[..], &std::mem::take(&mut self.waiting)].concat();
+    fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
+        let length = u32::try_from(self.buffer.len()).expect("a chunk is smaller than 64 KiB");
+        let mut plain = [&length.to_le_bytes()[..], &std::mem::take(&mut self.buffer)].concat();
         plain.resize(4 + DATA_BYTES, 0);
         self.sink
             .write_all(&self.context.seal(&plain, &[u8::from(is_last)]).map_err(|_| invalid("the file is too long"))?)
@@ -55,11 +55,11 @@ impl<W: Write> SealedWriter<W> {
 
 impl<W: Write> Write for SealedWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.waiting.len() == DATA_BYTES {
-            self.write_piece(false)?;
+        if self.buffer.len() == DATA_BYTES {
+            self.write_chunk(false)?;
         }
-        let taken = bytes.len().min(DATA_BYTES - self.waiting.len());
-        self.waiting.extend_from_slice(&bytes[..taken]);
+        let taken = bytes.len().min(DATA_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }
 
@@ -86,23 +86,24 @@ impl<R: Read> SealedReader<R> {
     pub fn new(mut source: R, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<SealedReader<R>> {
         let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + 32)?;
         let enc = head.strip_prefix(&SEALED_MAGIC).and_then(|rest| rest.strip_prefix(&[VERSION]));
-        let enc = enc.ok_or_else(|| invalid("it is no sealed file of this version"))?;
+        let enc = enc.ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
         let contexts = keys.receivers(enc, &info(founding)).collect();
-        let ahead = read_up_to(&mut source, PIECE_BYTES)?;
+        let ahead = read_up_to(&mut source, CHUNK_BYTES)?;
         let mut reader = SealedReader { source, contexts, ahead, opened: io::Cursor::default() };
-        reader.open_piece()?;
+        reader.open_chunk()?;
         Ok(reader)
     }
 
-    fn open_piece(&mut self) -> io::Result<()> {
-        let next = read_up_to(&mut self.source, PIECE_BYTES)?;
+    fn open_chunk(&mut self) -> io::Result<()> {
+        let next = read_up_to(&mut self.source, CHUNK_BYTES)?;
         let open = |mut context: Receiver| {
             let plain = context.open(&self.ahead, &[u8::from(next.is_empty())]).ok()?;
             let (length, rest) = plain.split_first_chunk()?;
             Some((rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?.to_vec(), context))
         };
         let opened = self.contexts.drain(..).find_map(open);
-        let (data, context) = opened.ok_or_else(|| invalid("it is sealed to another key, damaged or cut short"))?;
+        let (data, context) =
+            opened.ok_or_else(|| invalid("the file is sealed for another key, corrupt or truncated"))?;
         (self.contexts, self.ahead, self.opened) = (vec![context], next, io::Cursor::new(data));
         Ok(())
     }
@@ -115,7 +116,7 @@ impl<R: Read> Read for SealedReader<R> {
             if count > 0 || bytes.is_empty() || self.ahead.is_empty() {
                 return Ok(count);
             }
-            self.open_piece()?;
+            self.open_chunk()?;
         }
     }
 }
@@ -130,6 +131,6 @@ fn info(founding: &[u8; 32]) -> Vec<u8> {
     [&b"vatra sealed bundle v1"[..], founding].concat()
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

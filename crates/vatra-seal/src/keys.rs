@@ -36,7 +36,7 @@ impl SealingKeys {
 
     /// Whether the secret of a public key is among them.
     #[must_use]
-    pub fn holds(&self, key: &[u8; 32]) -> bool {
+    pub fn contains(&self, key: &[u8; 32]) -> bool {
         self.public().any(|public| public == key)
     }
 
@@ -72,7 +72,7 @@ pub fn public_key(secret: &[u8; 32]) -> [u8; 32] {
 }
 
 fn private_key(secret: &[u8; 32]) -> PrivateKey {
-    PrivateKey::from_bytes(secret).expect("any 32 bytes are an X25519 secret")
+    PrivateKey::from_bytes(secret).expect("any 32 bytes are a valid X25519 secret")
 }
 
 /// The public half of `DeriveKeyPair(ikm)`.
@@ -95,11 +95,11 @@ impl TryRng for Ikm<'_> {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        unreachable!("hpke asks for bytes")
+        unreachable!("hpke requests only bytes")
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        unreachable!("hpke asks for bytes")
+        unreachable!("hpke requests only bytes")
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {

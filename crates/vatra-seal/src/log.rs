@@ -24,7 +24,7 @@ pub struct LogKey(Zeroizing<[u8; 32]>);
 impl LogKey {
     /// The nth key that follows from a secret random seed.
     #[must_use]
-    pub fn draw(seed: &[u8; 32], number: u64) -> LogKey {
+    pub fn derive(seed: &[u8; 32], number: u64) -> LogKey {
         LogKey(Zeroizing::new(mac(seed, "vatra log key v1", &[&number.to_le_bytes()])))
     }
 
@@ -32,7 +32,11 @@ impl LogKey {
     /// an origin cannot show readers different things by signing entry 0 twice.
     #[must_use]
     pub fn audience_id(&self, readers: &Readers) -> AudienceId {
-        AudienceId(*mac(&self.0, "vatra audience id v1", &[&readers.encode()]).first_chunk().expect("a hash is longer"))
+        AudienceId(
+            *mac(&self.0, "vatra audience id v1", &[&readers.encode()])
+                .first_chunk()
+                .expect("the MAC is longer than an audience id"),
+        )
     }
 }
 
@@ -40,11 +44,11 @@ impl LogKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnwrapError {
     /// No wrap is for these keys; another key may open it.
-    #[error("no wrap is for a key of this node")]
-    NotOurs,
+    #[error("the log is not sealed for any key of this node")]
+    NoMatchingKey,
     /// Its origin did not seal it as it says. No reader accepts it.
-    #[error("the wraps are not those of the readers that the log names")]
-    SealedOtherwise,
+    #[error("the key wraps do not match the readers that the log declares")]
+    Inconsistent,
 }
 
 /// A sealed log for whoever has its key.
@@ -78,12 +82,12 @@ impl SealedLog {
         writer: MemberCode,
         sealing: &LogSealing,
     ) -> Result<SealedLog, UnwrapError> {
-        let wraps = sealing.wraps.strip_prefix(&[SUITE]).ok_or(UnwrapError::NotOurs)?;
+        let wraps = sealing.wraps.strip_prefix(&[SUITE]).ok_or(UnwrapError::NoMatchingKey)?;
         let log = SealedLog::find(keys, realm, id, wraps, &sealing.head)?;
         let is_honest = log.audience_id() == audience
             && log.readers.key_of(writer).is_some()
             && log.try_sealing().as_ref() == Some(sealing);
-        if is_honest { Ok(log) } else { Err(UnwrapError::SealedOtherwise) }
+        if is_honest { Ok(log) } else { Err(UnwrapError::Inconsistent) }
     }
 
     fn find(keys: &SealingKeys, realm: Realm, id: LogId, wraps: &[u8], head: &[u8]) -> Result<SealedLog, UnwrapError> {
@@ -94,19 +98,19 @@ impl SealedLog {
                 Zeroizing::new(keys.receivers(enc, &info).find_map(|mut context| context.open(sealed, &[]).ok())?);
             Some(LogKey(Zeroizing::new(key[..].try_into().ok()?)))
         };
-        let key = wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NotOurs)?;
+        let key = wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NoMatchingKey)?;
         let head = Cipher::derive(&salt(realm, id), &key.0, CHANGE_KEY).open_padded(head).ok();
         let readers = head
             .and_then(|head| Readers::decode(&head))
             .filter(|readers| readers.audience().realm() == realm)
-            .ok_or(UnwrapError::SealedOtherwise)?;
+            .ok_or(UnwrapError::Inconsistent)?;
         Ok(SealedLog::new(key, realm, id, readers))
     }
 
     /// What a reader stores to open the log quickly after a start: its own wrap and the head, both as entry 0 has them.
     #[must_use]
     pub fn save(&self, keys: &SealingKeys) -> Option<Vec<u8>> {
-        Some([self.wrap(self.readers.keys().find(|key| keys.holds(key))?)?, self.head()].concat())
+        Some([self.wrap(self.readers.keys().find(|key| keys.contains(key))?)?, self.head()].concat())
     }
 
     /// Opens a log by what [`SealedLog::save`] gave; `None` without the sealing key.
@@ -119,14 +123,14 @@ impl SealedLog {
     /// Wraps and head for entry 0. They follow from the log key, so that every reader can make them again.
     #[must_use]
     pub fn sealing(&self) -> LogSealing {
-        self.try_sealing().expect("the keys of readers were tried when they were chosen")
+        self.try_sealing().expect("reader keys were validated when they were selected")
     }
 
     fn try_sealing(&self) -> Option<LogSealing> {
         // Members may name one key, and two equal wraps would tell relays that they are readers.
         let keys: BTreeSet<[u8; 32]> = self.readers.keys().copied().collect();
-        let nobody = (0..=u8::MAX).map(|place| keys::derived_key(&mac(&self.key.0, "vatra nobody v1", &[&[place]])));
-        let recipients = keys.into_iter().chain(nobody).take(self.readers.wrap_count());
+        let decoys = (0..=u8::MAX).map(|index| keys::derived_key(&mac(&self.key.0, "vatra nobody v1", &[&[index]])));
+        let recipients = keys.into_iter().chain(decoys).take(self.readers.wrap_count());
         let wraps: BTreeSet<Vec<u8>> = recipients.map(|key| self.wrap(&key)).collect::<Option<_>>()?;
         Some(LogSealing { wraps: [SUITE].into_iter().chain(wraps.into_iter().flatten()).collect(), head: self.head() })
     }
@@ -164,7 +168,7 @@ impl SealedLog {
     /// # Panics
     /// If it has more than [`PLAIN_BYTES_MAX`] bytes.
     pub fn seal(&self, packer: &mut Packer, change: &[u8]) -> Vec<u8> {
-        assert!(change.len() <= PLAIN_BYTES_MAX, "a longer change is refused to its author");
+        assert!(change.len() <= PLAIN_BYTES_MAX, "oversized changes must be rejected before sealing");
         self.changes.seal_padded(&packer.pack(change), 0)
     }
 
@@ -192,8 +196,8 @@ impl SealedLog {
 
     /// A one-time pad for a field of fixed size; `place` must name no other field.
     #[must_use]
-    pub fn mask(&self, place: &[u8]) -> [u8; 32] {
-        self.masks.mac(place)
+    pub fn mask(&self, label: &[u8]) -> [u8; 32] {
+        self.masks.mac(label)
     }
 }
 

@@ -19,7 +19,7 @@ pub fn decrypt(encrypted: &[u8], passphrase: &str) -> Option<[u8; 32]> {
 
 fn cipher(passphrase: &str, salt: &[u8; 16]) -> Cipher {
     let mut key = Zeroizing::new([0; 32]);
-    let cost = scrypt::Params::new(17, 8, 1).expect("these are valid");
+    let cost = scrypt::Params::new(17, 8, 1).expect("valid scrypt parameters");
     scrypt::scrypt(passphrase.as_bytes(), salt, &cost, &mut *key).expect("32 bytes are a valid length");
     Cipher::derive(salt, &key, "vatra passphrase v1")
 }

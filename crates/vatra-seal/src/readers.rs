@@ -22,8 +22,8 @@ impl Readers {
     /// The members of an audience under a charter. No wrap goes to one that has left, is held back or has an unusable key.
     /// Takes about 0.1 ms for each member.
     #[must_use]
-    pub fn of(audience: &Audience, charter: &Charter, held_back: &[MemberCode]) -> Readers {
-        Readers::with_keys(audience, |member| charter.sealing_key(member).filter(|_| !held_back.contains(&member)))
+    pub fn from_charter(audience: &Audience, charter: &Charter, withheld: &[MemberCode]) -> Readers {
+        Readers::with_keys(audience, |member| charter.sealing_key(member).filter(|_| !withheld.contains(&member)))
     }
 
     /// The same with keys of the caller's choice.
@@ -42,7 +42,7 @@ impl Readers {
     /// The key to which a member's wrap goes, if it gets one.
     #[must_use]
     pub fn key_of(&self, member: MemberCode) -> Option<&[u8; 32]> {
-        self.audience.members().binary_search(&member).ok().map(|place| &self.keys[place]).filter(|key| **key != NO_KEY)
+        self.audience.members().binary_search(&member).ok().map(|index| &self.keys[index]).filter(|key| **key != NO_KEY)
     }
 
     /// Members that are named and can open nothing: they have no wrap, or one to a key that was never theirs.
@@ -79,10 +79,10 @@ impl Readers {
         };
         // The name of an exercise follows the readers, and is shorter than one of them.
         let readers = bytes.chunks_exact(READER_BYTES);
-        let exercise = std::str::from_utf8(readers.remainder()).ok().and_then(|name| Exercise::named(name).ok());
+        let exercise = std::str::from_utf8(readers.remainder()).ok().and_then(|name| Exercise::from_name(name).ok());
         let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
         // Only what is sorted and whole is written the same again.
-        Some(Readers { audience: Audience::try_from(members).ok()?.within(exercise), keys })
+        Some(Readers { audience: Audience::try_from(members).ok()?.with_exercise(exercise), keys })
             .filter(|readers| readers.encode() == bytes)
     }
 }

@@ -11,7 +11,7 @@ use vatra_model::schema::enums::Tlp;
 /// What a sink speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
 pub enum SinkKind {
     Webhook,
     Syslog,
@@ -84,18 +84,18 @@ impl SinkConfig {
             ("to", !self.to.is_empty()),
         ];
         if let Some((field, _)) = given.into_iter().find(|(field, is_given)| *is_given && !fields.contains(field)) {
-            return Err(DraftError::new(field, "means nothing to this kind of sink", "leave it out"));
+            return Err(DraftError::new(field, "is not supported by this kind of sink", "remove it"));
         }
         let url = Url::parse(&self.url).ok().filter(|url| url.has_host() && schemes.contains(&url.scheme()));
         let url = url.ok_or_else(|| {
             DraftError::new(
                 "url",
-                "is no address of such a sink",
-                format!("begin it with {}://", schemes.join(":// or ")),
+                "is not a valid URL for this kind of sink",
+                format!("start it with {}://", schemes.join(":// or ")),
             )
         })?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(DraftError::new("url", "holds credentials", "give them as a secret"));
+            return Err(DraftError::new("url", "must not contain credentials", "pass them as a secret instead"));
         }
         let is_local = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
         let needs_tls =
@@ -103,8 +103,8 @@ impl SinkConfig {
         if !is_encrypted(&url) && ((needs_tls && !is_local) || self.ca.is_some() || self.certificate.is_some()) {
             return Err(DraftError::new(
                 "url",
-                "has no TLS, which restricted alerts, passwords and certificates need",
-                format!("begin it with {}://", schemes[0]),
+                "does not use TLS, which is required for restricted alerts, passwords and certificates",
+                format!("start it with {}://", schemes[0]),
             ));
         }
         Ok(url)

@@ -39,7 +39,7 @@ impl Endpoint {
             lookup_host((host, self.url.port_or_known_default().unwrap_or(default_port))).await?.collect();
         if let Some(private) = addresses.iter().find(|address| !allow_private && !is_public(address.ip())) {
             return Err(io::Error::other(format!(
-                "{} is a private address, and the sink does not allow those",
+                "{} is a private address, which this sink does not allow",
                 private.ip()
             )));
         }
@@ -58,7 +58,11 @@ fn tls(config: &SinkConfig) -> Result<ClientConfig, DraftError> {
         config.ca.as_deref().map_or_else(|| rustls_native_certs::load_native_certs().certs, certificates),
     );
     if roots.is_empty() {
-        return Err(DraftError::new("ca", "has no certificate", "give the receiver's authority in PEM"));
+        return Err(DraftError::new(
+            "ca",
+            "contains no usable certificate",
+            "provide the receiver's CA certificate in PEM format",
+        ));
     }
     let build = || -> Result<ClientConfig, Box<dyn Error>> {
         let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
@@ -71,7 +75,11 @@ fn tls(config: &SinkConfig) -> Result<ClientConfig, DraftError> {
         })
     };
     build().map_err(|error| {
-        DraftError::new("certificate", format!("cannot be used: {error}"), "give a certificate and its key in PEM")
+        DraftError::new(
+            "certificate",
+            format!("is invalid: {error}"),
+            "provide a certificate and its private key in PEM format",
+        )
     })
 }
 
@@ -96,7 +104,7 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_addresses_of_the_internet_are_public() {
+    fn private_and_special_addresses_are_not_public() {
         let is_public = |text: &str| super::is_public(text.parse().unwrap());
         assert!(["203.0.113.7", "100.128.0.1", "2001:db8::1"].into_iter().all(is_public));
         let private =

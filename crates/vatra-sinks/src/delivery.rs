@@ -24,15 +24,15 @@ use crate::webhook::Webhook;
 /// Records that a sink sets aside. With so many it passes over no more, and waits until the receiver takes them.
 pub const DEAD_LETTERS_MAX: usize = 25;
 /// Refusals after which a record is set aside.
-const REFUSALS_MAX: u32 = 4;
+const REJECTIONS_MAX: u32 = 4;
 /// Time between tries of dead letters.
-const REDELIVER_EVERY: Duration = Duration::from_secs(300);
+const REDELIVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time for one try.
-const SEND_WITHIN: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// The first pause after a failure; each next one is twice as long.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// The longest: an alert should not wait long for a receiver that is back.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Characters of a reason.
 const REASON_CHARS_MAX: usize = 100;
 
@@ -56,7 +56,7 @@ pub struct Report {
 
 impl Report {
     /// Notes why the sink does not get on; whether it did until now.
-    pub fn fail(&mut self, reason: &str) -> bool {
+    pub fn record_failure(&mut self, reason: &str) -> bool {
         // The receiver's words are kept by the site and shown in terminals.
         let reason = reason
             .chars()
@@ -81,7 +81,7 @@ pub struct Progress {
 
 /// Why a sink has stopped.
 #[derive(Debug)]
-pub enum Ended {
+pub enum SinkStopReason {
     /// The node stops.
     Closed,
     /// The receiver answered 410.
@@ -90,9 +90,9 @@ pub enum Ended {
     Unreadable(StreamError),
 }
 
-impl From<StreamError> for Ended {
-    fn from(error: StreamError) -> Ended {
-        Ended::Unreadable(error)
+impl From<StreamError> for SinkStopReason {
+    fn from(error: StreamError) -> SinkStopReason {
+        SinkStopReason::Unreadable(error)
     }
 }
 
@@ -134,15 +134,15 @@ impl Sink {
         mut self,
         subscription: Subscription,
         progress: &watch::Sender<Progress>,
-    ) -> Result<Infallible, Ended> {
-        let mut subscription = subscription.flash_first().never_cut_off();
+    ) -> Result<Infallible, SinkStopReason> {
+        let mut subscription = subscription.flash_first().without_lag_timeout();
         let mut redeliver_at = Instant::now();
         loop {
             if redeliver_at <= Instant::now() {
                 let dead = Vec::from_iter(progress.borrow().report.dead_letters.keys().copied());
                 for record in dead {
-                    match subscription.once_more(record).await? {
-                        None if subscription.is_gone(record) => {
+                    match subscription.redeliver(record).await? {
+                        None if subscription.is_removed(record) => {
                             progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)))
                         }
                         event => {
@@ -155,9 +155,9 @@ impl Sink {
                         }
                     }
                 }
-                redeliver_at = Instant::now() + REDELIVER_EVERY;
+                redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
             }
-            let mut items = vec![subscription.next().await?.ok_or(Ended::Closed)?];
+            let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
             // A subscription holds a bounded number of events ready.
             while matches!(self.transport, Transport::Syslog(_))
                 && let Some(item) = subscription.try_next()?
@@ -167,7 +167,7 @@ impl Sink {
             let events =
                 items.iter().filter_map(|item| if let Item::Event(event) = item { self.message(event) } else { None });
             let batch = Vec::from_iter(
-                events.filter(|message| message.is_news || !matches!(self.transport, Transport::Email(_))),
+                events.filter(|message| message.is_notable || !matches!(self.transport, Transport::Email(_))),
             );
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
@@ -182,7 +182,7 @@ impl Sink {
             Transport::Syslog(_) => 7_000,
             Transport::Nats(_) | Transport::Email(_) => 1_000_000,
         };
-        Message::of(event, self.whole, bytes_max)
+        Message::from_event(event, self.whole, bytes_max)
     }
 
     /// Returns when the receiver has the messages, or has refused one often enough. Only syslog gets more than one.
@@ -191,11 +191,11 @@ impl Sink {
         mut batch: Vec<Message>,
         subscription: &Subscription,
         progress: &watch::Sender<Progress>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SinkStopReason> {
         if batch.is_empty() {
             return Ok(());
         }
-        let (mut pause, mut refusals) = (PAUSE_MIN, 0);
+        let (mut backoff, mut rejections) = (BACKOFF_MIN, 0);
         loop {
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
             let Some(first) = batch.first() else { break };
@@ -207,36 +207,36 @@ impl Sink {
                     Transport::Email(email) => email.send(first).await,
                 }
             };
-            let reason = match timeout(SEND_WITHIN, sent).await {
+            let reason = match timeout(SEND_TIMEOUT, sent).await {
                 Ok(Ok(())) => break,
-                Ok(Err(SendError::Gone)) => return Err(Ended::Gone),
-                Ok(Err(SendError::Refused(reason))) => {
-                    refusals += 1;
+                Ok(Err(SendError::Gone)) => return Err(SinkStopReason::Gone),
+                Ok(Err(SendError::Rejected(reason))) => {
+                    rejections += 1;
                     reason
                 }
                 Ok(Err(SendError::Unavailable(reason))) => reason,
-                Err(_) => format!("no answer within {} s", SEND_WITHIN.as_secs()),
+                Err(_) => format!("no response within {} s", SEND_TIMEOUT.as_secs()),
             };
-            let mut is_set_aside = false;
+            let mut is_dead_letter = false;
             progress.send_modify(|Progress { report, .. }| {
-                if report.fail(&reason) {
-                    tracing::warn!(reason, "a sink's receiver has not taken an event");
+                if report.record_failure(&reason) {
+                    tracing::warn!(reason, "failed to deliver event to sink receiver");
                 }
                 let dead = &mut report.dead_letters;
-                is_set_aside = if dead.contains_key(&first.record) {
-                    refusals > 0
+                is_dead_letter = if dead.contains_key(&first.record) {
+                    rejections > 0
                 } else {
-                    refusals >= REFUSALS_MAX && dead.len() < DEAD_LETTERS_MAX
+                    rejections >= REJECTIONS_MAX && dead.len() < DEAD_LETTERS_MAX
                 };
-                if let Some(failure) = report.failing.take_if(|_| is_set_aside) {
+                if let Some(failure) = report.failing.take_if(|_| is_dead_letter) {
                     dead.entry(first.record).or_insert(failure);
                 }
             });
-            if is_set_aside {
+            if is_dead_letter {
                 return Ok(());
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
         progress.send_modify(|progress| {
             progress.delivered += batch.len() as u64;

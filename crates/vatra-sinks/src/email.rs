@@ -23,13 +23,16 @@ pub(crate) struct Email {
 
 impl Email {
     pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, DraftError> {
-        let bad = |field| DraftError::new(field, "needs an e-mail address", "write it like duty@cert.example");
-        let from = config.from.as_ref().and_then(|from| from.parse().ok()).ok_or_else(|| bad("from"))?;
+        let invalid = |field| {
+            DraftError::new(field, "requires a valid e-mail address", "use an address such as duty@cert.example")
+        };
+        let from = config.from.as_ref().and_then(|from| from.parse().ok()).ok_or_else(|| invalid("from"))?;
         let to: Option<Vec<Mailbox>> = config.to.iter().map(|to| to.parse().ok()).collect();
-        let to = to.filter(|to| !to.is_empty()).ok_or_else(|| bad("to"))?;
+        let to = to.filter(|to| !to.is_empty()).ok_or_else(|| invalid("to"))?;
         let tls = || {
-            tls(config, url)
-                .map_err(|error| DraftError::new("ca", format!("cannot be used: {error}"), "give certificates in PEM"))
+            tls(config, url).map_err(|error| {
+                DraftError::new("ca", format!("is invalid: {error}"), "provide certificates in PEM format")
+            })
         };
         let (port, tls) = match url.scheme() {
             "smtps" => (465, Tls::Wrapper(tls()?)),
@@ -42,7 +45,7 @@ impl Email {
         if let Some(secret) = config.secrets.first() {
             let pair = secret
                 .split_once(':')
-                .ok_or_else(|| DraftError::new("secrets", "name no user", "write user:password"))?;
+                .ok_or_else(|| DraftError::new("secrets", "must include a user name", "use the form user:password"))?;
             relay = relay.credentials(pair.into());
         }
         Ok(Email { relay: relay.build(), from, to, sent: Default::default() })
@@ -51,7 +54,7 @@ impl Email {
     /// Each recipient has an envelope of its own: one closed mailbox must not keep the letter from the others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
-        let (subject, text) = letter(message);
+        let (subject, text) = compose(message);
         let mail = self.to.iter().fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
         let mail = mail
             .from(self.from.clone())
@@ -61,7 +64,7 @@ impl Email {
         if self.sent.0 != message.attribute("id") {
             self.sent = (message.attribute("id").to_owned(), BTreeSet::new());
         }
-        let (mut refused, mut failed) = (None, None);
+        let (mut rejected, mut failed) = (None, None);
         for (index, to) in self.to.iter().enumerate() {
             if self.sent.1.contains(&index) {
                 continue;
@@ -73,13 +76,13 @@ impl Email {
             {
                 Ok(_) => drop(self.sent.1.insert(index)),
                 Err(error) if error.is_permanent() => {
-                    tracing::warn!(%to, %error, "the relay refuses a letter");
-                    refused = Some(SendError::Refused(error.to_string()));
+                    tracing::warn!(%to, %error, "SMTP relay rejected the message");
+                    rejected = Some(SendError::Rejected(error.to_string()));
                 }
                 Err(error) => failed = Some(error.into()),
             }
         }
-        failed.or(refused.filter(|_| self.sent.1.is_empty())).map_or(Ok(()), Err)
+        failed.or(rejected.filter(|_| self.sent.1.is_empty())).map_or(Ok(()), Err)
     }
 }
 
@@ -96,22 +99,26 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
 }
 
 /// Subject and text. TLP 2.0 wants the label at the beginning of both.
-fn letter(message: &Message) -> (String, String) {
+fn compose(message: &Message) -> (String, String) {
     let label = message.attribute("dataclassification");
     let field = |name| message.field(name).unwrap_or_default();
-    let what = match (message.kind().rsplit('.').next().unwrap_or_default(), message.field("status")) {
-        (_, Some(ending)) if ending != "active" => ending.to_owned(),
+    let state = match (message.kind().rsplit('.').next().unwrap_or_default(), message.field("status")) {
+        (_, Some(status)) if status != "active" => status.to_owned(),
         ("created", _) => field("severity").to_owned(),
         ("updated" | "responded", _) => format!("now {}", field("severity")),
-        ("left", _) => "no longer followed".to_owned(),
+        ("left", _) => "no longer matches filter".to_owned(),
         (other, _) => other.to_owned(),
     };
-    let what = if message.is_exercise() { format!("exercise {what}") } else { what };
-    let title = message.field("title").or(message.field("name")).unwrap_or("read it at the node");
-    let subject = format!("{label} {} {} {}: {title}", what.to_uppercase(), field("owner"), field("code"));
+    let state = if message.is_exercise() { format!("exercise {state}") } else { state };
+    let title = message.field("title").or(message.field("name")).unwrap_or("see the node for details");
+    let subject = format!("{label} {} {} {}: {title}", state.to_uppercase(), field("owner"), field("code"));
     let mut text = vec![subject.trim().to_owned()];
     text.extend(message.field("body").map(str::to_owned));
-    text.extend(message.field("instruction").map(|instruction| format!("What to do: {instruction}")));
-    text.push(format!("Changed {}. All of it: vatra alert show {}\n", message.attribute("time"), message.record));
+    text.extend(message.field("instruction").map(|instruction| format!("Recommended action: {instruction}")));
+    text.push(format!(
+        "Updated at {}. For full details, run: vatra alert show {}\n",
+        message.attribute("time"),
+        message.record
+    ));
     (text[0].clone(), text.join("\n\n"))
 }

@@ -14,4 +14,4 @@ mod syslog;
 mod webhook;
 
 pub use config::{SinkConfig, SinkKind};
-pub use delivery::{DEAD_LETTERS_MAX, Ended, Failure, Progress, Report, Sink};
+pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};

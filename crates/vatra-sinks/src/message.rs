@@ -16,17 +16,17 @@ pub(crate) struct Message {
     /// A CloudEvent.
     pub(crate) event: Value,
     /// Whether a person should hear of it: the record is new, graver, or over.
-    pub(crate) is_news: bool,
+    pub(crate) is_notable: bool,
 }
 
 impl Message {
     /// A record that is larger than `bytes_max` is only named, and so is a sealed one unless `whole` says otherwise.
-    pub(crate) fn of(encoded: &Arc<EncodedEvent>, whole: bool, bytes_max: usize) -> Option<Message> {
+    pub(crate) fn from_event(encoded: &Arc<EncodedEvent>, whole: bool, bytes_max: usize) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
         let data = event["data"].as_object_mut()?;
-        let is_secret = data.contains_key("audience") && !whole;
-        if is_secret || encoded.view().len() > bytes_max {
-            data.retain(|field, _| THIN_FIELDS.contains(&&**field) || (!is_secret && field == "title"));
+        let is_redacted = data.contains_key("audience") && !whole;
+        if is_redacted || encoded.view().len() > bytes_max {
+            data.retain(|field, _| THIN_FIELDS.contains(&&**field) || (!is_redacted && field == "title"));
             data.insert("thin".to_owned(), json!(true));
         }
         // From the data, not the summary: of a record above the sink's clearance only the id is told.
@@ -38,7 +38,7 @@ impl Message {
         Some(Message {
             encoded: encoded.clone(),
             record: event["subject"].as_str()?.parse().ok()?,
-            is_news: !is_edit || encoded.is_news(),
+            is_notable: !is_edit || encoded.is_significant(),
             event,
         })
     }
@@ -67,7 +67,7 @@ pub(crate) enum SendError {
     /// It takes none at present.
     Unavailable(String),
     /// It may take others.
-    Refused(String),
+    Rejected(String),
     /// It wants no more.
     Gone,
 }

@@ -27,7 +27,11 @@ impl Nats {
             !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         };
         if !prefix.split('.').all(is_token) {
-            return Err(DraftError::new("subject", "is no subject to publish under", "write it like cert.alerts"));
+            return Err(DraftError::new(
+                "subject",
+                "is not a valid NATS subject prefix",
+                "use a prefix such as cert.alerts",
+            ));
         }
         Ok(Nats { endpoint, secret: config.secrets.first().cloned(), prefix, client: None })
     }
@@ -51,21 +55,27 @@ impl Nats {
         };
         let body = message.event.to_string();
         if body.len() + HEADER_BYTES > client.server_info().max_payload {
-            return Err(SendError::Refused("it is larger than the server's max_payload".to_owned()));
+            return Err(SendError::Rejected("the message exceeds the server's max_payload".to_owned()));
         }
         let mut headers = HeaderMap::new();
         // The stream drops what comes twice within its window.
         headers.insert("Nats-Msg-Id", message.attribute("id"));
         headers.insert("Content-Type", "application/cloudevents+json");
-        let answer =
+        let response =
             client.request_with_headers(format!("{}.{}", self.prefix, message.kind()), headers, body.into()).await;
-        let answer = answer.map_err(|error| SendError::Unavailable(format!("no stream has stored it: {error}")))?;
+        let response = response.map_err(|error| {
+            SendError::Unavailable(format!("no JetStream stream acknowledged the message: {error}"))
+        })?;
         self.client = Some(client);
-        let answer: Value = serde_json::from_slice(&answer.payload).unwrap_or_default();
-        match answer["error"]["description"].as_str() {
-            Some(why) if answer["error"]["err_code"] == TOO_LARGE => Err(SendError::Refused(why.to_owned())),
-            None if answer["seq"].as_u64() > Some(0) => Ok(()),
-            why => Err(SendError::Unavailable(why.unwrap_or("what answers under the subject is no stream").to_owned())),
+        let response: Value = serde_json::from_slice(&response.payload).unwrap_or_default();
+        match response["error"]["description"].as_str() {
+            Some(description) if response["error"]["err_code"] == TOO_LARGE => {
+                Err(SendError::Rejected(description.to_owned()))
+            }
+            None if response["seq"].as_u64() > Some(0) => Ok(()),
+            description => Err(SendError::Unavailable(
+                description.unwrap_or("the responder on this subject is not a JetStream stream").to_owned(),
+            )),
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) 
         // Not every receiver sends close_notify. One that left bytes unread resets the connection instead.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(error.into()),
-        Ok(_) => Err(SendError::Unavailable("the receiver answers, which no receiver of syslog does".to_owned())),
+        Ok(_) => Err(SendError::Unavailable("the receiver sent data back, so it is not a syslog server".to_owned())),
     }
 }
 

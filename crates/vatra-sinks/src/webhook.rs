@@ -18,7 +18,7 @@ use crate::delivery::now;
 use crate::message::{Message, SendError};
 
 /// Bytes of an answer that are read to keep its connection.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 enum Key {
     Shared(Box<Hmac<Sha256>>),
@@ -61,16 +61,12 @@ impl Webhook {
         let Some(keys) = keys.filter(|keys| !keys.is_empty()) else {
             return Err(DraftError::new(
                 "secrets",
-                "are not keys of Standard Webhooks",
-                "give whsec_ and 24 to 64 bytes in base64, or whsk_ and an Ed25519 key",
+                "must contain valid Standard Webhooks keys",
+                "use whsec_ followed by 24 to 64 bytes in base64, or whsk_ followed by an Ed25519 key in base64",
             ));
         };
         if !config.allow_private && host(&endpoint.url).parse().is_ok_and(|address| !is_public(address)) {
-            return Err(DraftError::new(
-                "url",
-                "is a private address",
-                "if that is meant, say so with --allow-private",
-            ));
+            return Err(DraftError::new("url", "is a private address", "pass --allow-private if this is intended"));
         }
         Ok(Webhook { endpoint, keys, allow_private: config.allow_private, binary: config.binary, connection: None })
     }
@@ -95,7 +91,7 @@ impl Webhook {
             300..400 => Err(SendError::Unavailable(format!("HTTP {status}; redirects are not followed"))),
             410 => Err(SendError::Gone),
             // A firewall answers 403 or 406 to an alert that quotes an attack.
-            400 | 403 | 406 | 409 | 413 | 422 | 500 => Err(SendError::Refused(format!("HTTP {status}"))),
+            400 | 403 | 406 | 409 | 413 | 422 | 500 => Err(SendError::Rejected(format!("HTTP {status}"))),
             _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
         }
     }
@@ -108,7 +104,7 @@ impl Webhook {
         let request = self.request(message)?;
         connection.ready().await?;
         let (head, body) = connection.send_request(request).await?.into_parts();
-        if Limited::new(body, ANSWER_BYTES_MAX).collect().await.is_ok() {
+        if Limited::new(body, RESPONSE_BYTES_MAX).collect().await.is_ok() {
             self.connection = Some(connection);
         }
         Ok(head.status)

@@ -20,6 +20,6 @@ mod tests;
 pub use self::log_store::{Row, RowChange};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{
-    CLAIM_MS, CLAIMS_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, PLACE_BYTES_MAX, Place, REPORT_BYTES_MAX,
-    SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SiteState, Subscription, SubscriptionChange,
+    CLAIM_MS, CLAIMS_MAX, CURSOR_BYTES_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, REPORT_BYTES_MAX,
+    SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition, Subscription, SubscriptionChange,
 };

@@ -16,7 +16,7 @@ use vatra_model::codec::{self, DecodeError};
 use crate::messages::{Entry, LogId, Types};
 use crate::site::Host;
 use crate::state::SiteState;
-use crate::state_machine::Saved;
+use crate::state_machine::StoredSnapshot;
 
 /// A row of the store: key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -36,37 +36,37 @@ fn log_key(index: u64) -> Vec<u8> {
 /// Who a node is in its group. A store that was lost, restored or copied has forgotten a vote or an entry that it had
 /// confirmed, so its node must not go on under the same number: it comes as a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Membership {
+pub(crate) struct RaftIdentity {
     pub(crate) id: u64,
     pub(crate) incarnation: Incarnation,
 }
 
 /// What the store holds of a group.
 #[derive(Debug, Default)]
-pub(crate) struct Stored {
-    pub(crate) membership: Option<Membership>,
+pub(crate) struct PersistentState {
+    pub(crate) identity: Option<RaftIdentity>,
     vote: Option<Vote<u64>>,
     purged: Option<LogId>,
-    pub(crate) snapshot: Option<Saved>,
+    pub(crate) snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
 }
 
-impl Stored {
+impl PersistentState {
     /// The last entry of the log.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id)
     }
 
-    pub(crate) fn read(rows: Vec<Row>) -> Result<Stored, DecodeError> {
-        let mut stored = Stored::default();
+    pub(crate) fn read(rows: Vec<Row>) -> Result<PersistentState, DecodeError> {
+        let mut stored = PersistentState::default();
         for (key, value) in rows {
             match &key[..] {
-                SELF => stored.membership = Some(codec::decode_serde(&value, "this node's place in its site")?),
-                VOTE => stored.vote = Some(codec::decode_serde(&value, "a vote")?),
-                PURGED => stored.purged = Some(codec::decode_serde(&value, "the place of an entry")?),
-                SNAPSHOT => stored.snapshot = Some(codec::decode_serde(&value, "a state of the site")?),
+                SELF => stored.identity = Some(codec::decode_serde(&value, "the Raft identity of this node")?),
+                VOTE => stored.vote = Some(codec::decode_serde(&value, "the Raft vote")?),
+                PURGED => stored.purged = Some(codec::decode_serde(&value, "the last purged Raft log ID")?),
+                SNAPSHOT => stored.snapshot = Some(codec::decode_serde(&value, "the Raft snapshot")?),
                 _ => {
-                    let entry: Entry = codec::decode_serde(&value, "an entry of the site")?;
+                    let entry: Entry = codec::decode_serde(&value, "a Raft log entry")?;
                     stored.entries.insert(entry.log_id.index, entry);
                 }
             }
@@ -77,10 +77,10 @@ impl Stored {
     /// What was agreed on, as far as is known here. Of several nodes some may know more.
     pub(crate) fn state(&self) -> Result<SiteState, DecodeError> {
         let mut state = match &self.snapshot {
-            Some(saved) => codec::decode_serde(&saved.state, "a state of the site")?,
+            Some(stored) => codec::decode_serde(&stored.state, "the site state")?,
             None => SiteState::default(),
         };
-        let last = self.snapshot.as_ref().and_then(|saved| saved.meta.last_log_id).map_or(0, |last| last.index + 1);
+        let last = self.snapshot.as_ref().and_then(|stored| stored.meta.last_log_id).map_or(0, |last| last.index + 1);
         for entry in self.entries.range(last..).map(|(_, entry)| entry) {
             if let openraft::EntryPayload::Normal(command) = &entry.payload {
                 state.apply(command.clone());
@@ -101,7 +101,7 @@ pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<(
 }
 
 /// Replaces all rows by a node that is in no group.
-pub(crate) async fn begin(host: &dyn Host, old: &[Row], membership: Membership) -> io::Result<()> {
+pub(crate) async fn reset(host: &dyn Host, old: &[Row], membership: RaftIdentity) -> io::Result<()> {
     let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
     rows.retain(|(key, _)| key != SELF);
     rows.push((SELF.to_vec(), Some(codec::encode_serde(&membership))));
@@ -112,15 +112,15 @@ pub(crate) async fn begin(host: &dyn Host, old: &[Row], membership: Membership) 
 #[derive(Clone)]
 pub(crate) struct LogStore {
     host: Arc<dyn Host>,
-    log: Arc<Mutex<Stored>>,
+    log: Arc<Mutex<PersistentState>>,
 }
 
 impl LogStore {
-    pub(crate) fn new(host: Arc<dyn Host>, stored: Stored) -> LogStore {
+    pub(crate) fn new(host: Arc<dyn Host>, stored: PersistentState) -> LogStore {
         LogStore { host, log: Arc::new(Mutex::new(stored)) }
     }
 
-    fn log(&self) -> MutexGuard<'_, Stored> {
+    fn log(&self) -> MutexGuard<'_, PersistentState> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -177,18 +177,18 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
-        let gone = self.log().entries.split_off(&from.index);
-        self.write(gone.into_keys().map(|index| (log_key(index), None)).collect(), ErrorSubject::Logs).await
+        let removed = self.log().entries.split_off(&from.index);
+        self.write(removed.into_keys().map(|index| (log_key(index), None)).collect(), ErrorSubject::Logs).await
     }
 
     async fn purge(&mut self, to: LogId) -> Result<(), StorageError<u64>> {
-        let gone: Vec<u64> = {
+        let removed: Vec<u64> = {
             let mut log = self.log();
             let kept = log.entries.split_off(&(to.index + 1));
             log.purged = Some(to);
             std::mem::replace(&mut log.entries, kept).into_keys().collect()
         };
-        let mut rows: Vec<RowChange> = gone.into_iter().map(|index| (log_key(index), None)).collect();
+        let mut rows: Vec<RowChange> = removed.into_iter().map(|index| (log_key(index), None)).collect();
         rows.push((PURGED.to_vec(), Some(codec::encode_serde(&to))));
         self.write(rows, ErrorSubject::Logs).await
     }

@@ -35,19 +35,19 @@ openraft::declare_raft_types!(
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Packet {
     /// Asks something, under a number of the sender's.
-    Ask { number: u64, question: Question },
+    Request { number: u64, request: Request },
     /// Answers it. Who cannot answer says nothing.
-    Answer { number: u64, answer: Answer },
+    Response { number: u64, response: Response },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum Request {
     /// In which group are you?
-    Standing,
+    Status,
     /// Take me in, under this number.
     Join { id: u64 },
     /// To the leader: do this.
-    Do(Command),
+    Propose(Command),
     /// For the member with this number: entries, or a sign of life.
     Append { to: u64, request: AppendEntriesRequest<Types> },
     /// For the member with this number: a candidate.
@@ -57,8 +57,8 @@ pub(crate) enum Question {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    Standing(Standing),
+pub(crate) enum Response {
+    Status(MemberStatus),
     Joined,
     Done(Outcome),
     Append(AppendEntriesResponse<u64>),
@@ -68,7 +68,7 @@ pub(crate) enum Answer {
 
 /// How a node stands to the groups of its site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct MemberStatus {
     /// Its number.
     pub(crate) id: u64,
     /// The group that it is in.

@@ -16,105 +16,105 @@ use openraft::{RaftNetwork, RaftNetworkFactory};
 use tokio::sync::oneshot;
 use vatra_model::{NodeKey, codec};
 
-use crate::messages::{Answer, Node, Packet, Question, Types};
+use crate::messages::{Node, Packet, Request, Response, Types};
 use crate::site::Host;
 
 /// Time between tries to reach a member that does not answer.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Questions that wait for their answer.
-pub(crate) struct Questions {
+pub(crate) struct RpcClient {
     host: Arc<dyn Host>,
     next: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, (NodeKey, oneshot::Sender<Answer>)>>,
+    waiting: Mutex<BTreeMap<u64, (NodeKey, oneshot::Sender<Response>)>>,
 }
 
 /// Forgets a question when nobody waits any more.
-struct Asked<'a> {
-    questions: &'a Questions,
+struct PendingRequest<'a> {
+    rpc: &'a RpcClient,
     number: u64,
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.questions.waiting().remove(&self.number);
+        self.rpc.waiting().remove(&self.number);
     }
 }
 
-impl Questions {
-    pub(crate) fn new(host: Arc<dyn Host>) -> Questions {
-        Questions { host, next: AtomicU64::new(0), waiting: Mutex::default() }
+impl RpcClient {
+    pub(crate) fn new(host: Arc<dyn Host>) -> RpcClient {
+        RpcClient { host, next: AtomicU64::new(0), waiting: Mutex::default() }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, (NodeKey, oneshot::Sender<Answer>)>> {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, (NodeKey, oneshot::Sender<Response>)>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks a node; `None` if it has not answered in time.
-    pub(crate) async fn ask(&self, node: NodeKey, question: Question, within: Duration) -> Option<Answer> {
+    pub(crate) async fn call(&self, node: NodeKey, request: Request, within: Duration) -> Option<Response> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.waiting().insert(number, (node, reply));
-        let _asked = Asked { questions: self, number };
-        if !self.host.send(node, codec::encode_serde(&Packet::Ask { number, question })) {
+        let _pending = PendingRequest { rpc: self, number };
+        if !self.host.send(node, codec::encode_serde(&Packet::Request { number, request })) {
             return None;
         }
-        tokio::time::timeout(within, answer).await.ok()?.ok()
+        tokio::time::timeout(within, response).await.ok()?.ok()
     }
 
     /// Takes an answer, if it is of the node that was asked.
-    pub(crate) fn answered(&self, from: NodeKey, number: u64, answer: Answer) {
+    pub(crate) fn handle_response(&self, from: NodeKey, number: u64, response: Response) {
         let mut waiting = self.waiting();
         if waiting.get(&number).is_some_and(|(node, _)| *node == from)
             && let Some((_, reply)) = waiting.remove(&number)
         {
             // Who stopped waiting needs no answer.
-            let _ = reply.send(answer);
+            let _ = reply.send(response);
         }
     }
 }
 
 /// The way to all members.
 #[derive(Clone)]
-pub(crate) struct Network(pub(crate) Arc<Questions>);
+pub(crate) struct Network(pub(crate) Arc<RpcClient>);
 
 /// The way to one.
-pub(crate) struct Line {
-    questions: Arc<Questions>,
+pub(crate) struct Connection {
+    rpc: Arc<RpcClient>,
     id: u64,
     node: Option<NodeKey>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Line;
+    type Network = Connection;
 
-    async fn new_client(&mut self, id: u64, node: &Node) -> Line {
-        Line { questions: self.0.clone(), id, node: node.addr.parse().ok() }
+    async fn new_client(&mut self, id: u64, node: &Node) -> Connection {
+        Connection { rpc: self.0.clone(), id, node: node.addr.parse().ok() }
     }
 }
 
-impl Line {
-    async fn ask(&self, question: Question, option: &RPCOption) -> Result<Answer, Unreachable> {
+impl Connection {
+    async fn call(&self, request: Request, option: &RPCOption) -> Result<Response, Unreachable> {
         let silent = || Unreachable::new(&io::Error::from(io::ErrorKind::TimedOut));
         let node = self.node.ok_or_else(silent)?;
-        self.questions.ask(node, question, option.hard_ttl()).await.ok_or_else(silent)
+        self.rpc.call(node, request, option.hard_ttl()).await.ok_or_else(silent)
     }
 }
 
 fn unexpected() -> Unreachable {
-    Unreachable::new(&io::Error::new(io::ErrorKind::InvalidData, "the answer belongs to another question"))
+    Unreachable::new(&io::Error::new(io::ErrorKind::InvalidData, "the response type does not match the request"))
 }
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, Node, RaftError<u64, E>>;
 
-impl RaftNetwork<Types> for Line {
+impl RaftNetwork<Types> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        match self.ask(Question::Append { to: self.id, request }, &option).await? {
-            Answer::Append(response) => Ok(response),
+        match self.call(Request::Append { to: self.id, request }, &option).await? {
+            Response::Append(response) => Ok(response),
             _ => Err(unexpected().into()),
         }
     }
@@ -124,10 +124,10 @@ impl RaftNetwork<Types> for Line {
         request: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
-        match self.ask(Question::Install { to: self.id, request }, &option).await? {
-            Answer::Install(Ok(response)) => Ok(response),
+        match self.call(Request::Install { to: self.id, request }, &option).await? {
+            Response::Install(Ok(response)) => Ok(response),
             // The sender begins again with the first piece then.
-            Answer::Install(Err(error)) => {
+            Response::Install(Err(error)) => {
                 Err(RPCError::RemoteError(RemoteError::new(self.id, RaftError::APIError(error))))
             }
             _ => Err(unexpected().into()),
@@ -135,8 +135,8 @@ impl RaftNetwork<Types> for Line {
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, CallError> {
-        match self.ask(Question::Vote { to: self.id, request }, &option).await? {
-            Answer::Vote(response) => Ok(response),
+        match self.call(Request::Vote { to: self.id, request }, &option).await? {
+            Response::Vote(response) => Ok(response),
             _ => Err(unexpected().into()),
         }
     }

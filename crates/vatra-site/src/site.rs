@@ -13,20 +13,20 @@ use vatra_model::{Incarnation, NodeKey, WallMs, codec};
 
 use crate::Subscription;
 use crate::log_store::{Row, RowChange};
-use crate::messages::{Answer, Group, Node, Packet, Question, Standing, Types};
-use crate::network::Questions;
+use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
+use crate::network::RpcClient;
 use crate::state::{Command, Outcome, SiteState};
-use crate::state_machine::Agreed;
-use crate::supervisor::Keeper;
+use crate::state_machine::AppliedState;
+use crate::supervisor::Supervisor;
 
 /// Time for a command to be agreed on: a new leader is there after half of it.
-const AGREED_WITHIN: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for one try at another node: it may have just gone.
-const TRY_WITHIN: Duration = Duration::from_millis(600);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Time between tries.
 const RETRY: Duration = Duration::from_millis(20);
 /// Questions of other nodes that are under work at a time; one more is not answered, and comes again.
-const QUESTIONS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// Another node of the site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub struct StoreHistory {
 
 /// Less than a majority of the site's nodes can be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("less than a majority of this site's nodes agrees at present; if it was under way, it may still be done later")]
+#[error("no quorum: a majority of this site's nodes is not available; the operation may still take effect later")]
 pub struct NoMajority;
 
 /// How the group is.
@@ -116,10 +116,10 @@ impl Member {
 pub(crate) struct Shared {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) me: NodeKey,
-    pub(crate) questions: Arc<Questions>,
-    pub(crate) agreed: Arc<Agreed>,
+    pub(crate) rpc: Arc<RpcClient>,
+    pub(crate) applied: Arc<AppliedState>,
     member: Mutex<Option<Member>>,
-    room: Arc<Semaphore>,
+    request_slots: Arc<Semaphore>,
 }
 
 impl Shared {
@@ -132,54 +132,54 @@ impl Shared {
     }
 
     /// How this node stands to the groups of its site.
-    pub(crate) fn standing(&self, member: &Member) -> Standing {
+    pub(crate) fn member_status(&self, member: &Member) -> MemberStatus {
         let leader = member.leader().map(|(_, key)| key);
-        let founded = self.agreed.read(|state| state.founded);
-        Standing { id: member.id, group: founded.map(|founded| Group { founded, leader }) }
+        let founded = self.applied.read(|state| state.founded);
+        MemberStatus { id: member.id, group: founded.map(|founded| Group { founded, leader }) }
     }
 
     /// Has a command agreed on if this node leads.
-    async fn lead(&self, member: &Member, command: Command) -> Option<Outcome> {
-        self.agreed.read(|state| state.founded)?;
+    async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
+        self.applied.read(|state| state.founded)?;
         member.leader().filter(|(leader, _)| *leader == member.id)?;
         let written = member.raft.client_write(command);
-        Some(timeout(AGREED_WITHIN, written).await.ok()?.ok()?.data)
+        Some(timeout(COMMIT_TIMEOUT, written).await.ok()?.ok()?.data)
     }
 
     async fn try_write(&self, command: &Command) -> Option<Outcome> {
         let member = self.member()?;
         let (leader, node) = member.leader()?;
         if leader == member.id {
-            return self.lead(&member, command.clone()).await;
+            return self.commit_as_leader(&member, command.clone()).await;
         }
-        match self.questions.ask(node, Question::Do(command.clone()), TRY_WITHIN).await? {
-            Answer::Done(outcome) => Some(outcome),
+        match self.rpc.call(node, Request::Propose(command.clone()), ATTEMPT_TIMEOUT).await? {
+            Response::Done(outcome) => Some(outcome),
             _ => None,
         }
     }
 
-    async fn answer(&self, from: NodeKey, question: Question) -> Option<Answer> {
+    async fn handle_request(&self, from: NodeKey, incoming: Request) -> Option<Response> {
         let member = self.member()?;
         let raft = &member.raft;
-        Some(match question {
-            Question::Standing => Answer::Standing(self.standing(&member)),
-            Question::Join { id } => {
+        Some(match incoming {
+            Request::Status => Response::Status(self.member_status(&member)),
+            Request::Join { id } => {
                 member.leader().filter(|(leader, _)| *leader == member.id)?;
                 let added = raft.add_learner(id, Node::new(from), false);
-                timeout(AGREED_WITHIN, added).await.ok()?.ok()?;
-                Answer::Joined
+                timeout(COMMIT_TIMEOUT, added).await.ok()?.ok()?;
+                Response::Joined
             }
-            Question::Do(command) => Answer::Done(self.lead(&member, command).await?),
+            Request::Propose(command) => Response::Done(self.commit_as_leader(&member, command).await?),
             // What is for an earlier incarnation of this node is for nobody.
-            Question::Append { to, request } if to == member.id => {
-                Answer::Append(raft.append_entries(request).await.ok()?)
+            Request::Append { to, request } if to == member.id => {
+                Response::Append(raft.append_entries(request).await.ok()?)
             }
-            Question::Vote { to, request } if to == member.id => Answer::Vote(raft.vote(request).await.ok()?),
-            Question::Install { to, request } if to == member.id => match raft.install_snapshot(request).await {
-                Ok(response) => Answer::Install(Ok(response)),
-                Err(error) => Answer::Install(Err(error.into_api_error()?)),
+            Request::Vote { to, request } if to == member.id => Response::Vote(raft.vote(request).await.ok()?),
+            Request::Install { to, request } if to == member.id => match raft.install_snapshot(request).await {
+                Ok(response) => Response::Install(Ok(response)),
+                Err(error) => Response::Install(Err(error.into_api_error()?)),
             },
-            Question::Append { .. } | Question::Vote { .. } | Question::Install { .. } => return None,
+            Request::Append { .. } | Request::Vote { .. } | Request::Install { .. } => return None,
         })
     }
 }
@@ -187,7 +187,7 @@ impl Shared {
 /// A node's part in its site. It finds the others by itself.
 pub struct Site {
     shared: Arc<Shared>,
-    keeper: Mutex<Option<JoinHandle<()>>>,
+    supervisor: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Site {
@@ -195,15 +195,15 @@ impl Site {
     #[must_use]
     pub fn start(host: Arc<dyn Host>, me: NodeKey, history: StoreHistory) -> Site {
         let shared = Arc::new(Shared {
-            questions: Arc::new(Questions::new(host.clone())),
+            rpc: Arc::new(RpcClient::new(host.clone())),
             host,
             me,
-            agreed: Arc::default(),
+            applied: Arc::default(),
             member: Mutex::default(),
-            room: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+            request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
         });
-        let keeper = tokio::spawn(Keeper::new(shared.clone(), history).run());
-        Site { shared, keeper: Mutex::new(Some(keeper)) }
+        let supervisor = tokio::spawn(Supervisor::new(shared.clone(), history).run());
+        Site { shared, supervisor: Mutex::new(Some(supervisor)) }
     }
 
     /// Takes what a sibling sent. Must be called within a tokio runtime.
@@ -211,17 +211,17 @@ impl Site {
     /// # Errors
     /// The bytes are no message of this version.
     pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
-        match codec::decode_serde(bytes, "a message of the site")? {
-            Packet::Answer { number, answer } => self.shared.questions.answered(from, number, answer),
-            Packet::Ask { number, question } => {
-                let Ok(turn) = self.shared.room.clone().try_acquire_owned() else { return Ok(()) };
+        match codec::decode_serde(bytes, "a site message")? {
+            Packet::Response { number, response } => self.shared.rpc.handle_response(from, number, response),
+            Packet::Request { number, request } => {
+                let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else { return Ok(()) };
                 let shared = self.shared.clone();
                 tokio::spawn(async move {
-                    if let Some(answer) = shared.answer(from, question).await {
+                    if let Some(response) = shared.handle_request(from, request).await {
                         // Who asked hears no answer in time then, and asks again.
-                        let _ = shared.host.send(from, codec::encode_serde(&Packet::Answer { number, answer }));
+                        let _ = shared.host.send(from, codec::encode_serde(&Packet::Response { number, response }));
                     }
-                    drop(turn);
+                    drop(permit);
                 });
             }
         }
@@ -233,11 +233,11 @@ impl Site {
     /// # Errors
     /// [`NoMajority`], after two seconds.
     pub async fn write(&self, command: Command) -> Result<Outcome, NoMajority> {
-        Site::agree(&self.shared, &command).await
+        Site::commit(&self.shared, &command).await
     }
 
-    pub(crate) async fn agree(shared: &Shared, command: &Command) -> Result<Outcome, NoMajority> {
-        let agreed = async {
+    pub(crate) async fn commit(shared: &Shared, command: &Command) -> Result<Outcome, NoMajority> {
+        let committed = async {
             loop {
                 if let Some(outcome) = shared.try_write(command).await {
                     return outcome;
@@ -245,18 +245,18 @@ impl Site {
                 sleep(RETRY).await;
             }
         };
-        timeout(AGREED_WITHIN, agreed).await.map_err(|_| NoMajority)
+        timeout(COMMIT_TIMEOUT, committed).await.map_err(|_| NoMajority)
     }
 
     /// Reads what is agreed on, as far as this node has heard.
     pub fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
-        self.shared.agreed.read(read)
+        self.shared.applied.read(read)
     }
 
     /// Counts up when somebody else has an alert than before.
     #[must_use]
     pub fn claim_changes(&self) -> watch::Receiver<u64> {
-        self.shared.agreed.claims.subscribe()
+        self.shared.applied.claims.subscribe()
     }
 
     /// How the group is.
@@ -279,7 +279,7 @@ impl Site {
 
     /// Reads the subscriptions. A node that has started without a quorum knows them from its own log.
     pub fn subscriptions<T>(&self, read: impl FnOnce(&BTreeMap<String, Subscription>) -> T) -> T {
-        match &*self.shared.agreed.recovered.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.shared.applied.recovered.read().unwrap_or_else(PoisonError::into_inner) {
             Some((_, recovered)) => read(recovered),
             None => self.read(|state| read(&state.subscriptions)),
         }
@@ -287,11 +287,11 @@ impl Site {
 
     /// Tells when a subscription comes, goes or gets a new generation.
     pub fn subscription_changes(&self) -> watch::Receiver<()> {
-        self.shared.agreed.subscriptions.subscribe()
+        self.shared.applied.subscriptions.subscribe()
     }
 
     /// Whether this node has the smallest key of those that it is linked with: one to act while there is no leader.
-    pub fn is_first_in_reach(&self) -> bool {
+    pub fn has_smallest_linked_key(&self) -> bool {
         self.shared.host.siblings().iter().all(|sibling| !sibling.is_linked || self.shared.me < sibling.key)
     }
 
@@ -302,11 +302,11 @@ impl Site {
 
     /// Takes no further part. What is on the disk stays.
     pub async fn stop(&self) {
-        let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(keeper) = keeper {
-            keeper.abort();
+        let supervisor = self.supervisor.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(supervisor) = supervisor {
+            supervisor.abort();
             // It ends as cancelled.
-            let _ = keeper.await;
+            let _ = supervisor.await;
         }
         if let Some(member) = self.shared.member() {
             self.shared.set_member(None);

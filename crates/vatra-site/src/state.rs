@@ -18,7 +18,7 @@ pub const REPORT_BYTES_MAX: usize = 5 * 1024;
 /// Bytes of a name: of whoever claims, of a node, of a reader.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a place in the stream, in each of its two forms.
-pub const PLACE_BYTES_MAX: usize = 16 * 1024;
+pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
 
 /// Who has an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct Subscription {
     /// Grows with every change. Whoever delivers starts anew then, and what it acknowledges from before does not count.
     pub generation: u64,
     /// How far it has come.
-    pub place: Place,
+    pub place: StreamPosition,
     /// What a sink said last of its failures; the text means nothing here.
     pub report: String,
 }
@@ -58,7 +58,7 @@ pub enum SubscriptionChange {
     /// It pauses for a reason, or goes on.
     Paused(Option<String>),
     /// It goes on at another place.
-    Place(Place),
+    Place(StreamPosition),
     /// It forgets what it has reported.
     ClearReport,
     /// It ends.
@@ -67,7 +67,7 @@ pub enum SubscriptionChange {
 
 /// How far a subscription has come. Both texts mean nothing here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct StreamPosition {
     /// A cursor of the node at which it read last.
     pub cursor: String,
     /// The same or an earlier place as every node understands it.
@@ -78,7 +78,7 @@ pub struct Place {
 
 /// What a group can be asked to do. Each may come twice, when a leader is lost before it answers, and then does no harm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Command {
     /// Names a new group: when two meet, the older one stays.
     Found { at: WallMs, by: u64 },
@@ -103,14 +103,14 @@ pub enum Command {
     /// Adds a subscription, unless there is one of this name.
     Subscribe { name: String, new: Box<Subscription> },
     /// A subscriber has everything up to a place.
-    Acknowledge { name: String, generation: u64, place: Place, report: String },
+    Acknowledge { name: String, generation: u64, place: StreamPosition, report: String },
     /// Changes a subscription.
     Change { name: String, change: SubscriptionChange },
 }
 
 /// What became of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Outcome {
     /// It is done.
     Done,
@@ -163,7 +163,7 @@ impl SiteState {
                 *next = first.saturating_add(u64::from(count));
                 Outcome::Serials { first }
             }
-            Command::Claim { alert, by, node, at, takes_over } => self.take(alert, by, node, at, takes_over),
+            Command::Claim { alert, by, node, at, takes_over } => self.apply_claim(alert, by, node, at, takes_over),
             Command::Release { alert, token } => {
                 let is_held = self.claims.get(&alert).is_some_and(|claim| claim.token == token);
                 if is_held && self.claims.remove(&alert).is_some() { Outcome::Done } else { Outcome::Unknown }
@@ -176,14 +176,14 @@ impl SiteState {
                 let new = Subscription { generation: self.last_generation, ..*new };
                 Outcome::Subscription(Box::new(self.subscriptions.entry(name).or_insert(new).clone()))
             }
-            Command::Acknowledge { name, generation, place, report } => {
+            Command::Acknowledge { name, generation, place: position, report } => {
                 let Some(known) = self.subscriptions.get_mut(&name).filter(|known| known.generation == generation)
                 else {
                     return Outcome::Unknown;
                 };
                 // An earlier place that every node understands is better than none.
-                let portable = place.portable.or_else(|| known.place.portable.take());
-                (known.place, known.report) = (Place { portable, ..place }, report);
+                let portable = position.portable.or_else(|| known.place.portable.take());
+                (known.place, known.report) = (StreamPosition { portable, ..position }, report);
                 Outcome::Subscription(Box::new(known.clone()))
             }
             Command::Change { name, change } => {
@@ -197,7 +197,7 @@ impl SiteState {
         match change {
             SubscriptionChange::Settings(settings) => known.settings = settings,
             SubscriptionChange::Paused(reason) => known.paused = reason,
-            SubscriptionChange::Place(place) => known.place = place,
+            SubscriptionChange::Place(position) => known.place = position,
             SubscriptionChange::ClearReport => known.report.clear(),
             SubscriptionChange::Remove => return self.subscriptions.remove(&name),
         }
@@ -206,15 +206,22 @@ impl SiteState {
         Some(known.clone())
     }
 
-    fn take(&mut self, alert: RecordId, by: String, node: String, at: WallMs, takes_over: Option<u64>) -> Outcome {
+    fn apply_claim(
+        &mut self,
+        alert: RecordId,
+        by: String,
+        node: String,
+        at: WallMs,
+        takes_over: Option<u64>,
+    ) -> Outcome {
         let until = WallMs(at.0.saturating_add(CLAIM_MS));
-        if let Some(held) = self.claims.get_mut(&alert).filter(|held| held.until > at) {
-            if held.by == by {
-                held.until = until.max(held.until);
-                return Outcome::Claimed(held.clone());
+        if let Some(current) = self.claims.get_mut(&alert).filter(|current| current.until > at) {
+            if current.by == by {
+                current.until = until.max(current.until);
+                return Outcome::Claimed(current.clone());
             }
-            if takes_over != Some(held.token) {
-                return Outcome::Held(held.clone());
+            if takes_over != Some(current.token) {
+                return Outcome::Held(current.clone());
             }
         } else if self.claims.len() >= CLAIMS_MAX {
             self.claims.retain(|_, claim| claim.until > at);
@@ -258,33 +265,39 @@ mod tests {
     }
 
     #[test]
-    fn an_alert_has_one_holder_until_the_claim_ends() {
+    fn claim_is_exclusive_until_takeover_release_or_expiry() {
         let mut state = SiteState::default();
-        let Outcome::Claimed(first) = state.apply(claim("olena", 1_000, None)) else { panic!("nobody has it") };
-        assert_eq!(state.apply(claim("taras", 2_000, None)), Outcome::Held(first.clone()));
-        let Outcome::Claimed(again) = state.apply(claim("olena", 3_000, None)) else { panic!("it is hers") };
-        assert_eq!((again.token, again.since, again.until), (first.token, first.since, WallMs(3_000 + CLAIM_MS)));
-
-        let Outcome::Claimed(taken) = state.apply(claim("taras", 4_000, Some(first.token))) else {
-            panic!("taken over")
+        let Outcome::Claimed(first) = state.apply(claim("olena", 1_000, None)) else {
+            panic!("an unclaimed alert can be claimed")
         };
-        assert!(taken.token > first.token);
+        assert_eq!(state.apply(claim("taras", 2_000, None)), Outcome::Held(first.clone()));
+        let Outcome::Claimed(renewed) = state.apply(claim("olena", 3_000, None)) else {
+            panic!("the holder can renew the claim")
+        };
+        assert_eq!((renewed.token, renewed.since, renewed.until), (first.token, first.since, WallMs(3_000 + CLAIM_MS)));
+
+        let Outcome::Claimed(takeover) = state.apply(claim("taras", 4_000, Some(first.token))) else {
+            panic!("the current token allows a takeover")
+        };
+        assert!(takeover.token > first.token);
         assert_eq!(
             state.apply(claim("olena", 5_000, Some(first.token))),
-            Outcome::Held(taken.clone()),
-            "that one is over"
+            Outcome::Held(takeover.clone()),
+            "a stale token does not allow a takeover"
         );
         assert_eq!(state.apply(Command::Release { alert: ALERT, token: first.token }), Outcome::Unknown);
 
-        let end = taken.until.0;
+        let end = takeover.until.0;
         assert!(state.claim(ALERT, WallMs(end - 1)).is_some() && state.claim(ALERT, WallMs(end)).is_none());
-        let Outcome::Claimed(next) = state.apply(claim("olena", end, None)) else { panic!("it ran out") };
+        let Outcome::Claimed(next) = state.apply(claim("olena", end, None)) else {
+            panic!("an expired claim can be replaced")
+        };
         assert_eq!(state.apply(Command::Release { alert: ALERT, token: next.token }), Outcome::Done);
         assert_eq!(state.claim(ALERT, WallMs(end)), None);
     }
 
     #[test]
-    fn no_number_is_given_out_twice() {
+    fn serial_numbers_are_never_allocated_twice() {
         let mut state = SiteState::default();
         let mut lease = |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
             Outcome::Serials { first } => first,
@@ -295,32 +308,38 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_goes_on_where_it_was_and_a_late_acknowledgement_undoes_no_replay() {
+    fn subscription_keeps_position_and_ignores_stale_acknowledgement() {
         let mut state = SiteState::default();
-        let place = |cursor: &str, portable: Option<&str>| Place {
+        let position = |cursor: &str, portable: Option<&str>| StreamPosition {
             cursor: cursor.into(),
             portable: portable.map(str::to_owned),
             at: WallMs(1),
         };
-        let subscribe = |place| Command::Subscribe {
+        let subscribe = |position| Command::Subscribe {
             name: "siem".into(),
-            new: Box::new(Subscription { place, ..Subscription::default() }),
+            new: Box::new(Subscription { place: position, ..Subscription::default() }),
         };
-        let acknowledge =
-            |place| Command::Acknowledge { name: "siem".into(), generation: 1, place, report: String::new() };
-        for command in
-            [subscribe(place("a.5", Some("p5"))), acknowledge(place("a.9", None)), subscribe(place("b.1", None))]
-        {
+        let acknowledge = |position| Command::Acknowledge {
+            name: "siem".into(),
+            generation: 1,
+            place: position,
+            report: String::new(),
+        };
+        for command in [
+            subscribe(position("a.5", Some("p5"))),
+            acknowledge(position("a.9", None)),
+            subscribe(position("b.1", None)),
+        ] {
             state.apply(command);
         }
-        assert_eq!(state.subscriptions["siem"].place, place("a.9", Some("p5")));
-        state.apply(Command::Change { name: "siem".into(), change: SubscriptionChange::Place(place("a.0", None)) });
-        assert_eq!(state.apply(acknowledge(place("a.10", None))), Outcome::Unknown);
-        assert_eq!(state.subscriptions["siem"].place, place("a.0", None));
+        assert_eq!(state.subscriptions["siem"].place, position("a.9", Some("p5")));
+        state.apply(Command::Change { name: "siem".into(), change: SubscriptionChange::Place(position("a.0", None)) });
+        assert_eq!(state.apply(acknowledge(position("a.10", None))), Outcome::Unknown);
+        assert_eq!(state.subscriptions["siem"].place, position("a.0", None));
     }
 
     #[test]
-    fn what_is_agreed_on_moves_to_another_group() {
+    fn state_transfers_to_new_group() {
         let (mut old, mut new) = (SiteState::default(), SiteState::default());
         old.apply(Command::LeaseSerials { year: 2026, count: 142, from: 0 });
         old.apply(claim("olena", 1_000, None));
@@ -335,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_state_fits_a_message() {
+    fn maximal_state_fits_in_one_frame() {
         let mut state = SiteState::default();
         let name = |number: usize| format!("{number:0>width$}", width = NAME_BYTES_MAX);
         for number in 0..=CLAIMS_MAX {
@@ -344,11 +363,13 @@ mod tests {
             let outcome = state.apply(Command::Claim { alert, by, node, at, takes_over: None });
             assert_eq!(matches!(outcome, Outcome::Claimed(_)), number < CLAIMS_MAX, "{number}: {outcome:?}");
         }
-        let text = "x".repeat(PLACE_BYTES_MAX);
+        let text = "x".repeat(CURSOR_BYTES_MAX);
         for number in 0..=SUBSCRIPTIONS_MAX {
-            let place = Place { cursor: name(0), portable: Some(text.clone()), at: WallMs(1_800_000_000_000) };
+            let position =
+                StreamPosition { cursor: name(0), portable: Some(text.clone()), at: WallMs(1_800_000_000_000) };
             let (settings, report) = ("x".repeat(SETTINGS_BYTES_MAX), "x".repeat(REPORT_BYTES_MAX));
-            let new = Box::new(Subscription { settings, paused: Some(name(0)), generation: 0, place, report });
+            let new =
+                Box::new(Subscription { settings, paused: Some(name(0)), generation: 0, place: position, report });
             let outcome = state.apply(Command::Subscribe { name: name(number), new });
             assert_eq!(matches!(outcome, Outcome::Subscription(_)), number < SUBSCRIPTIONS_MAX, "{number}");
         }

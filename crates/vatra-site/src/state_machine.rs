@@ -20,12 +20,12 @@ use crate::state::{Command, Outcome, SiteState};
 
 /// What was agreed on as of one entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Saved {
+pub(crate) struct StoredSnapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state: Vec<u8>,
 }
 
-impl Saved {
+impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
         Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.state.clone())) }
     }
@@ -33,7 +33,7 @@ impl Saved {
 
 /// What is agreed on now, for readers.
 #[derive(Debug, Default)]
-pub(crate) struct Agreed {
+pub(crate) struct AppliedState {
     pub(crate) state: RwLock<SiteState>,
     /// Counts up when somebody else has an alert than before.
     pub(crate) claims: watch::Sender<u64>,
@@ -43,12 +43,12 @@ pub(crate) struct Agreed {
     pub(crate) recovered: RwLock<Option<(LogId, BTreeMap<String, Subscription>)>>,
 }
 
-impl Agreed {
+impl AppliedState {
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
         read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn applied(&self, to: Option<LogId>) {
+    fn mark_applied(&self, to: Option<LogId>) {
         if self
             .recovered
             .write()
@@ -81,58 +81,62 @@ impl Agreed {
 }
 
 /// The state machine of one node.
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     host: Arc<dyn Host>,
-    agreed: Arc<Agreed>,
+    state: Arc<AppliedState>,
     applied: Option<LogId>,
     members: StoredMembership<u64, Node>,
-    saved: Arc<Mutex<Option<Saved>>>,
+    saved: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 /// Saves the state of one moment.
-pub(crate) struct Saving {
+pub(crate) struct PendingSnapshot {
     host: Arc<dyn Host>,
-    next: Saved,
-    saved: Arc<Mutex<Option<Saved>>>,
+    next: StoredSnapshot,
+    saved: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Begins with what was saved last; later entries are applied again.
     pub(crate) fn new(
         host: Arc<dyn Host>,
-        agreed: Arc<Agreed>,
-        saved: Option<Saved>,
-    ) -> Result<Machine, codec::DecodeError> {
-        let state = saved.as_ref().map(|saved| codec::decode_serde(&saved.state, "a state of the site")).transpose()?;
-        agreed.replace(state.unwrap_or_default());
-        let meta = saved.as_ref().map(|saved| saved.meta.clone()).unwrap_or_default();
-        Ok(Machine {
+        applied_state: Arc<AppliedState>,
+        stored: Option<StoredSnapshot>,
+    ) -> Result<StateMachine, codec::DecodeError> {
+        let state = stored.as_ref().map(|stored| codec::decode_serde(&stored.state, "the site state")).transpose()?;
+        applied_state.replace(state.unwrap_or_default());
+        let meta = stored.as_ref().map(|stored| stored.meta.clone()).unwrap_or_default();
+        Ok(StateMachine {
             host,
-            agreed,
+            state: applied_state,
             applied: meta.last_log_id,
             members: meta.last_membership,
-            saved: Arc::new(Mutex::new(saved)),
+            saved: Arc::new(Mutex::new(stored)),
         })
     }
 }
 
-async fn save(host: &dyn Host, slot: &Mutex<Option<Saved>>, saved: Saved) -> Result<(), StorageError<u64>> {
-    let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&saved)));
+async fn save(
+    host: &dyn Host,
+    slot: &Mutex<Option<StoredSnapshot>>,
+    stored: StoredSnapshot,
+) -> Result<(), StorageError<u64>> {
+    let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&stored)));
     let written = write(host, vec![row]).await;
     written.map_err(|error| StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error))?;
-    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(saved);
+    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
     Ok(())
 }
 
-impl RaftSnapshotBuilder<Types> for Saving {
+impl RaftSnapshotBuilder<Types> for PendingSnapshot {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError<u64>> {
         save(&*self.host, &self.saved, self.next.clone()).await?;
         Ok(self.next.snapshot())
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotBuilder = Saving;
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotBuilder = PendingSnapshot;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership<u64, Node>), StorageError<u64>> {
         Ok((self.applied, self.members.clone()))
@@ -148,26 +152,26 @@ impl RaftStateMachine<Types> for Machine {
             self.applied = Some(entry.log_id);
             outcomes.push(match entry.payload {
                 EntryPayload::Blank => Outcome::Done,
-                EntryPayload::Normal(command) => self.agreed.apply(command),
+                EntryPayload::Normal(command) => self.state.apply(command),
                 EntryPayload::Membership(members) => {
                     self.members = StoredMembership::new(Some(entry.log_id), members);
                     Outcome::Done
                 }
             });
         }
-        self.agreed.applied(self.applied);
+        self.state.mark_applied(self.applied);
         Ok(outcomes)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Saving {
+    async fn get_snapshot_builder(&mut self) -> PendingSnapshot {
         let last = self.applied.map_or(0, |last| last.index);
         let meta = SnapshotMeta {
             last_log_id: self.applied,
             last_membership: self.members.clone(),
             snapshot_id: last.to_string(),
         };
-        let state = self.agreed.read(codec::encode_serde);
-        Saving { host: self.host.clone(), next: Saved { meta, state }, saved: self.saved.clone() }
+        let state = self.state.read(codec::encode_serde);
+        PendingSnapshot { host: self.host.clone(), next: StoredSnapshot { meta, state }, saved: self.saved.clone() }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
@@ -179,19 +183,19 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        let saved = Saved { meta: meta.clone(), state: snapshot.into_inner() };
-        let state = codec::decode_serde(&saved.state, "a state of the site").map_err(|error| {
+        let stored = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
+        let state = codec::decode_serde(&stored.state, "the site state").map_err(|error| {
             let error = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
             StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Read, error)
         })?;
-        save(&*self.host, &self.saved, saved).await?;
+        save(&*self.host, &self.saved, stored).await?;
         (self.applied, self.members) = (meta.last_log_id, meta.last_membership.clone());
-        self.agreed.replace(state);
-        self.agreed.applied(self.applied);
+        self.state.replace(state);
+        self.state.mark_applied(self.applied);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
-        Ok(self.saved.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Saved::snapshot))
+        Ok(self.saved.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(StoredSnapshot::snapshot))
     }
 }

@@ -12,16 +12,17 @@ pub(crate) struct Candidate {
     pub(crate) is_leader: bool,
     pub(crate) is_voter: bool,
     /// It can be reached and has all that was agreed on; a voter may be away for a while.
-    pub(crate) is_fit: bool,
+    pub(crate) is_healthy: bool,
 }
 
 /// Who should vote: an odd number, because a fourth voter makes it no likelier that a majority is there. Voters stay unless
 /// somebody fit can take the place of one that is not.
-pub(crate) fn voters_wanted(members: &[Candidate]) -> BTreeSet<u64> {
-    let mut candidates: Vec<&Candidate> = members.iter().filter(|member| member.is_voter || member.is_fit).collect();
+pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
+    let mut candidates: Vec<&Candidate> =
+        members.iter().filter(|member| member.is_voter || member.is_healthy).collect();
     let even = candidates.len().min(VOTERS_MAX + 1).is_multiple_of(2);
     let count = candidates.len().min(VOTERS_MAX + 1) - usize::from(even);
-    candidates.sort_by_key(|member| (!member.is_leader, !member.is_fit, !member.is_voter, member.id));
+    candidates.sort_by_key(|member| (!member.is_leader, !member.is_healthy, !member.is_voter, member.id));
     candidates.iter().take(count).map(|member| member.id).collect()
 }
 
@@ -38,14 +39,14 @@ mod tests {
                 id,
                 is_leader: kind == 'L',
                 is_voter: "LVW".contains(kind),
-                is_fit: "LVs".contains(kind),
+                is_healthy: "LVs".contains(kind),
             })
             .collect();
-        voters_wanted(&members).into_iter().collect()
+        select_voters(&members).into_iter().collect()
     }
 
     #[test]
-    fn an_odd_number_votes() {
+    fn voter_count_is_odd() {
         assert_eq!(wanted("L"), [1]);
         assert_eq!(wanted("Ls"), [1]);
         assert_eq!(wanted("Lss"), [1, 2, 3]);
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_away_is_replaced_only_by_somebody_who_is_there() {
+    fn unhealthy_voter_is_replaced_only_by_healthy_learner() {
         assert_eq!(wanted("WLV"), [1, 2, 3]);
         assert_eq!(wanted("WLVs"), [2, 3, 4]);
         assert_eq!(wanted("WLVa"), [1, 2, 3]);

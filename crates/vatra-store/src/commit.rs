@@ -61,17 +61,17 @@ pub struct Deleted {
 #[derive(Debug, Error)]
 pub enum CommitError {
     /// No space is left. Reads go on; writing resumes by itself when there is space. An operator must free some.
-    #[error("the store is full, so nothing was stored")]
+    #[error("commit failed: the store's disk is full")]
     Full(#[source] EngineError),
     /// The disk failed. Reads go on as far as they can; writing is tried again by itself. An operator must look
     /// at the disk.
-    #[error("the store's disk failed, so nothing was stored")]
+    #[error("commit failed: I/O error on the store's disk")]
     Io(#[source] EngineError),
     /// The store takes no writes until it is opened again; an operator must check it with `vatra fsck`.
-    #[error("the store is damaged and takes no writes, so nothing was stored")]
+    #[error("commit failed: the store is corrupt and read-only")]
     Poisoned(#[source] EngineError),
     /// Our own mistake: the positions do not go on where the stream ends.
-    #[error("the next stream position is {expected}, but the commit holds {found}")]
+    #[error("invalid commit: expected stream position {expected}, found {found}")]
     Position {
         /// The position that comes next.
         expected: Position,
@@ -79,10 +79,10 @@ pub enum CommitError {
         found: Position,
     },
     /// Our own mistake: the commit holds too much. Split it.
-    #[error("a commit may hold {limit} {what}, not {found}")]
+    #[error("commit is too large: {found} {unit} (maximum {limit})")]
     TooLarge {
         /// What there is too much of.
-        what: &'static str,
+        unit: &'static str,
         /// How much there is.
         found: usize,
         /// How much there may be.
@@ -94,7 +94,7 @@ impl From<EngineError> for CommitError {
     fn from(error: EngineError) -> CommitError {
         match &error {
             EngineError::Full(_) | EngineError::ReadOnly(ReadOnlyReason::Full) => CommitError::Full(error),
-            EngineError::Damaged { .. } | EngineError::ReadOnly(ReadOnlyReason::Damaged) => {
+            EngineError::Corrupt { .. } | EngineError::ReadOnly(ReadOnlyReason::Corrupt) => {
                 CommitError::Poisoned(error)
             }
             EngineError::Io(_)
@@ -133,10 +133,11 @@ impl Commit {
     /// The batch of checked rows but for the id rows, if positions and sizes are right.
     pub(crate) fn to_batch(&self, expected: Position) -> Result<Batch, CommitError> {
         self.check_positions(expected)?;
-        within("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
+        check_limit("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
         const SMALL_ROW_BYTES: usize = 128;
         let entry_bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
-        let mut rows = Rows(Batch::with_capacity(self.row_count(), entry_bytes + self.row_count() * SMALL_ROW_BYTES));
+        let mut rows =
+            ChecksummedBatch(Batch::with_capacity(self.row_count(), entry_bytes + self.row_count() * SMALL_ROW_BYTES));
         for entry in &self.entries {
             rows.put(Space::Entries, &entry_key(entry.log, entry.seq), &entry.bytes);
         }
@@ -179,9 +180,9 @@ impl Commit {
             .for_each(|(record, _)| rows.0.delete(Space::Documents, &record.0));
         if !stream.is_empty() {
             let end = Position(expected.0 - 1 + self.stream.len() as u64);
-            rows.put(Space::Meta, MetaKey::THINNED_TO.as_bytes(), &position_key(end));
+            rows.put(Space::Meta, MetaKey::GAPS_UP_TO.as_bytes(), &position_key(end));
         }
-        within("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
+        check_limit("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
         Ok(rows.0)
     }
 
@@ -196,14 +197,14 @@ impl Commit {
     }
 }
 
-fn within(what: &'static str, found: usize, limit: usize) -> Result<(), CommitError> {
-    if found <= limit { Ok(()) } else { Err(CommitError::TooLarge { what, found, limit }) }
+fn check_limit(unit: &'static str, found: usize, limit: usize) -> Result<(), CommitError> {
+    if found <= limit { Ok(()) } else { Err(CommitError::TooLarge { unit, found, limit }) }
 }
 
 /// A batch whose values get their checksums.
-struct Rows(Batch);
+struct ChecksummedBatch(Batch);
 
-impl Rows {
+impl ChecksummedBatch {
     fn put(&mut self, space: Space, key: &[u8], value: &[u8]) {
         let sum: [u8; CHECKSUM_BYTES] = checksum(space, key, value);
         self.0.put_parts(space, key, &[value, &sum]);

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 
 use vatra_model::pack::Packer;
 
-use crate::corruption::unseal;
+use crate::corruption::verify_checksum;
 use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Health, OpRef};
-use crate::recent::put;
+use crate::recent::put_checksummed;
 use crate::space::Space;
 
 /// Gives the bytes of an entry row in a shorter form that says the same; `None` leaves the row as it is.
@@ -18,14 +18,14 @@ pub type CompressEntry = fn(&mut Packer, &[u8]) -> Option<Vec<u8>>;
 /// An engine that compresses the entries that it is given.
 #[derive(Debug)]
 pub(crate) struct CompressingEngine<E> {
-    below: E,
+    inner: E,
     compress: CompressEntry,
     packer: Mutex<Packer>,
 }
 
 impl<E> CompressingEngine<E> {
     pub(crate) fn new(below: E, compress: CompressEntry) -> CompressingEngine<E> {
-        CompressingEngine { below, compress, packer: Mutex::default() }
+        CompressingEngine { inner: below, compress, packer: Mutex::default() }
     }
 
     /// The batch with its entries compressed.
@@ -34,9 +34,10 @@ impl<E> CompressingEngine<E> {
         let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
         for OpRef { space, key, value } in batch.sorted() {
             // A damaged row must not get a checksum that fits it.
-            let entry = value.filter(|_| space == Space::Entries).and_then(|stored| unseal(space, key, stored).ok());
+            let entry =
+                value.filter(|_| space == Space::Entries).and_then(|stored| verify_checksum(space, key, stored).ok());
             match (entry.and_then(|entry| (self.compress)(&mut packer, entry)), value) {
-                (Some(shorter), _) => put(&mut compressed, space, key, &shorter),
+                (Some(shorter), _) => put_checksummed(&mut compressed, space, key, &shorter),
                 (None, Some(stored)) => compressed.put(space, key, stored),
                 (None, None) => compressed.delete(space, key),
             }
@@ -47,27 +48,27 @@ impl<E> CompressingEngine<E> {
 
 impl<E: Engine> Engine for CompressingEngine<E> {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        self.below.commit(&self.compressed(batch))
+        self.inner.commit(&self.compressed(batch))
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
-        self.below.snapshot()
+        self.inner.snapshot()
     }
 
     fn health(&self) -> Health {
-        self.below.health()
+        self.inner.health()
     }
 
     fn kind(&self) -> EngineKind {
-        self.below.kind()
+        self.inner.kind()
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.below.disk_bytes()
+        self.inner.disk_bytes()
     }
 
     fn compact(&self) -> Result<(), EngineError> {
-        self.below.compact()
+        self.inner.compact()
     }
 }
 
@@ -77,21 +78,24 @@ mod tests {
     use crate::engine::MemoryDisk;
 
     #[test]
-    fn whole_entries_are_compressed_and_damaged_ones_stay_damaged() {
+    fn intact_entries_are_compressed_and_corrupt_ones_stay_corrupt() {
         let engine = CompressingEngine::new(MemoryDisk::new().open(), |_, row| row.strip_suffix(b"!").map(Vec::from));
         let mut batch = Batch::new();
-        put(&mut batch, Space::Entries, b"long", b"alert!");
-        put(&mut batch, Space::Entries, b"short", b"alert");
-        put(&mut batch, Space::Documents, b"other", b"alert!");
+        put_checksummed(&mut batch, Space::Entries, b"long", b"alert!");
+        put_checksummed(&mut batch, Space::Entries, b"short", b"alert");
+        put_checksummed(&mut batch, Space::Documents, b"other", b"alert!");
         batch.put(Space::Entries, b"damaged", b"alert!checksum");
-        put(&mut batch, Space::Entries, b"deleted", b"alert!");
+        put_checksummed(&mut batch, Space::Entries, b"deleted", b"alert!");
         batch.delete(Space::Entries, b"deleted");
         engine.commit(&batch).unwrap();
 
         let snapshot = engine.snapshot().unwrap();
         let read = |space, key: &[u8]| {
             let stored = snapshot.get(space, key).unwrap()?;
-            Some(unseal(space, key, &stored).map_or("damaged".into(), |row| String::from_utf8_lossy(row).into_owned()))
+            Some(
+                verify_checksum(space, key, &stored)
+                    .map_or("damaged".into(), |row| String::from_utf8_lossy(row).into_owned()),
+            )
         };
         assert_eq!(read(Space::Entries, b"long").as_deref(), Some("alert"));
         assert_eq!(read(Space::Entries, b"short").as_deref(), Some("alert"));

@@ -21,17 +21,17 @@ use crate::owner::create_private_dir;
 /// The format that this version writes.
 pub const FORMAT_VERSION: u32 = 3;
 /// The oldest format that it reads: it has no journal, and is raised when the store is opened.
-const FORMAT_OLDEST: u32 = 2;
-const TITLE: &str = "vatra store format";
+const FORMAT_VERSION_MIN: u32 = 2;
+const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A store could not be opened. What is on disk is unchanged.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum OpenError {
     /// A file of the store could not be read or written.
-    #[error("{} could not be {action}", path.display())]
+    #[error("failed to {action} {}", path.display())]
     Io {
         path: PathBuf,
         action: &'static str,
@@ -39,7 +39,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Another process has the store open. Stop it first.
-    #[error("the store {} is open in another process{}", dir.display(), holder(*pid))]
+    #[error("store {} is open in another process{}", dir.display(), pid_suffix(*pid))]
     Locked {
         dir: PathBuf,
         /// The process id, if the holder wrote it down.
@@ -47,22 +47,22 @@ pub enum OpenError {
     },
     /// Another version of this program wrote the store. Use that version.
     #[error(
-        "the store {} has format {found}, and this version reads format {supported}: use the version that wrote it, or move \
-         the directory away to start empty; peers send what they hold",
+        "store {} has format {found}, but this version reads format {supported}; use the version that wrote it, \
+             or move the directory away to start empty and resynchronise from peers",
         dir.display()
     )]
-    OtherFormat {
+    UnsupportedFormat {
         dir: PathBuf,
         found: u32,
         /// The format that this version reads.
         supported: u32,
     },
     /// The file `FORMAT` is not one of ours, or is missing beside an engine's file.
-    #[error("{} is not a store's format file: {why}", path.display())]
-    Format { path: PathBuf, why: &'static str },
+    #[error("invalid store format file {}: {reason}", path.display())]
+    Format { path: PathBuf, reason: &'static str },
     /// The store was made with another engine than the configuration names.
-    #[error("the store {} was made with engine \"{found}\", not \"{wanted}\": set store.engine to \"{found}\"", dir.display())]
-    OtherEngine {
+    #[error("store {} was created with engine \"{found}\", not \"{wanted}\"; set store.engine to \"{found}\"", dir.display())]
+    EngineMismatch {
         dir: PathBuf,
         /// The engine it was made with.
         found: EngineKind,
@@ -76,14 +76,14 @@ pub enum OpenError {
         engine: EngineKind,
     },
     /// The store was complete once, and its data is gone. Restore it, or remove the directory to start empty.
-    #[error("the store's data {} is missing: restore it, or remove the store directory to start empty", path.display())]
+    #[error("store data {} is missing; restore it, or remove the store directory to start empty", path.display())]
     DataMissing {
         /// The engine's file or directory.
         path: PathBuf,
     },
     /// The engine could not open its data. On damage: restore a backup, or remove the store directory and let
     /// peers send everything again.
-    #[error("the store {} could not be opened", dir.display())]
+    #[error("failed to open store {}", dir.display())]
     Engine {
         dir: PathBuf,
         #[source]
@@ -91,8 +91,8 @@ pub enum OpenError {
     },
 }
 
-fn holder(pid: Option<u32>) -> String {
-    pid.map_or_else(String::new, |pid| format!(", process {pid}"))
+fn pid_suffix(pid: Option<u32>) -> String {
+    pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }
 
 /// The lock of a store that nobody has open, so that its files can be copied or moved as they are. The store is
@@ -108,7 +108,7 @@ impl StoreLock {
     /// # Errors
     /// [`OpenError::Locked`] while another process has it open; [`OpenError::Io`] if the lock cannot be had.
     pub fn acquire(dir: &Path) -> Result<Option<StoreLock>, OpenError> {
-        if !dir.join("FORMAT").try_exists().map_err(io_error(dir, "looked at"))? {
+        if !dir.join("FORMAT").try_exists().map_err(io_error(dir, "access"))? {
             return Ok(None);
         }
         Ok(Some(StoreLock { _lock: lock(dir)? }))
@@ -139,9 +139,9 @@ impl StoreDirectory {
                 {
                     return Err(OpenError::Format {
                         path,
-                        why: match stray {
-                            EngineKind::Sled => "it is missing although there is sled data",
-                            _ => "it is missing although there is redb data",
+                        reason: match stray {
+                            EngineKind::Sled => "file is missing although sled data exists",
+                            _ => "file is missing although redb data exists",
                         },
                     });
                 }
@@ -150,12 +150,12 @@ impl StoreDirectory {
                 format
             }
         };
-        if !(FORMAT_OLDEST..=FORMAT_VERSION).contains(&found.version) {
+        if !(FORMAT_VERSION_MIN..=FORMAT_VERSION).contains(&found.version) {
             let (dir, found) = (dir.to_path_buf(), found.version);
-            return Err(OpenError::OtherFormat { dir, found, supported: FORMAT_VERSION });
+            return Err(OpenError::UnsupportedFormat { dir, found, supported: FORMAT_VERSION });
         }
         if found.engine != wanted {
-            return Err(OpenError::OtherEngine { dir: dir.to_path_buf(), found: found.engine, wanted });
+            return Err(OpenError::EngineMismatch { dir: dir.to_path_buf(), found: found.engine, wanted });
         }
         let (dir_path, lock) = (dir.to_path_buf(), Arc::new(lock));
         let Format { version, is_complete, .. } = found;
@@ -186,11 +186,11 @@ impl StoreDirectory {
     }
 
     /// Notes durably that the engine's data exists from now on, in this version's format.
-    pub(crate) fn complete(&mut self) -> Result<(), OpenError> {
+    pub(crate) fn mark_complete(&mut self) -> Result<(), OpenError> {
         if self.is_complete && self.version == FORMAT_VERSION {
             return Ok(());
         }
-        durable_file::sync_directory(&self.dir).map_err(io_error(&self.dir, "made durable"))?;
+        durable_file::sync_directory(&self.dir).map_err(io_error(&self.dir, "fsync"))?;
         write_format(&self.dir, &Format { version: FORMAT_VERSION, engine: self.engine, is_complete: true })?;
         (self.is_complete, self.version) = (true, FORMAT_VERSION);
         Ok(())
@@ -247,40 +247,40 @@ fn create_directory(dir: &Path) -> Result<(), OpenError> {
         }
         Ok(())
     };
-    create().map_err(io_error(dir, "created"))
+    create().map_err(io_error(dir, "create"))
 }
 
 fn read_format(path: &Path) -> Result<Option<Format>, OpenError> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(io_error(path, "opened")(source)),
+        Err(source) => return Err(io_error(path, "open")(source)),
     };
     let mut bytes = Vec::new();
     file.take(FORMAT_BYTES_MAX).read_to_end(&mut bytes).map_err(io_error(path, "read"))?;
-    parse_format(&bytes).map(Some).map_err(|why| OpenError::Format { path: path.to_path_buf(), why })
+    parse_format(&bytes).map(Some).map_err(|reason| OpenError::Format { path: path.to_path_buf(), reason })
 }
 
 fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "file is not valid UTF-8")?;
     let mut lines = text.lines();
-    let version = lines.next().and_then(|line| line.strip_prefix(TITLE)).ok_or("its first line is another")?;
-    let version: u32 = version.trim().parse().map_err(|_| "its version is not a number")?;
+    let version = lines.next().and_then(|line| line.strip_prefix(FORMAT_HEADER)).ok_or("invalid header line")?;
+    let version: u32 = version.trim().parse().map_err(|_| "format version is not a number")?;
     if version == 0 {
-        return Err("there is no format 0");
+        return Err("format version 0 is invalid");
     }
-    let engine = lines.next().and_then(|line| line.strip_prefix("engine ")).ok_or("it names no engine")?;
+    let engine = lines.next().and_then(|line| line.strip_prefix("engine ")).ok_or("engine line is missing")?;
     let engine = match engine.parse() {
         Ok(engine) => engine,
         // A newer version may know more engines; it is refused by its version number.
         Err(_) if version > FORMAT_VERSION => EngineKind::default(),
-        Err(_) => return Err("it names an unknown engine"),
+        Err(_) => return Err("unknown engine"),
     };
     let is_complete = match lines.next() {
         Some("state complete") => true,
         Some("state creating") => false,
         _ if version > FORMAT_VERSION => true,
-        _ => return Err("it does not say whether the store is complete"),
+        _ => return Err("state line is missing or invalid"),
     };
     Ok(Format { version, engine, is_complete })
 }
@@ -288,13 +288,13 @@ fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
 fn write_format(dir: &Path, format: &Format) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
     let state = if format.is_complete { "complete" } else { "creating" };
-    let text = format!("{TITLE} {}\nengine {}\nstate {state}\n", format.version, format.engine);
-    durable_file::replace(&path, text.as_bytes()).map_err(io_error(&path, "written"))
+    let text = format!("{FORMAT_HEADER} {}\nengine {}\nstate {state}\n", format.version, format.engine);
+    durable_file::replace(&path, text.as_bytes()).map_err(io_error(&path, "write"))
 }
 
 fn remove(path: &Path) -> Result<(), OpenError> {
     let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    removed.map_err(io_error(path, "removed"))
+    removed.map_err(io_error(path, "remove"))
 }
 
 fn io_error<'a>(path: &'a Path, action: &'static str) -> impl FnOnce(io::Error) -> OpenError + 'a {

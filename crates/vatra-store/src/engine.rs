@@ -14,7 +14,7 @@ use vatra_model::WallMs;
 use crate::space::Space;
 
 pub use batch::{Batch, OpRef};
-pub use memory::{DiskImage, MemoryDisk, MemoryEngine, Torn};
+pub use memory::{DiskImage, MemoryDisk, MemoryEngine, UnsyncedOp};
 
 mod batch;
 pub(crate) mod fault;
@@ -158,7 +158,7 @@ impl fmt::Display for EngineKind {
 
 /// The text names no engine that can hold a store on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("a store engine is \"redb\" or \"sled\", not {found:?}")]
+#[error("invalid store engine {found:?}: expected \"redb\" or \"sled\"")]
 pub struct ParseEngineError {
     found: String,
 }
@@ -177,7 +177,7 @@ impl FromStr for EngineKind {
 
 /// Whether commits are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Health {
     /// Commits are accepted.
     Writable,
@@ -201,13 +201,13 @@ pub enum ReadOnlyReason {
     Io,
     /// The engine's own structure is damaged, or it panicked. Nothing is tried until a restart; an operator
     /// should check the disk and run `vatra fsck`.
-    Damaged,
+    Corrupt,
 }
 
 impl ReadOnlyReason {
     /// What the system's refusal of a write, to the store or to a file beside it, comes to.
     #[must_use]
-    pub fn of_io(error: &io::Error) -> ReadOnlyReason {
+    pub fn from_io(error: &io::Error) -> ReadOnlyReason {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
                 ReadOnlyReason::Full
@@ -221,12 +221,17 @@ impl ReadOnlyReason {
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
-            ReadOnlyReason::Full => "free space on the disk of the node's directory; the node resumes by itself",
-            ReadOnlyReason::ReadOnly => {
-                "look in the system's log for why, and mount the disk for writing; the node resumes by itself"
+            ReadOnlyReason::Full => {
+                "free up space on the disk that holds the node directory; the node resumes automatically"
             }
-            ReadOnlyReason::Io => "look at the disk and in the system's log; the node resumes by itself when it works",
-            ReadOnlyReason::Damaged => "stop the node, look at the disk and run `vatra fsck`",
+            ReadOnlyReason::ReadOnly => {
+                "check the system log for the cause and remount the disk read-write; the node resumes \
+                     automatically"
+            }
+            ReadOnlyReason::Io => {
+                "check the disk and the system log; the node resumes automatically once the disk works"
+            }
+            ReadOnlyReason::Corrupt => "stop the node, check the disk and run `vatra fsck`",
         }
     }
 }
@@ -236,37 +241,37 @@ impl fmt::Display for ReadOnlyReason {
         f.write_str(match self {
             ReadOnlyReason::Full => "the disk is full",
             ReadOnlyReason::ReadOnly => "the disk is read-only",
-            ReadOnlyReason::Io => "the disk fails",
-            ReadOnlyReason::Damaged => "the store is damaged",
+            ReadOnlyReason::Io => "the disk is failing",
+            ReadOnlyReason::Corrupt => "the store is corrupt",
         })
     }
 }
 
 /// An engine could not do what was asked. Nothing of a refused batch is shown.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum EngineError {
     /// No space is left. The engine is read-only and tries again by itself; an operator should free space.
-    #[error("no space is left on the store's disk: {0}")]
+    #[error("no space left on the store's disk: {0}")]
     Full(#[source] io::Error),
     /// The disk failed. The engine was reopened, is read-only and tries again by itself; an operator should
     /// look at the disk.
-    #[error("the store's disk failed: {0}")]
+    #[error("I/O error on the store's disk: {0}")]
     Io(#[source] io::Error),
     /// The engine was read-only already and it is too early to try again. The disk was not touched.
-    #[error("the store takes no writes because {0}")]
+    #[error("the store is read-only because {0}")]
     ReadOnly(ReadOnlyReason),
     /// The engine found its own structure damaged, or panicked on it. An operator should run `vatra fsck`.
-    #[error("the store engine found damage in {place}: {why}")]
-    Damaged {
+    #[error("the store engine detected corruption in {location}: {detail}")]
+    Corrupt {
         /// The space being read, or the whole file.
-        place: &'static str,
-        why: String,
+        location: &'static str,
+        detail: String,
     },
     /// The engine was reopened since this snapshot was taken: take a new one.
     #[error("the store was reopened after this snapshot was taken")]
     Reopened,
     /// The engine is closed: the simulated machine crashed, or the file could not be reopened yet.
-    #[error("the store is closed at the moment")]
+    #[error("the store is currently closed")]
     Closed,
 }

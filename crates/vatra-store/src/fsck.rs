@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use vatra_model::fork::stray_log;
 use vatra_model::{LogId, Position, RecordId, Seq};
 
-use crate::corruption::{DamageKind, unseal};
+use crate::corruption::{CorruptionKind, verify_checksum};
 use crate::engine::{Direction, KeyRange};
 use crate::reader::Reader;
 use crate::recent;
@@ -85,15 +85,15 @@ pub struct Finding {
     /// The key of the row; empty when it is about the space as a whole.
     pub key: Vec<u8>,
     /// What is wrong.
-    pub why: Why,
+    pub kind: FindingKind,
 }
 
 /// What is wrong with a row or a space.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
-pub enum Why {
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
+pub enum FindingKind {
     /// The row is not what was written.
-    Damaged(DamageKind),
+    Corrupt(CorruptionKind),
     /// The row comes after one with a greater or equal key.
     OutOfOrder,
     /// Stream positions are missing.
@@ -110,11 +110,11 @@ pub enum Why {
         key: Vec<u8>,
     },
     /// The row says something else than the row it refers to.
-    Disagrees(&'static str),
+    Inconsistent(&'static str),
     /// The caller's inspector is not content with it.
     Content(String),
     /// The engine counts another number of rows than there are.
-    Miscounted {
+    CountMismatch {
         /// The number the engine keeps.
         recorded: u64,
         /// The number of rows found.
@@ -137,10 +137,10 @@ impl FsckReport {
         self.rows[space.slot()]
     }
 
-    fn add(&mut self, space: Space, key: &[u8], why: Why) {
+    fn add(&mut self, space: Space, key: &[u8], kind: FindingKind) {
         self.findings_count += 1;
         if self.findings.len() < FINDINGS_MAX {
-            self.findings.push(Finding { space, key: key.to_vec(), why });
+            self.findings.push(Finding { space, key: key.to_vec(), kind });
         }
     }
 }
@@ -148,10 +148,10 @@ impl FsckReport {
 impl Finding {
     /// Whether an entry cannot be read, or is gone. A running node fetches it again; all else follows from entries.
     #[must_use]
-    pub fn is_of_entry(&self) -> bool {
-        match &self.why {
-            Why::Damaged(_) => self.space == Space::Entries,
-            Why::Dangling { space, .. } => *space == Space::Entries,
+    pub fn concerns_entry(&self) -> bool {
+        match &self.kind {
+            FindingKind::Corrupt(_) => self.space == Space::Entries,
+            FindingKind::Dangling { space, .. } => *space == Space::Entries,
             _ => false,
         }
     }
@@ -163,21 +163,25 @@ impl fmt::Display for Finding {
         if !self.key.is_empty() {
             write!(f, " {}", Hex(&self.key))?;
         }
-        write!(f, ": {}", self.why)
+        write!(f, ": {}", self.kind)
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for FindingKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::Damaged(kind) => write!(f, "{kind}"),
-            Why::OutOfOrder => write!(f, "is out of order"),
-            Why::Gap { first, last } => write!(f, "positions {first} to {last} are missing before it"),
-            Why::Dangling { space, key } => write!(f, "refers to {space} {}, which is missing or damaged", Hex(key)),
-            Why::Disagrees(what) => write!(f, "{what}"),
-            Why::Content(what) => write!(f, "{what}"),
-            Why::Miscounted { recorded, found } => write!(f, "holds {found} rows, but the engine counts {recorded}"),
-            Why::Unreadable(error) => write!(f, "could not be read to its end: {error}"),
+            FindingKind::Corrupt(kind) => write!(f, "{kind}"),
+            FindingKind::OutOfOrder => write!(f, "is out of order"),
+            FindingKind::Gap { first, last } => write!(f, "positions {first} to {last} are missing before it"),
+            FindingKind::Dangling { space, key } => {
+                write!(f, "refers to {space} {}, which is missing or corrupt", Hex(key))
+            }
+            FindingKind::Inconsistent(message) => write!(f, "{message}"),
+            FindingKind::Content(message) => write!(f, "{message}"),
+            FindingKind::CountMismatch { recorded, found } => {
+                write!(f, "has {found} rows, but the engine reports {recorded}")
+            }
+            FindingKind::Unreadable(error) => write!(f, "scan failed: {error}"),
         }
     }
 }
@@ -200,22 +204,22 @@ pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckRepo
     for space in Space::ALL {
         total += snapshot.raw().len(space)?;
     }
-    let mut check = Check { total, ..Check::new(&snapshot, inspector) };
+    let mut checker = Checker { total, ..Checker::new(&snapshot, inspector) };
     // Logs first: an inspector needs to know a log's origin before it sees the entries.
-    check.space(Space::Logs);
+    checker.check_space(Space::Logs);
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Logs) {
-        check.space(space);
+        checker.check_space(space);
     }
-    check.inspector.progress(check.done, total);
-    Ok(check.report)
+    checker.inspector.progress(checker.done, total);
+    Ok(checker.report)
 }
 
 /// A look at rows in the order of their keys.
-pub(crate) struct Check<'a> {
+pub(crate) struct Checker<'a> {
     snapshot: &'a Snapshot,
     inspector: &'a mut dyn Inspector,
     pub(crate) report: FsckReport,
-    thinned_to: Position,
+    gaps_up_to: Position,
     /// The key before.
     previous: Option<Vec<u8>>,
     done: u64,
@@ -224,13 +228,13 @@ pub(crate) struct Check<'a> {
     entry: Option<((LogId, Seq), Vec<u8>)>,
 }
 
-impl<'a> Check<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot, inspector: &'a mut dyn Inspector) -> Check<'a> {
-        let thinned_to = snapshot.thinned_to().unwrap_or_default();
-        Check {
+impl<'a> Checker<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot, inspector: &'a mut dyn Inspector) -> Checker<'a> {
+        let gaps_up_to = snapshot.gaps_up_to().unwrap_or_default();
+        Checker {
             snapshot,
             inspector,
-            thinned_to,
+            gaps_up_to,
             report: FsckReport::default(),
             previous: None,
             done: 0,
@@ -240,45 +244,45 @@ impl<'a> Check<'a> {
     }
 
     /// Goes on after a key.
-    pub(crate) fn after(self, key: Option<&[u8]>) -> Check<'a> {
-        Check { previous: key.map(<[u8]>::to_vec), ..self }
+    pub(crate) fn after(self, key: Option<&[u8]>) -> Checker<'a> {
+        Checker { previous: key.map(<[u8]>::to_vec), ..self }
     }
 
     /// Looks at the next row of a space, as it is stored.
-    pub(crate) fn look(&mut self, space: Space, key: &[u8], stored: &[u8]) {
+    pub(crate) fn check_stored(&mut self, space: Space, key: &[u8], stored: &[u8]) {
         if self.previous.as_deref().is_some_and(|previous| previous >= key) {
-            self.report.add(space, key, Why::OutOfOrder);
+            self.report.add(space, key, FindingKind::OutOfOrder);
         }
         if space == Space::Stream {
-            self.contiguous(key);
+            self.check_contiguous(key);
         }
         self.previous = Some(key.to_vec());
-        let why = match unseal(space, key, stored) {
-            Ok(value) => self.row(space, key, value),
-            Err(damage) => Err(Why::Damaged(damage.why)),
+        let result = match verify_checksum(space, key, stored) {
+            Ok(value) => self.check_row(space, key, value),
+            Err(corruption) => Err(FindingKind::Corrupt(corruption.kind)),
         };
-        if let Err(why) = why {
-            self.report.add(space, key, why);
+        if let Err(result) = result {
+            self.report.add(space, key, result);
         }
     }
 
-    fn space(&mut self, space: Space) {
+    fn check_space(&mut self, space: Space) {
         let snapshot = self.snapshot;
         let mut found = 0;
         self.previous = None;
         let scanned = snapshot.raw().scan(space, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
             found += 1;
             self.step();
-            self.look(space, key, stored);
+            self.check_stored(space, key, stored);
             ControlFlow::Continue(())
         });
         self.report.rows[space.slot()] = found;
         if let Err(error) = scanned {
-            self.report.add(space, &[], Why::Unreadable(error.to_string()));
+            self.report.add(space, &[], FindingKind::Unreadable(error.to_string()));
         } else if let Ok(recorded) = snapshot.raw().len(space)
             && recorded != found
         {
-            self.report.add(space, &[], Why::Miscounted { recorded, found });
+            self.report.add(space, &[], FindingKind::CountMismatch { recorded, found });
         }
     }
 
@@ -289,117 +293,117 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn contiguous(&mut self, key: &[u8]) {
+    fn check_contiguous(&mut self, key: &[u8]) {
         let Some(position) = parse_position_key(key) else { return };
-        let last = self.previous.as_deref().and_then(parse_position_key).unwrap_or_default().max(self.thinned_to);
+        let last = self.previous.as_deref().and_then(parse_position_key).unwrap_or_default().max(self.gaps_up_to);
         if position.0 > last.0 + 1 {
-            let gap = Why::Gap { first: Position(last.0 + 1), last: Position(position.0 - 1) };
+            let gap = FindingKind::Gap { first: Position(last.0 + 1), last: Position(position.0 - 1) };
             self.report.add(Space::Stream, key, gap);
         }
     }
 
-    fn row(&mut self, space: Space, key: &[u8], value: &[u8]) -> Result<(), Why> {
-        let bad_key = Why::Damaged(DamageKind::Key);
+    fn check_row(&mut self, space: Space, key: &[u8], value: &[u8]) -> Result<(), FindingKind> {
+        let bad_key = FindingKind::Corrupt(CorruptionKind::Key);
         match space {
             Space::Entries => {
                 let (log, seq) = parse_entry_key(key).ok_or(bad_key)?;
                 let entry = EntryRow { log, seq, bytes: value.to_vec() };
-                self.inspector.entry(&entry).map_err(Why::Content)
+                self.inspector.entry(&entry).map_err(FindingKind::Content)
             }
             Space::Logs => {
                 let log = LogId::from_slice(key).ok_or(bad_key)?;
-                self.inspector.log(log, value).map_err(Why::Content)
+                self.inspector.log(log, value).map_err(FindingKind::Content)
             }
             Space::Strays => {
                 let (log, seq, hash) = parse_stray_key(key).ok_or(bad_key)?;
                 let stored = entry_key(stray_log(log, hash), seq);
                 match self.snapshot.raw().get(Space::Entries, &stored) {
                     Ok(Some(_)) => Ok(()),
-                    _ => Err(Why::Dangling { space: Space::Entries, key: stored.to_vec() }),
+                    _ => Err(FindingKind::Dangling { space: Space::Entries, key: stored.to_vec() }),
                 }
             }
             Space::Ids => {
                 let record = RecordId::from_slice(key).ok_or(bad_key)?;
-                self.id(record, IdRow::decode(value).ok_or(Why::Damaged(DamageKind::Value))?)
+                self.check_id(record, IdRow::decode(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?)
             }
             Space::Recent => {
                 parse_position_key(key).ok_or(bad_key)?;
-                let ids = recent::ids_of(value).ok_or(Why::Damaged(DamageKind::Value))?;
-                ids.into_iter().try_for_each(|(record, id)| self.id(record, id))
+                let ids = recent::ids_of(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
+                ids.into_iter().try_for_each(|(record, id)| self.check_id(record, id))
             }
             Space::History => {
                 let (record, position) = parse_history_key(key).ok_or(bad_key)?;
-                self.record_at(record, position)
+                self.check_record_at(record, position)
             }
             Space::Documents => {
                 let record = RecordId::from_slice(key).ok_or(bad_key)?;
-                self.known(record)?;
-                self.inspector.document(record, value).map_err(Why::Content)
+                self.require_id(record)?;
+                self.inspector.document(record, value).map_err(FindingKind::Content)
             }
             Space::Stream => {
                 let position = parse_position_key(key).ok_or(bad_key)?;
-                let row = StreamRow::decode(position, value).ok_or(Why::Damaged(DamageKind::Value))?;
-                self.stream(&row)
+                let row = StreamRow::decode(position, value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
+                self.check_stream_row(&row)
             }
             Space::Index | Space::Meta | Space::Site => Ok(()),
         }
     }
 
     /// An id row points at two stream rows of its record, or at none.
-    fn id(&mut self, record: RecordId, id: IdRow) -> Result<(), Why> {
+    fn check_id(&mut self, record: RecordId, id: IdRow) -> Result<(), FindingKind> {
         if id.latest == Position(0) && id.created == Position(0) {
             return Ok(());
         }
-        if id.created <= self.thinned_to && self.snapshot.id(record).is_ok_and(|present| present != Some(id)) {
+        if id.created <= self.gaps_up_to && self.snapshot.id(record).is_ok_and(|present| present != Some(id)) {
             // A later row has taken its place.
             return Ok(());
         }
         if id.created > id.latest {
-            return Err(Why::Disagrees("says that the record was changed before it was created"));
+            return Err(FindingKind::Inconsistent("has a latest position before its creation position"));
         }
-        self.record_at(record, id.created)?;
-        if id.latest == id.created { Ok(()) } else { self.record_at(record, id.latest) }
+        self.check_record_at(record, id.created)?;
+        if id.latest == id.created { Ok(()) } else { self.check_record_at(record, id.latest) }
     }
 
     /// A stream row points at an entry, and its record points back.
-    fn stream(&mut self, row: &StreamRow) -> Result<(), Why> {
-        if row.is_notice() && row.position <= self.thinned_to {
+    fn check_stream_row(&mut self, row: &StreamRow) -> Result<(), FindingKind> {
+        if row.is_notice() && row.position <= self.gaps_up_to {
             // It may have outlasted its record.
             return Ok(());
         }
-        let id = self.known(row.record)?;
+        let id = self.require_id(row.record)?;
         if row.position < id.created || (row.position > id.latest && !row.is_notice()) {
-            return Err(Why::Disagrees("lies outside what its record's id row says"));
+            return Err(FindingKind::Inconsistent("is outside the position range of its record's ID row"));
         }
         if row.position != id.created && !row.is_notice() {
             let key = history_key(row.record, row.position);
             let present = matches!(self.snapshot.raw().get(Space::History, &key), Ok(Some(_)));
             if !present {
-                return Err(Why::Dangling { space: Space::History, key: key.to_vec() });
+                return Err(FindingKind::Dangling { space: Space::History, key: key.to_vec() });
             }
         }
-        let place = (row.log, row.seq);
-        if self.entry.as_ref().is_none_or(|(at, _)| *at != place) {
+        let entry_id = (row.log, row.seq);
+        if self.entry.as_ref().is_none_or(|(at, _)| *at != entry_id) {
             let bytes = self.snapshot.entry(row.log, row.seq).ok().flatten();
-            self.entry = bytes.map(|bytes| (place, bytes));
+            self.entry = bytes.map(|bytes| (entry_id, bytes));
         }
         let Some((_, bytes)) = &self.entry else {
             let key = crate::rows::entry_key(row.log, row.seq).to_vec();
-            return Err(Why::Dangling { space: Space::Entries, key });
+            return Err(FindingKind::Dangling { space: Space::Entries, key });
         };
-        self.inspector.change(row, bytes).map_err(Why::Content)
+        self.inspector.change(row, bytes).map_err(FindingKind::Content)
     }
 
-    fn known(&self, record: RecordId) -> Result<IdRow, Why> {
+    fn require_id(&self, record: RecordId) -> Result<IdRow, FindingKind> {
         let id = self.snapshot.id(record).ok().flatten();
-        id.ok_or_else(|| Why::Dangling { space: Space::Ids, key: record.0.to_vec() })
+        id.ok_or_else(|| FindingKind::Dangling { space: Space::Ids, key: record.0.to_vec() })
     }
 
-    fn record_at(&self, record: RecordId, position: Position) -> Result<(), Why> {
+    fn check_record_at(&self, record: RecordId, position: Position) -> Result<(), FindingKind> {
         match self.snapshot.stream_row(position) {
             Ok(Some(row)) if row.record == record => Ok(()),
-            Ok(Some(_)) => Err(Why::Disagrees("points at a stream row of another record")),
-            _ => Err(Why::Dangling { space: Space::Stream, key: position_key(position).to_vec() }),
+            Ok(Some(_)) => Err(FindingKind::Inconsistent("points at a stream row of another record")),
+            _ => Err(FindingKind::Dangling { space: Space::Stream, key: position_key(position).to_vec() }),
         }
     }
 }

@@ -31,39 +31,39 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// What the file system said.
 pub fn inherit_owner(path: &Path) -> io::Result<()> {
-    hand_over(path, parent(path))
+    chown_like(path, parent(path))
 }
 
 /// The same, to the owner of a directory elsewhere.
 ///
 /// # Errors
 /// What the file system said.
-pub fn hand_over(path: &Path, owned_alike: &Path) -> io::Result<()> {
+pub fn chown_like(path: &Path, reference: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let owner = fs::metadata(owned_alike)?;
-    Ok(give(CWD, path, (owner.uid(), owner.gid()))?)
+    let owner = fs::metadata(reference)?;
+    Ok(chown_recursive(CWD, path, (owner.uid(), owner.gid()))?)
 }
 
 /// Follows no link: the owner of the directory could have put one there that leads to a file of the system.
-fn give(dir: BorrowedFd<'_>, name: impl Arg + Copy, owner: (u32, u32)) -> Result<(), Errno> {
-    let found = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
+fn chown_recursive(dir: BorrowedFd<'_>, name: impl Arg + Copy, owner: (u32, u32)) -> Result<(), Errno> {
+    let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
     // Not every file system knows owners; where nothing is to be changed, nothing can fail.
-    if (found.st_uid, found.st_gid) != owner {
+    if (stat.st_uid, stat.st_gid) != owner {
         let (user, group) = (Uid::from_raw(owner.0), Gid::from_raw(owner.1));
         chownat(dir, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let below = match openat(dir, name, flags, Mode::empty()) {
-        Ok(below) => below,
+    let child = match openat(dir, name, flags, Mode::empty()) {
+        Ok(child) => child,
         Err(Errno::NOTDIR | Errno::LOOP) => return Ok(()),
         Err(error) => return Err(error),
     };
-    for item in Dir::read_from(&below)? {
+    for item in Dir::read_from(&child)? {
         let item = item?;
         if !matches!(item.file_name().to_bytes(), b"." | b"..") {
-            give(below.as_fd(), item.file_name(), owner)?;
+            chown_recursive(child.as_fd(), item.file_name(), owner)?;
         }
     }
     Ok(())
@@ -84,9 +84,9 @@ mod tests {
     const OTHER: u32 = 65_534;
 
     #[test]
-    fn what_root_makes_belongs_to_the_owner_of_the_directory() {
+    fn files_created_by_root_inherit_directory_owner() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("not tested: only root makes files for others");
+            eprintln!("skipped: changing file ownership requires root");
             return;
         }
         let home = tempfile::tempdir().unwrap();
@@ -104,6 +104,6 @@ mod tests {
         symlink(elsewhere.path(), &link).unwrap();
         inherit_owner(&home.path().join("node")).unwrap();
         assert_eq!((owner(&file), owner(&link)), ((OTHER, OTHER), (OTHER, OTHER)));
-        assert_eq!(owner(&elsewhere.path().join("file")), (0, 0), "a link leads nowhere");
+        assert_eq!(owner(&elsewhere.path().join("file")), (0, 0), "symbolic links must not be followed");
     }
 }

@@ -11,7 +11,7 @@ use crate::engine::{Direction, Engine, EngineError, EngineKind, EngineSnapshot, 
 use crate::page::{Page, PageLimits};
 use crate::recent::{RecentIds, RecentVersions};
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow, parse_position_key};
-use crate::scrub::{KnownDamage, Scrubbed};
+use crate::scrub::{CorruptionTracker, ScrubReport};
 use crate::snapshot::{Counts, ReadError, SmallRows, Snapshot};
 use crate::space::Space;
 
@@ -20,7 +20,7 @@ use crate::space::Space;
 pub(crate) struct OpenStore {
     pub(crate) engine: Box<dyn Engine>,
     pub(crate) recent: RecentVersions,
-    pub(crate) damage: Arc<KnownDamage>,
+    pub(crate) corruption: Arc<CorruptionTracker>,
     /// Let go of after the engine, so that who finds the store unlocked can open it.
     _lock: Option<Arc<Locks>>,
 }
@@ -30,7 +30,7 @@ const SNAPSHOT_TRIES_MAX: usize = 100;
 
 impl OpenStore {
     pub(crate) fn new(engine: Box<dyn Engine>, recent: RecentIds, lock: Option<Arc<Locks>>) -> OpenStore {
-        OpenStore { engine, recent: RecentVersions::new(recent), damage: Arc::default(), _lock: lock }
+        OpenStore { engine, recent: RecentVersions::new(recent), corruption: Arc::default(), _lock: lock }
     }
 
     /// A snapshot of the engine with the recent id rows that go with it.
@@ -62,7 +62,7 @@ pub struct Reader {
     pub(crate) shared: Arc<OpenStore>,
 }
 
-macro_rules! on_a_fresh_snapshot {
+macro_rules! delegate_to_snapshot {
     ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {$(
         $(#[$doc])*
         ///
@@ -81,10 +81,10 @@ impl Reader {
     /// See [`ReadError`].
     pub fn snapshot(&self) -> Result<Snapshot, ReadError> {
         let (engine, recent) = self.shared.snapshot()?;
-        Ok(Snapshot { engine, recent, damage: Arc::clone(&self.shared.damage) })
+        Ok(Snapshot { engine, recent, corruption: Arc::clone(&self.shared.corruption) })
     }
 
-    on_a_fresh_snapshot! {
+    delegate_to_snapshot! {
         /// [`Snapshot::entry`] of this moment.
         entry(log: LogId, seq: Seq) -> Option<Vec<u8>>;
         /// [`Snapshot::entries`] of this moment.
@@ -124,7 +124,7 @@ impl Reader {
         /// [`Snapshot::site_rows`] of this moment.
         site_rows() -> SmallRows;
         /// [`Snapshot::scrub`] of this moment.
-        scrub(space: Space, after: Option<&[u8]>, limits: PageLimits) -> Scrubbed;
+        scrub(space: Space, after: Option<&[u8]>, limits: PageLimits) -> ScrubReport;
         /// [`Snapshot::counts`] of this moment.
         counts() -> Counts;
     }
@@ -144,8 +144,8 @@ impl Reader {
     }
 
     /// The caller has found rows that do not follow from the entries; see [`Reader::is_damaged_beyond_entries`].
-    pub fn note_wrong_rows(&self) {
-        self.shared.damage.note_wrong();
+    pub fn report_inconsistency(&self) {
+        self.shared.corruption.record_inconsistency();
     }
 
     /// Whether the store takes writes.
@@ -163,15 +163,15 @@ impl Reader {
     /// How many rows are known to be damaged: met so since the store was opened, and not written since. At most
     /// [`DAMAGED_ROWS_MAX`](crate::DAMAGED_ROWS_MAX).
     #[must_use]
-    pub fn damaged_count(&self) -> u64 {
-        self.shared.damage.len() as u64
+    pub fn corrupt_count(&self) -> u64 {
+        self.shared.corruption.len() as u64
     }
 
     /// Whether more than entries was met damaged since the store was opened. All else follows from entries: only a store that
     /// is made anew from them gives right answers again.
     #[must_use]
-    pub fn is_damaged_beyond_entries(&self) -> bool {
-        self.shared.damage.is_beyond_entries()
+    pub fn needs_rebuild(&self) -> bool {
+        self.shared.corruption.needs_rebuild()
     }
 
     /// Places of entries that were met damaged since the last call and still are, and places between entries that have
@@ -179,16 +179,16 @@ impl Reader {
     ///
     /// # Errors
     /// See [`ReadError`]; what was not told is told by the next call.
-    pub fn take_damaged_entries(&self) -> Result<BTreeSet<(LogId, Seq)>, ReadError> {
-        let met = self.shared.damage.take_entries();
-        if met.is_empty() {
-            return Ok(met);
+    pub fn take_corrupt_entries(&self) -> Result<BTreeSet<(LogId, Seq)>, ReadError> {
+        let reported = self.shared.corruption.take_entries();
+        if reported.is_empty() {
+            return Ok(reported);
         }
-        let damaged = self.snapshot().and_then(|snapshot| snapshot.still_damaged(met.clone()));
-        if damaged.is_err() {
-            self.shared.damage.put_back(met);
+        let corrupt = self.snapshot().and_then(|snapshot| snapshot.filter_corrupt(reported.clone()));
+        if corrupt.is_err() {
+            self.shared.corruption.requeue(reported);
         }
-        damaged
+        corrupt
     }
 
     /// Reads at one moment, and once more when the engine was reopened just then.

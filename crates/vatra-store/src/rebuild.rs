@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use vatra_model::{Position, RecordId};
 
-use crate::corruption::unseal;
+use crate::corruption::verify_checksum;
 use crate::engine::{Direction, KeyRange};
 use crate::rows::{IdRow, StreamRow, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};
@@ -16,37 +16,37 @@ pub const REBUILD_RECORDS_MAX: usize = 1_000_000;
 
 /// Id rows that are missing, damaged or behind the stream, as they should be, and the positions of their records.
 #[derive(Debug, Default)]
-pub(crate) struct Missing {
+pub(crate) struct MissingRows {
     pub(crate) ids: BTreeMap<RecordId, IdRow>,
     pub(crate) history: Vec<(RecordId, Position)>,
 }
 
 /// Compares every stream and document row with the id rows.
-pub(crate) fn missing_ids(snapshot: &Snapshot) -> Result<Missing, ReadError> {
-    let mut missing = Missing::default();
+pub(crate) fn missing_ids(snapshot: &Snapshot) -> Result<MissingRows, ReadError> {
+    let mut missing = MissingRows::default();
     snapshot.raw().scan(Space::Stream, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
         let row = parse_position_key(key)
-            .and_then(|position| StreamRow::decode(position, unseal(Space::Stream, key, stored).ok()?));
+            .and_then(|position| StreamRow::decode(position, verify_checksum(Space::Stream, key, stored).ok()?));
         if let Some(row) = row.filter(|row| !row.is_notice()) {
-            missing.look_at(snapshot, &row);
+            missing.check_stream_row(snapshot, &row);
         }
-        go_on(&missing)
+        continue_if_below_limit(&missing)
     })?;
     snapshot.raw().scan(Space::Documents, KeyRange::ALL, Direction::Forward, &mut |key, _| {
         if let Some(record) = RecordId::from_slice(key) {
-            missing.look_at_document(snapshot, record);
+            missing.check_document(snapshot, record);
         }
-        go_on(&missing)
+        continue_if_below_limit(&missing)
     })?;
     Ok(missing)
 }
 
-fn go_on(missing: &Missing) -> ControlFlow<()> {
+fn continue_if_below_limit(missing: &MissingRows) -> ControlFlow<()> {
     if missing.ids.len() < REBUILD_RECORDS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
-impl Missing {
-    fn look_at(&mut self, snapshot: &Snapshot, row: &StreamRow) {
+impl MissingRows {
+    fn check_stream_row(&mut self, snapshot: &Snapshot, row: &StreamRow) {
         if let Some(id) = self.ids.get_mut(&row.record) {
             id.latest = row.position;
             self.history.push((row.record, row.position));
@@ -65,7 +65,7 @@ impl Missing {
         }
     }
 
-    fn look_at_document(&mut self, snapshot: &Snapshot, record: RecordId) {
+    fn check_document(&mut self, snapshot: &Snapshot, record: RecordId) {
         if let Some(id) = self.ids.get_mut(&record) {
             id.flags[0] |= IdRow::HAS_DOCUMENT;
         } else if !matches!(snapshot.id(record), Ok(Some(_))) {

@@ -15,7 +15,7 @@ use vatra_model::{Position, RecordId};
 
 use crate::corruption::checksum;
 use crate::engine::Batch;
-use crate::rows::{Fields, ID_VALUE_BYTES, IdRow};
+use crate::rows::{FieldReader, ID_VALUE_BYTES, IdRow};
 use crate::space::Space;
 
 /// Id rows in memory before the sweep begins to move some: 48 bytes each.
@@ -51,7 +51,7 @@ pub(crate) struct RecentIds {
     /// The last stage before the present sweep began.
     sweep_stage: u64,
     /// `recent` rows up to this stage are no longer needed.
-    needless_stage: u64,
+    obsolete_stage: u64,
     /// The oldest `recent` row on disk.
     oldest_stage: u64,
 }
@@ -73,7 +73,7 @@ impl RecentIds {
             row_count: 0,
             next_bucket: 0,
             sweep_stage: 0,
-            needless_stage: 0,
+            obsolete_stage: 0,
             oldest_stage: 1,
         }
     }
@@ -86,12 +86,12 @@ impl RecentIds {
     /// The recent row of a record.
     pub(crate) fn id(&self, record: RecordId) -> Option<IdRow> {
         let bucket = self.bucket(bucket_of(record));
-        let place = bucket.binary_search_by_key(&record, |(record, _)| *record).ok()?;
-        Some(bucket[place].1)
+        let index = bucket.binary_search_by_key(&record, |(record, _)| *record).ok()?;
+        Some(bucket[index].1)
     }
 
     /// Recent rows by id from one id on.
-    pub(crate) fn from(&self, record: RecordId) -> impl Iterator<Item = (RecordId, IdRow)> {
+    pub(crate) fn iter_from(&self, record: RecordId) -> impl Iterator<Item = (RecordId, IdRow)> {
         let buckets = (bucket_of(record)..BUCKETS).map(|bucket| self.bucket(bucket));
         buckets.flatten().copied().skip_while(move |(id, _)| *id < record)
     }
@@ -106,17 +106,17 @@ impl RecentIds {
         next.stage += 1;
         let from = next.next_bucket;
         let to = next.spill(ids, batch);
-        next.pass(from, to);
+        next.advance_sweep(from, to);
         next.insert(ids);
         next.record_count += ids.iter().filter(|(_, id)| id.created >= first).count() as u64;
-        next.delete_needless(batch);
+        next.delete_obsolete(batch);
         let row = StageRow { record_count: next.record_count, spilled: (from, to), ids: ids.to_vec() };
-        put(batch, Space::Recent, &next.stage.to_be_bytes(), &row.encode());
+        put_checksummed(batch, Space::Recent, &next.stage.to_be_bytes(), &row.encode());
         next
     }
 
     /// Knows these rows, in memory alone, in place of damaged stages up to the last one.
-    pub(crate) fn remember(&mut self, ids: &[(RecordId, IdRow)], last_stage: u64) {
+    pub(crate) fn insert_unpersisted(&mut self, ids: &[(RecordId, IdRow)], last_stage: u64) {
         self.insert(ids);
         self.stage = self.stage.max(last_stage);
     }
@@ -127,28 +127,28 @@ impl RecentIds {
         let row = StageRow::decode(value)?;
         if self.stage == 0 {
             self.oldest_stage = stage;
-            self.needless_stage = stage - 1;
+            self.obsolete_stage = stage - 1;
             self.sweep_stage = stage - 1;
         }
         self.stage = stage;
         self.record_count = row.record_count;
         let (from, to) = row.spilled;
         for bucket in from..to {
-            self.empty(bucket);
+            self.clear_bucket(bucket);
         }
         self.next_bucket = from;
-        self.pass(from, to);
+        self.advance_sweep(from, to);
         self.insert(&row.ids);
         Some(())
     }
 
     /// Writes rows from the next bucket on to where they belong, if there are too many; says up to which bucket.
-    fn spill(&mut self, coming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
+    fn spill(&mut self, incoming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
         let from = self.next_bucket;
         // A deleted row takes room until the sweep has passed, so deleting moves the sweep on.
-        let deleted = coming.iter().filter(|(_, id)| *id == IdRow::DELETED).count();
-        let wanted = if self.row_count + coming.len() > RECENT_ROWS_MAX {
-            SPILL_ROWS_MIN.max(2 * coming.len())
+        let deleted = incoming.iter().filter(|(_, id)| *id == IdRow::DELETED).count();
+        let wanted = if self.row_count + incoming.len() > RECENT_ROWS_MAX {
+            SPILL_ROWS_MIN.max(2 * incoming.len())
         } else {
             4 * deleted
         };
@@ -159,17 +159,17 @@ impl RecentIds {
                 if *id == IdRow::DELETED {
                     batch.delete(Space::Ids, &record.0);
                 } else {
-                    put(batch, Space::Ids, &record.0, &id.encode());
+                    put_checksummed(batch, Space::Ids, &record.0, &id.encode());
                 }
             }
-            moved += self.empty(to);
+            moved += self.clear_bucket(to);
             to += 1;
         }
         to
     }
 
     /// The sweep passed these buckets; at the end it begins anew.
-    fn pass(&mut self, from: u16, to: u16) {
+    fn advance_sweep(&mut self, from: u16, to: u16) {
         if from == to {
             return;
         }
@@ -180,11 +180,11 @@ impl RecentIds {
         if to == BUCKETS {
             self.next_bucket = 0;
             // Everything written before this sweep began was passed by it.
-            self.needless_stage = self.sweep_stage;
+            self.obsolete_stage = self.sweep_stage;
         }
     }
 
-    fn empty(&mut self, bucket: u16) -> usize {
+    fn clear_bucket(&mut self, bucket: u16) -> usize {
         let rows = self.bucket(bucket).len();
         if rows > 0 {
             *self.bucket_mut(bucket) = Arc::default();
@@ -197,11 +197,11 @@ impl RecentIds {
         for (record, id) in ids {
             let bucket = Arc::make_mut(self.bucket_mut(bucket_of(*record)));
             match bucket.binary_search_by_key(record, |(record, _)| *record) {
-                Ok(place) => bucket[place].1 = *id,
-                Err(place) => {
+                Ok(index) => bucket[index].1 = *id,
+                Err(index) => {
                     // A copy has no room to spare, and would double its memory for one row.
                     bucket.reserve_exact(1);
-                    bucket.insert(place, (*record, *id));
+                    bucket.insert(index, (*record, *id));
                     self.row_count += 1;
                 }
             }
@@ -219,9 +219,9 @@ impl RecentIds {
     }
 
     /// A few at a time: a commit of one change must not pay for thousands.
-    fn delete_needless(&mut self, batch: &mut Batch) {
+    fn delete_obsolete(&mut self, batch: &mut Batch) {
         for _ in 0..DELETED_ROWS_MAX {
-            if self.oldest_stage > self.needless_stage {
+            if self.oldest_stage > self.obsolete_stage {
                 return;
             }
             batch.delete(Space::Recent, &self.oldest_stage.to_be_bytes());
@@ -245,7 +245,7 @@ impl StageRow {
     }
 
     fn decode(value: &[u8]) -> Option<StageRow> {
-        let mut fields = Fields(value);
+        let mut fields = FieldReader(value);
         let record_count = fields.u64()?;
         let spilled = (u16::from_be_bytes(fields.take()?), u16::from_be_bytes(fields.take()?));
         if spilled.0 > spilled.1 || spilled.1 > BUCKETS {
@@ -265,7 +265,7 @@ pub(crate) fn ids_of(value: &[u8]) -> Option<Vec<(RecordId, IdRow)>> {
     StageRow::decode(value).map(|row| row.ids)
 }
 
-pub(crate) fn put(batch: &mut Batch, space: Space, key: &[u8], value: &[u8]) {
+pub(crate) fn put_checksummed(batch: &mut Batch, space: Space, key: &[u8], value: &[u8]) {
     batch.put_parts(space, key, &[value, &checksum(space, key, value)]);
 }
 
@@ -292,7 +292,7 @@ impl RecentVersions {
 
     /// The state after the last commit.
     pub(crate) fn latest(&self) -> Arc<RecentIds> {
-        Arc::clone(self.lock().back().expect("there is always a state"))
+        Arc::clone(self.lock().back().expect("at least one version should exist"))
     }
 
     /// The state after the commit of a stage, unless that is long ago.
@@ -313,7 +313,7 @@ impl RecentVersions {
     pub(crate) fn roll_back(&self) {
         let mut versions = self.lock();
         versions.pop_back();
-        assert!(!versions.is_empty(), "only a state that was added is taken back");
+        assert!(!versions.is_empty(), "only an added version may be rolled back");
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<RecentIds>>> {

@@ -99,7 +99,7 @@ impl MetaKey {
     /// Why [`crate::Reader::compact`] may be due, in the caller's encoding. Compacting removes it.
     pub const GARBAGE: MetaKey = MetaKey("garbage");
     /// The end of the stream when rows of it were last deleted: up to there it may have gaps.
-    pub(crate) const THINNED_TO: MetaKey = MetaKey("thinned to");
+    pub(crate) const GAPS_UP_TO: MetaKey = MetaKey("thinned to");
 
     /// A key of the caller's own.
     #[must_use]
@@ -124,7 +124,7 @@ pub(crate) fn entry_key(log: LogId, seq: Seq) -> [u8; ENTRY_KEY_BYTES] {
 }
 
 pub(crate) fn parse_entry_key(key: &[u8]) -> Option<(LogId, Seq)> {
-    let mut fields = Fields(key);
+    let mut fields = FieldReader(key);
     let parsed = (LogId(fields.take()?), Seq(fields.u64()?));
     fields.end(parsed)
 }
@@ -134,7 +134,7 @@ pub(crate) fn stray_key(log: LogId, seq: Seq, hash: EntryHash) -> [u8; STRAY_KEY
 }
 
 pub(crate) fn parse_stray_key(key: &[u8]) -> Option<(LogId, Seq, EntryHash)> {
-    let mut fields = Fields(key);
+    let mut fields = FieldReader(key);
     let parsed = (LogId(fields.take()?), Seq(fields.u64()?), EntryHash(fields.take()?));
     fields.end(parsed)
 }
@@ -144,7 +144,7 @@ pub(crate) fn history_key(record: RecordId, position: Position) -> [u8; HISTORY_
 }
 
 pub(crate) fn parse_history_key(key: &[u8]) -> Option<(RecordId, Position)> {
-    let mut fields = Fields(key);
+    let mut fields = FieldReader(key);
     let parsed = (RecordId(fields.take()?), Position(fields.u64()?));
     fields.end(parsed)
 }
@@ -172,7 +172,7 @@ impl StreamRow {
     }
 
     pub(crate) fn decode(position: Position, value: &[u8]) -> Option<StreamRow> {
-        let mut fields = Fields(value);
+        let mut fields = FieldReader(value);
         let mut row = StreamRow {
             position,
             log: LogId(fields.take()?),
@@ -197,7 +197,7 @@ impl IdRow {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<IdRow> {
-        let mut fields = Fields(value);
+        let mut fields = FieldReader(value);
         let row = IdRow { created: Position(fields.u64()?), latest: Position(fields.u64()?), flags: fields.take()? };
         fields.end(row)
     }
@@ -212,14 +212,14 @@ fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
         head.copy_from_slice(part);
         rest = tail;
     }
-    assert!(rest.is_empty(), "the parts of a row fill it");
+    assert!(rest.is_empty(), "the parts must fill the row exactly");
     bytes
 }
 
 /// Fixed-width fields read from the front.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_survive_their_layout() {
+    fn rows_and_keys_round_trip() {
         let row = stream_row();
         assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));
         assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn layouts_are_golden() {
+    fn layouts_match_golden_bytes() {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!(
             hex(&stream_row().encode()),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_ordered_as_their_numbers() {
+    fn key_order_matches_numeric_order() {
         assert!(entry_key(LogId([1; 16]), Seq(255)) < entry_key(LogId([1; 16]), Seq(256)));
         assert!(position_key(Position(255)) < position_key(Position(256)));
     }

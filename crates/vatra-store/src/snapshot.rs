@@ -8,12 +8,12 @@ use std::sync::Arc;
 use thiserror::Error;
 use vatra_model::{EntryHash, LogId, RecordId, Seq};
 
-use crate::corruption::{Damage, DamageKind, unseal};
+use crate::corruption::{Corruption, CorruptionKind, verify_checksum};
 use crate::engine::{Direction, EngineError, EngineSnapshot, KeyRange};
-use crate::page::{Filling, PAGE_ROWS_MAX, Page, PageLimits, with_recent};
+use crate::page::{PAGE_ROWS_MAX, Page, PageBuilder, PageLimits, merge_recent};
 use crate::recent::RecentIds;
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, entry_key, parse_entry_key, parse_stray_key, stray_key};
-use crate::scrub::KnownDamage;
+use crate::scrub::CorruptionTracker;
 use crate::space::Space;
 
 /// A row could not be read.
@@ -21,7 +21,7 @@ use crate::space::Space;
 pub enum ReadError {
     /// The row is not what was written, and is not served. Fetch it from a peer, or rebuild it.
     #[error("{0}")]
-    Damaged(#[from] Damage),
+    Corrupt(#[from] Corruption),
     /// The engine could not read.
     #[error("{0}")]
     Engine(#[from] EngineError),
@@ -51,7 +51,7 @@ pub type SmallRows = Page<(Vec<u8>, Vec<u8>), Vec<u8>>;
 pub struct Snapshot {
     pub(crate) engine: Box<dyn EngineSnapshot>,
     pub(crate) recent: Arc<RecentIds>,
-    pub(crate) damage: Arc<KnownDamage>,
+    pub(crate) corruption: Arc<CorruptionTracker>,
 }
 
 impl Snapshot {
@@ -152,7 +152,7 @@ impl Snapshot {
             },
         };
         let range = KeyRange { from: Some(&start.0), to: None };
-        let settled = self.page(
+        let stored = self.page(
             Space::Ids,
             range,
             Direction::Forward,
@@ -160,7 +160,7 @@ impl Snapshot {
             RecordId::from_slice,
             |record, value| Some((record, IdRow::decode(value)?)),
         )?;
-        Ok(with_recent(settled, self.recent.from(start), limit.min(PAGE_ROWS_MAX)))
+        Ok(merge_recent(stored, self.recent.iter_from(start), limit.min(PAGE_ROWS_MAX)))
     }
 
     /// An edited record in the caller's encoding; `None` if it was never edited.
@@ -230,16 +230,16 @@ impl Snapshot {
     ) -> Result<SmallRows, ReadError> {
         let mut page = Page::empty();
         let limits = PageLimits::rows(limit);
-        let mut filling = Filling::new(&mut page, limits);
+        let mut builder = PageBuilder::new(&mut page, limits);
         self.engine.scan(space, range, direction, &mut |key, stored| {
-            if !key.starts_with(prefix) || filling.is_full() {
+            if !key.starts_with(prefix) || builder.is_full() {
                 return ControlFlow::Break(());
             }
-            let row = unseal(space, key, stored).map(|value| (key.to_vec(), value.to_vec()));
-            filling.add(key.to_vec(), stored.len(), row);
+            let row = verify_checksum(space, key, stored).map(|value| (key.to_vec(), value.to_vec()));
+            builder.add(key.to_vec(), stored.len(), row);
             ControlFlow::Continue(())
         })?;
-        self.count(&page.damaged);
+        self.record_corruption(&page.corrupt);
         Ok(page)
     }
 
@@ -268,7 +268,7 @@ impl Snapshot {
 
     /// A view of an engine whose recent id rows are being loaded.
     pub(crate) fn while_loading(engine: Box<dyn EngineSnapshot>, recent: RecentIds) -> Snapshot {
-        Snapshot { engine, recent: Arc::new(recent), damage: Arc::default() }
+        Snapshot { engine, recent: Arc::new(recent), corruption: Arc::default() }
     }
 
     /// The engine's view, for checks that need the raw rows.
@@ -303,49 +303,49 @@ impl Snapshot {
         decode: impl Fn(K, &[u8]) -> Option<T>,
     ) -> Result<Page<T, K>, ReadError> {
         let mut page = Page::empty();
-        let mut filling = Filling::new(&mut page, limits);
+        let mut builder = PageBuilder::new(&mut page, limits);
         self.engine.scan(space, range, direction, &mut |key, stored| {
-            if filling.is_full() {
+            if builder.is_full() {
                 return ControlFlow::Break(());
             }
-            let damage = |why| Damage { space, key: key.to_vec(), why };
+            let corruption = |kind| Corruption { space, key: key.to_vec(), kind };
             match parse_key(key) {
-                None => filling.add_damaged(damage(DamageKind::Key)),
+                None => builder.add_corrupt(corruption(CorruptionKind::Key)),
                 Some(parsed) => {
-                    let row = unseal(space, key, stored)
-                        .and_then(|value| decode(parsed, value).ok_or_else(|| damage(DamageKind::Value)));
-                    filling.add(parsed, stored.len(), row);
+                    let row = verify_checksum(space, key, stored)
+                        .and_then(|value| decode(parsed, value).ok_or_else(|| corruption(CorruptionKind::Value)));
+                    builder.add(parsed, stored.len(), row);
                 }
             }
             ControlFlow::Continue(())
         })?;
-        self.count(&page.damaged);
+        self.record_corruption(&page.corrupt);
         Ok(page)
     }
 
     fn value(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         let Some(mut stored) = self.engine.get(space, key)? else { return Ok(None) };
-        match unseal(space, key, &stored).map(<[u8]>::len) {
+        match verify_checksum(space, key, &stored).map(<[u8]>::len) {
             Ok(len) => {
                 stored.truncate(len);
                 Ok(Some(stored))
             }
-            Err(damage) => Err(self.met(damage)),
+            Err(corruption) => Err(self.corruption_error(corruption)),
         }
     }
 
     fn decoded<T>(&self, space: Space, key: &[u8], row: Option<T>) -> Result<T, ReadError> {
-        row.ok_or_else(|| self.met(Damage { space, key: key.to_vec(), why: DamageKind::Value }))
+        row.ok_or_else(|| self.corruption_error(Corruption { space, key: key.to_vec(), kind: CorruptionKind::Value }))
     }
 
-    fn met(&self, damage: Damage) -> ReadError {
-        self.count(std::slice::from_ref(&damage));
-        ReadError::Damaged(damage)
+    fn corruption_error(&self, corruption: Corruption) -> ReadError {
+        self.record_corruption(std::slice::from_ref(&corruption));
+        ReadError::Corrupt(corruption)
     }
 
-    pub(crate) fn count(&self, damaged: &[Damage]) {
-        for damage in damaged.iter().filter(|damage| self.damage.note(damage)) {
-            tracing::error!(%damage, "a stored row is damaged and is not served");
+    pub(crate) fn record_corruption(&self, corrupt: &[Corruption]) {
+        for corruption in corrupt.iter().filter(|corruption| self.corruption.record(corruption)) {
+            tracing::error!(%corruption, "corrupt row detected; it will not be served");
         }
     }
 }

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_follow_the_list() {
+    fn slots_match_order_of_all() {
         for (slot, space) in Space::ALL.into_iter().enumerate() {
             assert_eq!(space.slot(), slot);
         }

@@ -9,7 +9,7 @@ use vatra_model::{Position, RecordId};
 
 use crate::commit::{COMMIT_CHANGES_MAX, Commit, CommitError};
 use crate::compression::{CompressEntry, CompressingEngine};
-use crate::corruption::unseal;
+use crate::corruption::verify_checksum;
 use crate::directory::{OpenError, StoreDirectory};
 use crate::engine::fault::reason;
 use crate::engine::journal::JournaledEngine;
@@ -75,9 +75,9 @@ impl Store {
             engine = open_engine(&directory, options);
         }
         let engine = engine?;
-        directory.complete()?;
+        directory.mark_complete()?;
         let ballast_is_missing = !directory.ensure_ballast();
-        Store::on(engine, Some(directory), ballast_is_missing)
+        Store::from_engine(engine, Some(directory), ballast_is_missing)
             .map_err(|source| OpenError::Engine { dir: dir.to_path_buf(), source })
     }
 
@@ -86,7 +86,7 @@ impl Store {
     /// # Errors
     /// None at present: a memory disk can always be opened.
     pub fn open_memory(disk: &MemoryDisk) -> Result<Store, EngineError> {
-        Store::on(Box::new(disk.open()), None, false)
+        Store::from_engine(Box::new(disk.open()), None, false)
     }
 
     /// A store on any engine, for engines of the caller's own.
@@ -94,10 +94,10 @@ impl Store {
     /// # Errors
     /// See [`EngineError`].
     pub fn open_engine(engine: Box<dyn Engine>) -> Result<Store, EngineError> {
-        Store::on(engine, None, false)
+        Store::from_engine(engine, None, false)
     }
 
-    fn on(
+    fn from_engine(
         engine: Box<dyn Engine>,
         directory: Option<StoreDirectory>,
         ballast_is_missing: bool,
@@ -170,7 +170,7 @@ impl Store {
             self.ballast_is_missing = true;
             return Err(error.into());
         }
-        self.shared.damage.written(batch);
+        self.shared.corruption.mark_written(batch);
         if self.ballast_is_missing {
             self.ballast_is_missing = !self.directory.as_ref().is_some_and(StoreDirectory::ensure_ballast);
         }
@@ -213,16 +213,16 @@ impl Store {
 #[derive(Debug, Error)]
 pub enum RebuildError {
     /// The stream could not be read. Nothing was changed.
-    #[error("the stream could not be read: {0}")]
+    #[error("failed to read the stream: {0}")]
     Read(#[from] ReadError),
     /// Rows could not be written. Some may have been; trying again goes on from there.
-    #[error("id rows could not be written: {0}")]
+    #[error("failed to write ID rows: {0}")]
     Commit(#[from] CommitError),
 }
 
 fn put_history(batch: &mut Batch, positions: &[(RecordId, Position)]) {
     for (record, position) in positions {
-        recent::put(batch, Space::History, &history_key(*record, *position), &[]);
+        recent::put_checksummed(batch, Space::History, &history_key(*record, *position), &[]);
     }
 }
 
@@ -230,25 +230,25 @@ fn put_history(batch: &mut Batch, positions: &[(RecordId, Position)]) {
 fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
     let snapshot = engine.snapshot()?;
     let mut recent = RecentIds::new();
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     snapshot.scan(Space::Recent, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-        let replayed =
-            parse_position_key(key).and_then(|stage| recent.replay(stage.0, unseal(Space::Recent, key, stored).ok()?));
+        let replayed = parse_position_key(key)
+            .and_then(|stage| recent.replay(stage.0, verify_checksum(Space::Recent, key, stored).ok()?));
         if replayed.is_none() {
-            damaged.push(key.to_vec());
+            corrupt.push(key.to_vec());
         }
         ControlFlow::Continue(())
     })?;
-    if damaged.is_empty() {
+    if corrupt.is_empty() {
         return Ok(recent);
     }
-    tracing::error!(rows = damaged.len(), "id rows are damaged; they are made anew from the stream");
+    tracing::error!(rows = corrupt.len(), "corrupt ID rows; rebuilding them from the stream");
     let snapshot = Snapshot::while_loading(snapshot, recent.clone());
     let missing = missing_ids(&snapshot).map_err(as_engine_error)?;
     let last = snapshot.last_position().map_err(as_engine_error)?;
     drop(snapshot);
     let mut batch = Batch::new();
-    for key in &damaged {
+    for key in &corrupt {
         batch.delete(Space::Recent, key);
     }
     put_history(&mut batch, &missing.history);
@@ -256,11 +256,11 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
     let staged = recent.staged(&ids, Position(last.0 + 1), &mut batch);
     match engine.commit(&batch) {
         Ok(()) => Ok(staged),
-        Err(error) if reason(&error) == ReadOnlyReason::Damaged => Err(error),
+        Err(error) if reason(&error) == ReadOnlyReason::Corrupt => Err(error),
         Err(error) => {
-            tracing::error!(%error, "the rows made anew are in memory alone; the next start makes them again");
-            let last_stage = damaged.iter().filter_map(|key| parse_position_key(key)).max().unwrap_or_default();
-            recent.remember(&ids, last_stage.0);
+            tracing::error!(%error, "failed to persist rebuilt ID rows; they will be rebuilt at the next start");
+            let last_stage = corrupt.iter().filter_map(|key| parse_position_key(key)).max().unwrap_or_default();
+            recent.insert_unpersisted(&ids, last_stage.0);
             Ok(recent)
         }
     }
@@ -269,7 +269,9 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
 fn as_engine_error(error: ReadError) -> EngineError {
     match error {
         ReadError::Engine(error) => error,
-        ReadError::Damaged(damage) => EngineError::Damaged { place: damage.space.name(), why: damage.to_string() },
+        ReadError::Corrupt(corruption) => {
+            EngineError::Corrupt { location: corruption.space.name(), detail: corruption.to_string() }
+        }
     }
 }
 

@@ -16,12 +16,12 @@ pub(crate) fn record(position: u64) -> RecordId {
 
 /// The packed bytes of an entry in tests: recognisable, and of a size that depends on its number.
 pub(crate) fn entry_bytes(seq: u64) -> Vec<u8> {
-    let size = 200 + usize::try_from(seq % 7).expect("it is small") * 900;
+    let size = 200 + usize::try_from(seq % 7).expect("remainder should fit in usize") * 900;
     seq.to_be_bytes().into_iter().cycle().take(size).collect()
 }
 
 /// One entry that creates so many records.
-pub(crate) fn creating(seq: u64, first: Position, changes: u64) -> Commit {
+pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
     let mut commit = Commit {
         entries: vec![EntryRow { log: LOG, seq: Seq(seq), bytes: entry_bytes(seq) }],
         logs: vec![(LOG, seq.to_be_bytes().to_vec())],
@@ -37,7 +37,7 @@ pub(crate) fn creating(seq: u64, first: Position, changes: u64) -> Commit {
 }
 
 /// One entry that edits the record created at a position.
-pub(crate) fn editing(seq: u64, position: Position, created: Position) -> Commit {
+pub(crate) fn edit_commit(seq: u64, position: Position, created: Position) -> Commit {
     let record = record(created.0);
     Commit {
         entries: vec![EntryRow { log: LOG, seq: Seq(seq), bytes: entry_bytes(seq) }],
@@ -53,7 +53,7 @@ fn stream_row(seq: u64, index: u64, position: Position, record: RecordId) -> Str
         position,
         log: LOG,
         seq: Seq(seq),
-        change_index: u16::try_from(index).expect("an entry has few changes"),
+        change_index: u16::try_from(index).expect("change index should fit in u16"),
         record,
         kind: 1,
         summary: [5; SUMMARY_BYTES],

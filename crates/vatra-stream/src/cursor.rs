@@ -62,17 +62,17 @@ pub enum ResumePoint {
 
 /// A cursor cannot be used here. Nothing is lost: the subscriber still has it and decides how to go on.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum CursorError {
     /// The text is no cursor of this version; a retry is useless.
-    #[error("a cursor is <32 hexadecimal characters>.<position>, not {found:?}")]
+    #[error("invalid cursor {found:?}: expected <32 hexadecimal characters>.<position>")]
     Malformed {
         /// The text found, cut to 80 characters.
         found: String,
     },
     /// The cursor was given by another store, whose positions mean nothing here. Go back to that node, or begin
     /// with `from=start`.
-    #[error("the cursor belongs to store {found}, this is store {ours}")]
+    #[error("the cursor belongs to store {found}, but this is store {ours}")]
     ForeignStore {
         /// The store of the cursor.
         found: StoreId,
@@ -80,7 +80,7 @@ pub enum CursorError {
     },
     /// The cursor is ahead of the store: it was changed by hand, or the store lost its end. Begin with
     /// `from=start`.
-    #[error("the cursor is at position {position}, the store ends at {last}")]
+    #[error("the cursor is at position {position}, but the store ends at {last}")]
     BeyondEnd {
         /// The cursor's position.
         position: Position,
@@ -148,8 +148,8 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
     let mut id = [0; 16];
     hex::decode_to_slice(store, &mut id).ok()?;
     // One text per cursor: no sign, no leading zero.
-    let is_plain = position.bytes().all(|b| b.is_ascii_digit()) && (position == "0" || !position.starts_with('0'));
-    let position = position.parse().ok().filter(|_| is_plain)?;
+    let is_canonical = position.bytes().all(|b| b.is_ascii_digit()) && (position == "0" || !position.starts_with('0'));
+    let position = position.parse().ok().filter(|_| is_canonical)?;
     Some(Cursor { store: StoreId(id), position: Position(position) })
 }
 
@@ -177,15 +177,15 @@ mod tests {
 
     const OURS: StoreId = StoreId([7; 16]);
 
-    fn place(position: u64, store: StoreId) -> ResumePoint {
+    fn resume_point(position: u64, store: StoreId) -> ResumePoint {
         ResumePoint::Cursor(Cursor { store, position: Position(position) })
     }
 
     #[test]
-    fn a_cursor_has_one_text() {
+    fn cursor_accepts_only_canonical_text() {
         let text = "07070707070707070707070707070707.42";
-        assert_eq!(text.parse(), Ok(place(42, OURS)));
-        assert_eq!(place(42, OURS).to_string(), text);
+        assert_eq!(text.parse(), Ok(resume_point(42, OURS)));
+        assert_eq!(resume_point(42, OURS).to_string(), text);
         for bad in ["", "42", "07.42", ".", "07070707070707070707070707070707.", "p1.!", "p1.AAAA"] {
             assert!(matches!(bad.parse::<ResumePoint>(), Err(CursorError::Malformed { .. })), "{bad:?} was accepted");
         }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_used_only_where_it_means_something() {
+    fn resolve_rejects_foreign_store_and_future_position() {
         let cursor = |position, store| Cursor { store, position: Position(position) };
         assert_eq!(cursor(5, OURS).resolve(OURS, Position(5)), Ok(Position(5)));
         assert_eq!(cursor(0, OURS).resolve(OURS, Position(0)), Ok(Position(0)));
@@ -211,10 +211,10 @@ mod tests {
         );
     }
 
-    fn places() -> impl Strategy<Value = ResumePoint> {
+    fn resume_points() -> impl Strategy<Value = ResumePoint> {
         let heights = prop::collection::btree_map(any::<[u8; 16]>(), any::<u64>(), 0..8);
         prop_oneof![
-            (any::<[u8; 16]>(), any::<u64>()).prop_map(|(store, position)| place(position, StoreId(store))),
+            (any::<[u8; 16]>(), any::<u64>()).prop_map(|(store, position)| resume_point(position, StoreId(store))),
             heights
                 .prop_map(|h| ResumePoint::Portable(h.into_iter().map(|(log, height)| (LogId(log), height)).collect())),
         ]
@@ -222,20 +222,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_place_survives_its_text(place in places()) {
-            prop_assert_eq!(place.to_string().parse(), Ok(place));
+        fn resume_point_round_trips_through_text(point in resume_points()) {
+            prop_assert_eq!(point.to_string().parse(), Ok(point));
         }
 
         #[test]
-        fn any_text_is_a_place_with_this_text_or_refused(text in "(p1\\.)?[0-9a-zA-Z._-]{0,60}") {
-            if let Ok(place) = text.parse::<ResumePoint>() {
-                prop_assert_eq!(place.to_string().to_lowercase(), text.to_lowercase());
+        fn accepted_text_is_canonical(text in "(p1\\.)?[0-9a-zA-Z._-]{0,60}") {
+            if let Ok(point) = text.parse::<ResumePoint>() {
+                prop_assert_eq!(point.to_string().to_lowercase(), text.to_lowercase());
             }
         }
 
         #[test]
-        fn hostile_text_is_never_a_panic(text in any::<String>()) {
-            let _refused_or_not = text.parse::<ResumePoint>();
+        fn arbitrary_text_never_panics(text in any::<String>()) {
+            let _result = text.parse::<ResumePoint>();
         }
     }
 }

@@ -141,7 +141,7 @@ pub struct StoredEvent {
 
 /// How a subscriber is told of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Telling {
+enum Presentation {
     /// As what it is.
     Plain,
     /// As the end of what it was shown: the record passes its filter no longer.
@@ -155,19 +155,19 @@ enum Telling {
 pub struct EncodedEvent {
     position: Position,
     /// The record whose contents it has.
-    shows: Option<RecordId>,
+    visible_record: Option<RecordId>,
     summary: Option<Summary>,
     frame: Bytes,
     json_from: usize,
     view: Range<usize>,
-    leaving: Option<Box<Leaving>>,
+    left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
     has_left: bool,
 }
 
 /// What is needed to tell subscribers that the record has left their filters; encoded once, by the first that wants it.
 #[derive(Clone, Debug)]
-struct Leaving {
+struct LeftVariants {
     event: StoredEvent,
     store: StoreId,
     left: OnceLock<Arc<EncodedEvent>>,
@@ -182,16 +182,16 @@ const ENVELOPE_BYTES: usize = 640;
 impl EncodedEvent {
     /// Encodes a durable event of a store.
     #[must_use]
-    pub fn of(event: &StoredEvent, store: StoreId) -> EncodedEvent {
-        let mut encoded = EncodedEvent::told_as(Telling::Plain, event, store);
+    pub fn new(event: &StoredEvent, store: StoreId) -> EncodedEvent {
+        let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store);
         if event.earlier.iter().any(Option::is_some) {
             let (left, hidden) = (OnceLock::new(), OnceLock::new());
-            encoded.leaving = Some(Box::new(Leaving { event: event.clone(), store, left, hidden }));
+            encoded.left_variants = Some(Box::new(LeftVariants { event: event.clone(), store, left, hidden }));
         }
         encoded
     }
 
-    fn told_as(telling: Telling, event: &StoredEvent, store: StoreId) -> EncodedEvent {
+    fn encode_as(presentation: Presentation, event: &StoredEvent, store: StoreId) -> EncodedEvent {
         debug_assert!(!event.view.contains(&b'\n'), "a view is compact JSON");
         let cursor = Cursor { store, position: event.position };
         let (mut frame, json_from) = open_frame(&cursor, event.view.len());
@@ -212,13 +212,13 @@ impl EncodedEvent {
         let is_exercise = event.earlier.iter().chain([&event.summary]).flatten().any(|summary| summary.is_exercise);
         let [cause, left] =
             [cause, left].map(|name| if is_exercise { Cow::Owned(EventType::in_exercise(name)) } else { name.into() });
-        match telling {
-            Telling::Plain => write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\"")),
-            Telling::Left => {
+        match presentation {
+            Presentation::Plain => write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\"")),
+            Presentation::Left => {
                 write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""));
             }
             // What was done to the record is no longer for this subscriber.
-            Telling::Hidden => write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\"")),
+            Presentation::Hidden => write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\"")),
         }
         write_infallible(
             &mut frame,
@@ -229,7 +229,7 @@ impl EncodedEvent {
             ),
         );
         let view_from = frame.len();
-        if telling == Telling::Hidden {
+        if presentation == Presentation::Hidden {
             write_infallible(&mut frame, format_args!("{{\"id\":\"{record}\",\"kind\":\"{kind}\"}}"));
         } else {
             frame.extend_from_slice(&event.view);
@@ -239,13 +239,13 @@ impl EncodedEvent {
         EncodedEvent {
             position: event.position,
             summary: event.summary,
-            shows: event.summary.map(|_| event.record),
+            visible_record: event.summary.map(|_| event.record),
             frame: frame.into(),
             json_from,
             view,
-            leaving: None,
+            left_variants: None,
             is_void: event.is_void,
-            has_left: telling != Telling::Plain,
+            has_left: presentation != Presentation::Plain,
         }
     }
 
@@ -255,11 +255,11 @@ impl EncodedEvent {
     }
 
     /// Whether the change made the alert graver, ended it, or may have brought it to new readers.
-    pub fn is_news(&self) -> bool {
+    pub fn is_significant(&self) -> bool {
         let Some(now) = &self.summary else { return true };
-        let is_graver = |then: &Summary| then.severity < now.severity || then.class > now.class;
+        let is_escalated = |then: &Summary| then.severity < now.severity || then.class > now.class;
         let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
-        self.earlier().any(|then| is_graver(then) || is_wider(then) || then.status != now.status)
+        self.earlier().any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
     }
 
     /// Whether the change has lost its effect since.
@@ -269,18 +269,19 @@ impl EncodedEvent {
 
     /// What filters saw of the record earlier, where that differs from now.
     pub(crate) fn earlier(&self) -> impl Iterator<Item = &Summary> {
-        self.leaving.iter().flat_map(|leaving| leaving.event.earlier.iter().flatten())
+        self.left_variants.iter().flat_map(|leaving| leaving.event.earlier.iter().flatten())
     }
 
     /// The same event for a subscriber whose filter the record has left, with the record's view if it may see that.
     pub(crate) fn left(&self, is_readable: bool) -> Option<Arc<EncodedEvent>> {
-        let Leaving { event, store, left, hidden } = self.leaving.as_deref()?;
-        let (encoded, telling) = if is_readable { (left, Telling::Left) } else { (hidden, Telling::Hidden) };
-        Some(encoded.get_or_init(|| Arc::new(EncodedEvent::told_as(telling, event, *store))).clone())
+        let LeftVariants { event, store, left, hidden } = self.left_variants.as_deref()?;
+        let (encoded, presentation) =
+            if is_readable { (left, Presentation::Left) } else { (hidden, Presentation::Hidden) };
+        Some(encoded.get_or_init(|| Arc::new(EncodedEvent::encode_as(presentation, event, *store))).clone())
     }
 
-    pub(crate) fn shows(&self) -> Option<RecordId> {
-        self.shows
+    pub(crate) fn visible_record(&self) -> Option<RecordId> {
+        self.visible_record
     }
 
     /// The event's place in this store.
@@ -316,7 +317,7 @@ impl EncodedEvent {
     /// Bytes that the event takes, with those of telling subscribers that the record left their filters.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        if self.leaving.is_some() { 2 * self.frame.len() } else { self.frame.len() }
+        if self.left_variants.is_some() { 2 * self.frame.len() } else { self.frame.len() }
     }
 }
 
@@ -359,7 +360,7 @@ impl NodeChange {
 
 /// An event about the stream itself, told by this node. The cursor is where a subscriber goes on that saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LocalEvent {
     /// Everything up to here was told or did not match.
     Checkpoint {
@@ -370,7 +371,7 @@ pub enum LocalEvent {
     NodeChanged {
         /// The last position behind the subscriber.
         at: Position,
-        what: NodeChange,
+        change: NodeChange,
     },
     /// The subscriber was too slow and is cut off: `from` is the last that it was given, `to` the end of what waits.
     Lagged {
@@ -395,7 +396,7 @@ impl LocalEvent {
         let cursor_at = |position| Cursor { store, position };
         let (kind, at, data) = match self {
             LocalEvent::Checkpoint { at } => ("checkpoint", at, format!("{{\"position\":{at}}}")),
-            LocalEvent::NodeChanged { at, what } => (what.as_str(), at, "{}".to_owned()),
+            LocalEvent::NodeChanged { at, change } => (change.as_str(), at, "{}".to_owned()),
             LocalEvent::Lagged { from, to } => {
                 let data = format!("{{\"from\":\"{}\",\"to\":\"{}\"}}", cursor_at(from), cursor_at(to));
                 ("lagged", from, data)
@@ -423,11 +424,11 @@ impl LocalEvent {
         EncodedEvent {
             position: at,
             summary: None,
-            shows: None,
+            visible_record: None,
             frame: frame.into(),
             json_from,
             view,
-            leaving: None,
+            left_variants: None,
             is_void: false,
             has_left: false,
         }
@@ -447,7 +448,7 @@ fn close_frame(frame: &mut Vec<u8>) {
 }
 
 fn write_infallible(frame: &mut Vec<u8>, text: fmt::Arguments<'_>) {
-    frame.write_fmt(text).expect("writing to memory does not fail");
+    frame.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 
 #[cfg(test)]
@@ -479,8 +480,8 @@ mod tests {
             owner: "LT".parse().unwrap(),
             item: None,
             is_expired: false,
-            texts: 0,
-            answers: 0,
+            text_hash: 0,
+            ack_hash: 0,
             is_sealed: false,
             is_exercise: false,
         }
@@ -504,8 +505,8 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_a_cloud_event_in_both_framings() {
-        let encoded = EncodedEvent::of(&event(), STORE);
+    fn event_encodes_as_cloud_event_for_sse_and_ndjson() {
+        let encoded = EncodedEvent::new(&event(), STORE);
         let cursor = "07070707070707070707070707070707.42";
         let line = encoded.line();
         assert_eq!(line.last(), Some(&b'\n'));
@@ -530,22 +531,22 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_an_event_back_has_an_id_of_its_own() {
+    fn retraction_has_distinct_id() {
         let retracted = StoredEvent { event_type: EventType::AlertRetracted, ..event() };
-        let value: Value = serde_json::from_slice(&EncodedEvent::of(&retracted, STORE).line()).unwrap();
+        let value: Value = serde_json::from_slice(&EncodedEvent::new(&retracted, STORE).line()).unwrap();
         assert_eq!(value["id"], json!(format!("{}.retracted", "04".repeat(16))));
         assert_eq!(value["type"], json!("vatra.alert.retracted"));
         assert_eq!(EventType::ALL.iter().filter(|kind| kind.is_retraction()).count(), 2);
     }
 
     #[test]
-    fn an_ending_has_an_id_of_its_own_and_shows_no_more_than_may_be_seen() {
+    fn left_event_has_distinct_id_and_respects_clearance() {
         let cancelled =
             StoredEvent { event_type: EventType::AlertCancelled, earlier: [Some(summary()), None], ..event() };
-        let encoded = EncodedEvent::of(&cancelled, STORE);
-        let told =
+        let encoded = EncodedEvent::new(&cancelled, STORE);
+        let decode =
             |is_readable| -> Value { serde_json::from_slice(&encoded.left(is_readable).unwrap().line()).unwrap() };
-        let (seen, hidden) = (told(true), told(false));
+        let (seen, hidden) = (decode(true), decode(false));
         for left in [&seen, &hidden] {
             assert_eq!(left["id"], json!(format!("{}.left", "04".repeat(16))));
             assert_eq!((&left["type"], &left["subject"]), (&json!("vatra.alert.left"), &json!("03".repeat(16))));
@@ -553,13 +554,13 @@ mod tests {
         assert_eq!((&seen["cause"], &seen["data"]["title"]), (&json!("vatra.alert.cancelled"), &json!("Grid \n down")));
         assert_eq!(hidden["data"], json!({"id": "03".repeat(16), "kind": "alert"}));
         assert!(hidden.get("cause").is_none(), "{hidden}");
-        assert!(EncodedEvent::of(&event(), STORE).left(true).is_none());
+        assert!(EncodedEvent::new(&event(), STORE).left(true).is_none());
     }
 
     #[test]
-    fn what_only_this_store_tells_has_its_position_in_the_id() {
+    fn notice_id_includes_position() {
         let expired = StoredEvent { event_type: EventType::AlertExpired, is_notice: true, ..event() };
-        let value: Value = serde_json::from_slice(&EncodedEvent::of(&expired, STORE).line()).unwrap();
+        let value: Value = serde_json::from_slice(&EncodedEvent::new(&expired, STORE).line()).unwrap();
         assert_eq!(
             (&value["id"], &value["type"]),
             (&json!(format!("{}.42", "04".repeat(16))), &json!("vatra.alert.expired"))
@@ -567,9 +568,9 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_the_specification() {
+    fn attribute_names_follow_cloudevents_conventions() {
         // CloudEvents 1.0.2, "Naming Conventions": lower-case letters and digits.
-        let line = EncodedEvent::of(&event(), STORE).line();
+        let line = EncodedEvent::new(&event(), STORE).line();
         let value: Value = serde_json::from_slice(&line).unwrap();
         for name in value.as_object().unwrap().keys() {
             assert!(name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()), "{name}");
@@ -580,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn events_about_the_stream_tell_where_to_go_on() {
+    fn control_events_carry_resume_cursor() {
         let encode = |event: LocalEvent| -> Value {
             serde_json::from_slice(&event.encode(STORE, origin(), WallMs(5)).line()).unwrap()
         };

@@ -41,10 +41,10 @@ pub const FILTER_VALUE_BYTES_MAX: usize = 512;
 
 /// A filter cannot be read. Nothing was subscribed; correct the named field.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum FilterError {
     /// No condition has this name.
-    #[error("{field:?} is no filter; filters are {}", FILTER_KEYS.join(", "))]
+    #[error("unknown filter {field:?}: expected one of {}", FILTER_KEYS.join(", "))]
     UnknownKey {
         /// The name found, cut to 80 characters.
         field: String,
@@ -57,13 +57,13 @@ pub enum FilterError {
         reason: String,
     },
     /// The value is empty or too long.
-    #[error("{field}: a value is 1 to {FILTER_VALUE_BYTES_MAX} bytes")]
+    #[error("{field}: the value must be 1 to {FILTER_VALUE_BYTES_MAX} bytes long")]
     BadLength {
         /// The condition.
         field: &'static str,
     },
     /// There are too many conditions.
-    #[error("a filter has at most {FILTER_CONDITIONS_MAX} conditions")]
+    #[error("too many filter conditions: the maximum is {FILTER_CONDITIONS_MAX}")]
     TooMany,
 }
 
@@ -125,14 +125,14 @@ impl Condition {
     }
 
     /// Whether what it looks at in the view was the same earlier.
-    fn sees_the_same(&self, earlier: &Summary, now: &Summary) -> bool {
+    fn can_use_current_view(&self, earlier: &Summary, now: &Summary) -> bool {
         match self {
-            Condition::Awaiting(_) => earlier.answers == now.answers,
+            Condition::Awaiting(_) => earlier.ack_hash == now.ack_hash,
             // It never changes.
             Condition::ExternalId(_) | Condition::Exercise(_) => true,
             // The summary of each time says it.
             Condition::Class(_) => false,
-            _ => earlier.texts == now.texts,
+            _ => earlier.text_hash == now.text_hash,
         }
     }
 
@@ -230,17 +230,17 @@ impl Filter {
         }
         let is_alert = summary.record_kind == RecordKind::Alert;
         self.conditions.iter().all(|condition| match condition {
-            Condition::Severity(words) => is_alert && words & bit(summary.severity as u8) != 0,
-            Condition::Realm(words) => words & bit(summary.is_exercise.into()) != 0,
+            Condition::Severity(accepted) => is_alert && accepted & bit(summary.severity as u8) != 0,
+            Condition::Realm(accepted) => accepted & bit(summary.is_exercise.into()) != 0,
             Condition::Exercise(_) => summary.is_exercise,
-            Condition::Sector(words) => words & summary.sectors != 0,
+            Condition::Sector(accepted) => accepted & summary.sectors != 0,
             Condition::Owner(members) => members.contains(&summary.owner),
-            Condition::Kind(words) => summary.alert_kind.is_some_and(|kind| words & bit(kind as u8) != 0),
-            Condition::Status(words) if summary.is_expired => words & EXPIRED != 0,
-            Condition::Status(words) => words & bit(summary.status as u8) != 0,
-            Condition::Tlp(words) => words & bit(summary.tlp as u8) != 0,
-            Condition::Record(words) => words & bit(summary.record_kind as u8) != 0,
-            Condition::Class(words) => summary.class.is_some_and(|class| words & bit(class as u8) != 0),
+            Condition::Kind(accepted) => summary.alert_kind.is_some_and(|kind| accepted & bit(kind as u8) != 0),
+            Condition::Status(accepted) if summary.is_expired => accepted & EXPIRED != 0,
+            Condition::Status(accepted) => accepted & bit(summary.status as u8) != 0,
+            Condition::Tlp(accepted) => accepted & bit(summary.tlp as u8) != 0,
+            Condition::Record(accepted) => accepted & bit(summary.record_kind as u8) != 0,
+            Condition::Class(accepted) => summary.class.is_some_and(|class| accepted & bit(class as u8) != 0),
             Condition::Text(_) | Condition::ExternalId(_) => true,
             Condition::Awaiting(_) => is_alert && summary.status == AlertStatus::Active && !summary.is_expired,
         })
@@ -250,23 +250,23 @@ impl Filter {
     /// nothing.
     #[must_use]
     pub fn matches_view(&self, view: &[u8]) -> bool {
-        self.matches_view_in(view, |_| true)
+        self.matches_selected_conditions(view, |_| true)
     }
 
     /// The same for some of the conditions.
-    fn matches_view_in(&self, view: &[u8], is_asked: impl Fn(&Condition) -> bool) -> bool {
-        let mut asked =
-            self.conditions.iter().filter(|condition| condition.needs_view() && is_asked(condition)).peekable();
-        if asked.peek().is_none() {
+    fn matches_selected_conditions(&self, view: &[u8], is_selected: impl Fn(&Condition) -> bool) -> bool {
+        let mut selected =
+            self.conditions.iter().filter(|condition| condition.needs_view() && is_selected(condition)).peekable();
+        if selected.peek().is_none() {
             return true;
         }
-        let Ok(texts) = serde_json::from_slice::<Texts<'_>>(view) else { return false };
-        asked.all(|condition| match condition {
-            Condition::Class(words) => texts.class.is_some_and(|class| words & bit(class as u8) != 0),
-            Condition::Exercise(wanted) => texts.exercise.as_ref() == Some(wanted),
-            Condition::Text(wanted) => texts.contain(wanted),
-            Condition::ExternalId(wanted) => texts.has_external_id(wanted),
-            Condition::Awaiting(members) => members.iter().any(|member| !texts.is_acknowledged_by(member)),
+        let Ok(fields) = serde_json::from_slice::<ViewFields<'_>>(view) else { return false };
+        selected.all(|condition| match condition {
+            Condition::Class(accepted) => fields.class.is_some_and(|class| accepted & bit(class as u8) != 0),
+            Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
+            Condition::Text(wanted) => fields.contains_text(wanted),
+            Condition::ExternalId(wanted) => fields.has_external_id(wanted),
+            Condition::Awaiting(members) => members.iter().any(|member| !fields.is_acknowledged_by(member)),
             _ => true,
         })
     }
@@ -281,13 +281,14 @@ impl Filter {
     /// condition on what has changed there counts as having held.
     #[must_use]
     pub fn may_have_matched(&self, earlier: &Summary, now: &Summary, view: &[u8]) -> bool {
-        self.matches_summary(earlier) && self.matches_view_in(view, |condition| condition.sees_the_same(earlier, now))
+        self.matches_summary(earlier)
+            && self.matches_selected_conditions(view, |condition| condition.can_use_current_view(earlier, now))
     }
 }
 
 /// The parts of a view that only some filters look at.
 #[derive(Deserialize)]
-struct Texts<'a> {
+struct ViewFields<'a> {
     exercise: Option<Exercise>,
     class: Option<Class>,
     #[serde(borrow)]
@@ -307,30 +308,30 @@ struct Texts<'a> {
     #[serde(borrow, default)]
     vulnerabilities: Vec<Cow<'a, str>>,
     #[serde(default)]
-    responses: BTreeMap<MemberCode, Answer>,
+    responses: BTreeMap<MemberCode, ResponseFields>,
 }
 
 /// Of a member's answer, whether it took note of the alert as it is.
 #[derive(Deserialize)]
-struct Answer {
+struct ResponseFields {
     acknowledged: Option<IgnoredAny>,
     #[serde(default)]
     outdated: bool,
 }
 
-impl Texts<'_> {
+impl ViewFields<'_> {
     fn has_external_id(&self, wanted: &str) -> bool {
         self.external_id.as_deref().is_some_and(|id| match wanted.strip_suffix('*') {
-            Some(beginning) => id.starts_with(beginning),
+            Some(prefix) => id.starts_with(prefix),
             None => id == wanted,
         })
     }
 
     fn is_acknowledged_by(&self, member: &MemberCode) -> bool {
-        self.responses.get(member).is_some_and(|answer| answer.acknowledged.is_some() && !answer.outdated)
+        self.responses.get(member).is_some_and(|response| response.acknowledged.is_some() && !response.outdated)
     }
 
-    fn contain(&self, wanted: &str) -> bool {
+    fn contains_text(&self, wanted: &str) -> bool {
         let single =
             [&self.title, &self.body, &self.instruction, &self.name, &self.agency, &self.team, &self.external_id];
         let texts = single.into_iter().flatten().chain(&self.vulnerabilities);
@@ -340,39 +341,39 @@ impl Texts<'_> {
 
 fn parse_condition(field: &'static str, value: &str) -> Result<Condition, FilterError> {
     Ok(match field {
-        "severity" => Condition::Severity(words::<Severity>(field, value, |word| word as u8)?),
+        "severity" => Condition::Severity(parse_bit_set::<Severity>(field, value, |word| word as u8)?),
         "min_severity" => {
-            let least: Severity = one(field, value)?;
-            let wanted = Severity::ALL.iter().filter(|severity| **severity >= least);
+            let minimum: Severity = parse_value(field, value)?;
+            let wanted = Severity::ALL.iter().filter(|severity| **severity >= minimum);
             Condition::Severity(wanted.fold(0, |bits, severity| bits | bit(*severity as u8)))
         }
-        "sector" => Condition::Sector(words::<Sector>(field, value, |word| word as u8)?),
-        "owner" => Condition::Owner(members(field, value)?),
-        "awaiting" => Condition::Awaiting(members(field, value)?),
+        "sector" => Condition::Sector(parse_bit_set::<Sector>(field, value, |word| word as u8)?),
+        "owner" => Condition::Owner(parse_members(field, value)?),
+        "awaiting" => Condition::Awaiting(parse_members(field, value)?),
         "external_id" => Condition::ExternalId(value.to_owned()),
-        "kind" => Condition::Kind(words::<AlertKind>(field, value, |word| word as u8)?),
-        "status" => Condition::Status(statuses(value)?),
-        "class" => Condition::Class(words::<Class>(field, value, |word| word as u8)?),
-        "tlp" => Condition::Tlp(words::<Tlp>(field, value, |word| word as u8)?),
-        "record" => Condition::Record(either(
+        "kind" => Condition::Kind(parse_bit_set::<AlertKind>(field, value, |word| word as u8)?),
+        "status" => Condition::Status(parse_statuses(value)?),
+        "class" => Condition::Class(parse_bit_set::<Class>(field, value, |word| word as u8)?),
+        "tlp" => Condition::Tlp(parse_bit_set::<Tlp>(field, value, |word| word as u8)?),
+        "record" => Condition::Record(parse_two_valued(
             field,
             value,
             [("alert", RecordKind::Alert as u8), ("contact", RecordKind::Contact as u8)],
         )?),
-        "realm" => Condition::Realm(either(field, value, [("ops", 0), ("exercise", 1)])?),
+        "realm" => Condition::Realm(parse_two_valued(field, value, [("ops", 0), ("exercise", 1)])?),
         "exercise" => Condition::Exercise(
-            Exercise::named(value).map_err(|error| FilterError::BadValue { field, reason: error.remedy })?,
+            Exercise::from_name(value).map_err(|error| FilterError::BadValue { field, reason: error.remedy })?,
         ),
         _ => Condition::Text(value.to_lowercase()),
     })
 }
 
-fn members(field: &'static str, value: &str) -> Result<Vec<MemberCode>, FilterError> {
-    value.split(',').map(|item| one(field, item)).collect()
+fn parse_members(field: &'static str, value: &str) -> Result<Vec<MemberCode>, FilterError> {
+    value.split(',').map(|item| parse_value(field, item)).collect()
 }
 
 /// A contact that has left is summarised as cancelled. What is expired is not active.
-fn statuses(value: &str) -> Result<u32, FilterError> {
+fn parse_statuses(value: &str) -> Result<u32, FilterError> {
     value.split(',').try_fold(0, |bits, item| match item {
         "left" => Ok(bits | bit(AlertStatus::Cancelled as u8)),
         "expired" => Ok(bits | EXPIRED),
@@ -380,32 +381,32 @@ fn statuses(value: &str) -> Result<u32, FilterError> {
             Ok(status) => Ok(bits | bit(status as u8)),
             Err(error) => Err(FilterError::BadValue {
                 field: "status",
-                reason: format!("{error}; or expired; or left, of contacts"),
+                reason: format!("{error}; \"expired\" and, for contacts, \"left\" are also valid"),
             }),
         },
     })
 }
 
-fn either(field: &'static str, value: &str, words: [(&str, u8); 2]) -> Result<u32, FilterError> {
-    value.split(',').try_fold(0, |bits, item| match words.iter().find(|(word, _)| *word == item) {
+fn parse_two_valued(field: &'static str, value: &str, choices: [(&str, u8); 2]) -> Result<u32, FilterError> {
+    value.split(',').try_fold(0, |bits, item| match choices.iter().find(|(word, _)| *word == item) {
         Some((_, number)) => Ok(bits | bit(*number)),
         None => Err(FilterError::BadValue {
             field,
-            reason: format!("must be one of {}, {}, not {:?}", words[0].0, words[1].0, cut(item)),
+            reason: format!("must be one of {}, {}, not {:?}", choices[0].0, choices[1].0, excerpt(item)),
         }),
     })
 }
 
 /// The bit set of a list of words.
-fn words<W>(field: &'static str, value: &str, number: impl Fn(W) -> u8) -> Result<u32, FilterError>
+fn parse_bit_set<W>(field: &'static str, value: &str, number: impl Fn(W) -> u8) -> Result<u32, FilterError>
 where
     W: FromStr,
     W::Err: Display,
 {
-    value.split(',').try_fold(0, |bits, item| Ok(bits | bit(number(one(field, item)?))))
+    value.split(',').try_fold(0, |bits, item| Ok(bits | bit(number(parse_value(field, item)?))))
 }
 
-fn one<W>(field: &'static str, text: &str) -> Result<W, FilterError>
+fn parse_value<W>(field: &'static str, text: &str) -> Result<W, FilterError>
 where
     W: FromStr,
     W::Err: Display,
@@ -414,11 +415,11 @@ where
 }
 
 fn bit(number: u8) -> u32 {
-    debug_assert!(number < 32, "vocabularies have at most 32 words");
+    debug_assert!(number < 32, "a filterable enum has at most 32 values");
     1 << number
 }
 
-fn cut(text: &str) -> String {
+fn excerpt(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

@@ -13,7 +13,7 @@ use vatra_model::schema::enums::Tlp;
 use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};
 use crate::filter::Filter;
-use crate::idle::Sleepers;
+use crate::idle::IdleSubscribers;
 use crate::interest::Interest;
 use crate::ring::Ring;
 use crate::source::{EventBatch, EventSource};
@@ -24,7 +24,7 @@ const FEED_POSITIONS: usize = 256;
 /// A stretch this short is read where the feeder runs; a longer one where blocking is allowed.
 const FEED_INLINE_POSITIONS: u64 = 8;
 /// Subscribers that are woken before others have a turn.
-const WOKEN_AT_ONCE: usize = 16;
+const WAKE_BATCH_SIZE: usize = 16;
 /// Subscribers that may read the store at the same time to catch up.
 const CATCH_UP_READERS_MAX: usize = 4;
 
@@ -61,7 +61,7 @@ impl Default for HubConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SubscribeError {
     /// There is no room; retry later or at another node.
-    #[error("all {max} places for subscribers are taken")]
+    #[error("the limit of {max} concurrent subscribers has been reached")]
     Full {
         /// The number of places.
         max: usize,
@@ -76,7 +76,7 @@ pub struct HubStats {
     /// Subscribers that were cut off because they were too slow.
     pub lagged_count: u64,
     /// Subscriptions refused for lack of room.
-    pub refused_count: u64,
+    pub rejected_count: u64,
     /// Reads of the store that failed.
     pub read_failed_count: u64,
 }
@@ -85,15 +85,15 @@ pub struct HubStats {
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<HubState>,
-    _open: Arc<Open>,
+    _close_guard: Arc<CloseGuard>,
 }
 
 /// Lives as long as the handles of a hub.
-struct Open {
+struct CloseGuard {
     shared: Arc<HubState>,
 }
 
-impl Drop for Open {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.shared.close();
     }
@@ -102,7 +102,7 @@ impl Drop for Open {
 /// The end of the stream, and who waits there.
 pub(crate) struct Window {
     pub(crate) ring: Ring,
-    pub(crate) sleepers: Sleepers,
+    pub(crate) idle: IdleSubscribers,
     pub(crate) is_closed: bool,
 }
 
@@ -113,12 +113,12 @@ pub(crate) struct HubState {
     pub(crate) config: HubConfig,
     pub(crate) catch_up: Semaphore,
     window: Mutex<Window>,
-    wanted: Notify,
-    next_number: AtomicU64,
+    wake_feeder: Notify,
+    next_subscriber_id: AtomicU64,
     subscribers: AtomicUsize,
     subscribers_max: AtomicUsize,
     pub(crate) lagged_count: AtomicU64,
-    refused_count: AtomicU64,
+    rejected_count: AtomicU64,
     pub(crate) read_failed_count: AtomicU64,
 }
 
@@ -136,19 +136,19 @@ impl Hub {
             catch_up: Semaphore::new(CATCH_UP_READERS_MAX),
             window: Mutex::new(Window {
                 ring: Ring::new(last, config.ring_events_max, config.ring_bytes_max),
-                sleepers: Sleepers::default(),
+                idle: IdleSubscribers::default(),
                 is_closed: false,
             }),
-            wanted: Notify::new(),
-            next_number: AtomicU64::new(0),
+            wake_feeder: Notify::new(),
+            next_subscriber_id: AtomicU64::new(0),
             subscribers: AtomicUsize::new(0),
             subscribers_max: AtomicUsize::new(config.subscribers_max),
             lagged_count: AtomicU64::new(0),
-            refused_count: AtomicU64::new(0),
+            rejected_count: AtomicU64::new(0),
             read_failed_count: AtomicU64::new(0),
         });
         tokio::spawn(feed(Arc::clone(&shared), durable));
-        Hub { _open: Arc::new(Open { shared: Arc::clone(&shared) }), shared }
+        Hub { _close_guard: Arc::new(CloseGuard { shared: Arc::clone(&shared) }), shared }
     }
 
     /// Ends all subscriptions; their readers come back with their cursors.
@@ -163,31 +163,31 @@ impl Hub {
     pub fn subscribe(&self, start: &Start, filter: Filter, clearance: Tlp) -> Result<Subscription, SubscribeError> {
         let last = *self.shared.source.durable().borrow();
         let oldest = self.shared.source.pruned_to();
-        let (at, lost) = match start {
+        let (at, cursor_error) = match start {
             Start::Beginning | Start::After(ResumePoint::Portable(_)) => (oldest, None),
             Start::Now => (last, None),
             Start::After(ResumePoint::Cursor(cursor)) => match cursor.resolve(self.shared.store, last) {
                 Ok(at) => (at, None),
                 Err(error) => (oldest, Some(error)),
             },
-            Start::Lost(error) => (oldest, Some(error.clone())),
+            Start::InvalidCursor(error) => (oldest, Some(error.clone())),
         };
         let max = self.subscribers_max();
-        let taken = self
+        let admitted = self
             .shared
             .subscribers
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < max).then_some(count + 1));
-        if taken.is_err() {
-            self.shared.refused_count.fetch_add(1, Ordering::Relaxed);
+        if admitted.is_err() {
+            self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
             return Err(SubscribeError::Full { max });
         }
         // From the first subscriber on the feeder has work.
-        self.shared.wanted.notify_one();
-        let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
+        self.shared.wake_feeder.notify_one();
+        let id = self.shared.next_subscriber_id.fetch_add(1, Ordering::Relaxed);
         let subscription =
-            Subscription::new(Arc::clone(&self.shared), number, at, lost, Interest { filter, clearance });
+            Subscription::new(Arc::clone(&self.shared), id, at, cursor_error, Interest { filter, clearance });
         Ok(match start {
-            Start::After(ResumePoint::Portable(heights)) => subscription.of_holder(heights.clone(), last),
+            Start::After(ResumePoint::Portable(heights)) => subscription.with_frontier(heights.clone(), last),
             _ => subscription,
         })
     }
@@ -221,7 +221,7 @@ impl Hub {
         HubStats {
             subscribers: self.shared.subscribers.load(Ordering::Acquire),
             lagged_count: self.shared.lagged_count.load(Ordering::Relaxed),
-            refused_count: self.shared.refused_count.load(Ordering::Relaxed),
+            rejected_count: self.shared.rejected_count.load(Ordering::Relaxed),
             read_failed_count: self.shared.read_failed_count.load(Ordering::Relaxed),
         }
     }
@@ -233,8 +233,8 @@ impl HubState {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn leave(&self, number: u64) {
-        self.window().sleepers.remove(number);
+    pub(crate) fn unsubscribe(&self, id: u64) {
+        self.window().idle.remove(id);
         self.subscribers.fetch_sub(1, Ordering::AcqRel);
     }
 
@@ -244,9 +244,9 @@ impl HubState {
             let at = {
                 let mut window = self.window();
                 let end = window.ring.end();
-                window.ring.forget_to(self.source.rewritten_to());
+                window.ring.evict_to(self.source.stale_to());
                 if window.ring.end() > end {
-                    window.sleepers.wake_all();
+                    window.idle.wake_all();
                 }
                 window.ring.end()
             };
@@ -257,19 +257,19 @@ impl HubState {
             let window = self.config.ring_events_max.max(FEED_POSITIONS) as u64;
             if missing > window {
                 // Whoever is behind reads the store by itself; the window begins where it is useful.
-                self.move_to(Position(last.0 - window));
+                self.restart_ring_at(Position(last.0 - window));
                 continue;
             }
             match self.read(at, missing).await {
                 Some(batch) => {
                     let encoded: Vec<_> =
-                        batch.events.iter().map(|event| EncodedEvent::of(event, self.store)).collect();
+                        batch.events.iter().map(|event| EncodedEvent::new(event, self.store)).collect();
                     self.append(at, encoded, batch.end).await;
                 }
                 // Subscribers read by themselves, fail, and come back: nobody waits in silence.
                 None => {
                     self.read_failed_count.fetch_add(1, Ordering::Relaxed);
-                    return self.move_to(last);
+                    return self.restart_ring_at(last);
                 }
             }
         }
@@ -291,28 +291,28 @@ impl HubState {
     async fn append(&self, at: Position, events: Vec<EncodedEvent>, end: Position) {
         let woken = {
             let mut window = self.window();
-            let woken = window.sleepers.pass(at, &events, end);
+            let woken = window.idle.advance(at, &events, end);
             window.ring.append(events, end);
             woken
         };
-        for some in woken.chunks(WOKEN_AT_ONCE) {
-            some.iter().for_each(|wake| wake.notify_one());
+        for batch in woken.chunks(WAKE_BATCH_SIZE) {
+            batch.iter().for_each(|wake| wake.notify_one());
             tokio::task::yield_now().await;
         }
     }
 
-    fn move_to(&self, at: Position) {
+    fn restart_ring_at(&self, at: Position) {
         let mut window = self.window();
         window.ring.restart(at);
-        window.sleepers.wake_all();
+        window.idle.wake_all();
     }
 
     fn close(&self) {
         let mut window = self.window();
         window.is_closed = true;
-        window.sleepers.wake_all();
+        window.idle.wake_all();
         drop(window);
-        self.wanted.notify_one();
+        self.wake_feeder.notify_one();
     }
 }
 
@@ -325,7 +325,7 @@ async fn feed(shared: Arc<HubState>, mut durable: watch::Receiver<Position>) {
         }
         tokio::select! {
             changed = durable.changed() => if changed.is_err() { return shared.close() },
-            () = shared.wanted.notified() => {}
+            () = shared.wake_feeder.notified() => {}
         }
     }
 }

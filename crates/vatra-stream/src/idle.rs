@@ -11,7 +11,7 @@ use crate::event::EncodedEvent;
 use crate::interest::Interest;
 
 #[derive(Debug)]
-struct Sleeper {
+struct IdleSubscriber {
     interest: Arc<Interest>,
     /// Nothing up to here concerns it.
     at: Position,
@@ -20,30 +20,30 @@ struct Sleeper {
 
 /// All who wait, by the numbers of their subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Sleepers(BTreeMap<u64, Sleeper>);
+pub(crate) struct IdleSubscribers(BTreeMap<u64, IdleSubscriber>);
 
-impl Sleepers {
+impl IdleSubscribers {
     /// A subscriber waits that has heard everything up to the end of the stream.
-    pub(crate) fn add(&mut self, number: u64, interest: &Arc<Interest>, at: Position, wake: &Arc<Notify>) {
+    pub(crate) fn add(&mut self, id: u64, interest: &Arc<Interest>, at: Position, wake: &Arc<Notify>) {
         let (interest, wake) = (Arc::clone(interest), Arc::clone(wake));
-        self.0.insert(number, Sleeper { interest, at, wake });
+        self.0.insert(id, IdleSubscriber { interest, at, wake });
     }
 
     /// A subscriber goes on, or away; up to where nothing concerned it meanwhile.
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Position> {
-        self.0.remove(&number).map(|sleeper| sleeper.at)
+    pub(crate) fn remove(&mut self, id: u64) -> Option<Position> {
+        self.0.remove(&id).map(|subscriber| subscriber.at)
     }
 
     /// The stream has grown by these events up to a position. Gives those who are to be woken.
-    pub(crate) fn pass(&mut self, from: Position, events: &[EncodedEvent], to: Position) -> Vec<Arc<Notify>> {
+    pub(crate) fn advance(&mut self, from: Position, events: &[EncodedEvent], to: Position) -> Vec<Arc<Notify>> {
         let mut woken = Vec::new();
         // Who stands before was woken by an earlier event; who stands behind came before the stream was read up to there.
-        for sleeper in self.0.values_mut().filter(|sleeper| (from..to).contains(&sleeper.at)) {
-            let mut news = events.iter().filter(|event| event.position() > sleeper.at);
-            if news.any(|event| sleeper.interest.may_answer(event)) {
-                woken.push(Arc::clone(&sleeper.wake));
+        for subscriber in self.0.values_mut().filter(|subscriber| (from..to).contains(&subscriber.at)) {
+            let mut pending = events.iter().filter(|event| event.position() > subscriber.at);
+            if pending.any(|event| subscriber.interest.may_select(event)) {
+                woken.push(Arc::clone(&subscriber.wake));
             } else {
-                sleeper.at = to;
+                subscriber.at = to;
             }
         }
         woken
@@ -51,6 +51,6 @@ impl Sleepers {
 
     /// Wakes all: the stream has ended, or jumped.
     pub(crate) fn wake_all(&self) {
-        self.0.values().for_each(|sleeper| sleeper.wake.notify_one());
+        self.0.values().for_each(|subscriber| subscriber.wake.notify_one());
     }
 }

@@ -17,26 +17,27 @@ pub(crate) struct Interest {
 
 impl Interest {
     /// What the reader is told of an event: the event, that its record has left the filter, or nothing.
-    pub(crate) fn answer(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
+    pub(crate) fn select(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
         let Some(now) = event.summary() else {
             // The record is shown no longer. Who may have seen it hears of that.
-            let was_shown = event.earlier().any(|earlier| self.fits(earlier));
-            return was_shown.then_some(event);
+            let matched_earlier = event.earlier().any(|earlier| self.matches_summary(earlier));
+            return matched_earlier.then_some(event);
         };
         if self.is_readable(now) && self.filter.matches(now, event.view()) {
             return (!event.is_void()).then_some(event);
         }
-        let was_shown =
+        let matched_earlier =
             |earlier: &Summary| self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view());
-        if event.earlier().any(was_shown) { event.left(self.is_readable(now)) } else { None }
+        if event.earlier().any(matched_earlier) { event.left(self.is_readable(now)) } else { None }
     }
 
     /// Whether there may be an answer, without a look into the view: cheap enough to be asked for every subscriber.
-    pub(crate) fn may_answer(&self, event: &EncodedEvent) -> bool {
-        event.summary().is_some_and(|now| self.fits(now)) || event.earlier().any(|earlier| self.fits(earlier))
+    pub(crate) fn may_select(&self, event: &EncodedEvent) -> bool {
+        event.summary().is_some_and(|now| self.matches_summary(now))
+            || event.earlier().any(|earlier| self.matches_summary(earlier))
     }
 
-    pub(crate) fn fits(&self, summary: &Summary) -> bool {
+    pub(crate) fn matches_summary(&self, summary: &Summary) -> bool {
         self.is_readable(summary) && self.filter.matches_summary(summary)
     }
 

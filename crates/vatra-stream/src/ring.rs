@@ -47,7 +47,7 @@ impl Ring {
     }
 
     /// Forgets the events up to a position.
-    pub(crate) fn forget_to(&mut self, at: Position) {
+    pub(crate) fn evict_to(&mut self, at: Position) {
         let count = self.events.partition_point(|event| event.position() <= at);
         self.bytes -= self.events.drain(..count).map(|event| event.bytes()).sum::<usize>();
         self.start = self.start.max(at);
@@ -57,7 +57,7 @@ impl Ring {
     /// Takes the events that follow, up to `end`; the oldest make room.
     pub(crate) fn append(&mut self, events: impl IntoIterator<Item = EncodedEvent>, end: Position) {
         for event in events {
-            assert!(event.position() > self.end, "events are appended in order");
+            assert!(event.position() > self.end, "events must be appended in position order");
             self.end = event.position();
             self.bytes += event.bytes();
             self.events.push_back(Arc::new(event));
@@ -109,7 +109,7 @@ mod tests {
         loop {
             match ring.after(at, limit) {
                 RingRead::Events(events, end) => {
-                    assert!(end > at, "a stretch advances");
+                    assert!(end > at, "each read must advance");
                     seen.extend(events.iter().map(|event| event.position().0));
                     at = end;
                 }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_forgets_its_oldest_and_says_so() {
+    fn full_ring_evicts_oldest_and_reports_too_old() {
         let mut ring = Ring::new(Position(0), 3, usize::MAX);
         ring.append((1..=4).map(event), Position(6));
         assert_eq!(read_all(&ring, Position(0), 10), None);
@@ -134,19 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forgotten_is_read_from_the_store() {
+    fn explicitly_evicted_positions_report_too_old() {
         let mut ring = Ring::new(Position(0), 10, usize::MAX);
         ring.append((1..=4).map(event), Position(4));
-        ring.forget_to(Position(2));
+        ring.evict_to(Position(2));
         assert_eq!((read_all(&ring, Position(1), 10), read_all(&ring, Position(2), 10)), (None, Some(vec![3, 4])));
-        ring.forget_to(Position(7));
+        ring.evict_to(Position(7));
         assert_eq!((ring.end(), ring.bytes), (Position(7), 0));
         assert_eq!((read_all(&ring, Position(6), 10), read_all(&ring, Position(7), 10)), (None, Some(vec![])));
     }
 
     proptest! {
         #[test]
-        fn readers_see_every_event_after_their_place_or_are_told(
+        fn reads_return_all_later_events_or_too_old(
             gaps in prop::collection::vec((1..4_u64, any::<bool>()), 1..40),
             at in 0..60_u64,
             limit in 1..5_usize,
@@ -164,7 +164,7 @@ mod tests {
             let expected: Vec<u64> = all.into_iter().filter(|p| *p > at).collect();
             match read_all(&ring, Position(at), limit) {
                 Some(seen) => prop_assert_eq!(seen, expected),
-                None => prop_assert!(expected.len() >= events_max, "too old although it fits"),
+                None => prop_assert!(expected.len() >= events_max, "reported TooOld although the events fit in the ring"),
             }
         }
     }

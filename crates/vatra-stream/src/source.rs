@@ -42,7 +42,7 @@ pub trait EventSource: Send + Sync + 'static {
     fn store_id(&self) -> StoreId;
 
     /// Whether a record is shown no longer: erased, pruned, or taken back as a whole. Does not read the disk.
-    fn is_gone(&self, _record: RecordId) -> bool {
+    fn is_removed(&self, _record: RecordId) -> bool {
         false
     }
 
@@ -61,7 +61,7 @@ pub trait EventSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// The store could not be read.
-    fn in_force(&self, _item: ItemTag, _at: Position) -> Result<Vec<StoredEvent>, ReadError> {
+    fn active_alerts(&self, _item: ItemTag, _at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         Ok(Vec::new())
     }
 
@@ -69,7 +69,7 @@ pub trait EventSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// The store could not be read.
-    fn new_flash(
+    fn new_flash_alerts(
         &self,
         _after: Position,
         _limit: usize,
@@ -91,13 +91,17 @@ pub trait EventSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// The store could not be read.
-    fn unheard(&self, _heights: &BTreeMap<LogId, u64>, to: Position) -> Result<Vec<(Position, Position)>, ReadError> {
+    fn undelivered_ranges(
+        &self,
+        _heights: &BTreeMap<LogId, u64>,
+        to: Position,
+    ) -> Result<Vec<(Position, Position)>, ReadError> {
         Ok(vec![(Position(self.pruned_to().0 + 1), to)])
     }
 
     /// What was read up to this position may read otherwise since, as changes have lost their effect: events up to here
     /// that are kept in memory are read anew. 0 if there is none.
-    fn rewritten_to(&self) -> Position {
+    fn stale_to(&self) -> Position {
         Position(0)
     }
 

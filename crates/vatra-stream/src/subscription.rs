@@ -18,19 +18,19 @@ use vatra_model::{LogId, Position, WallMs};
 use vatra_store::ReadError;
 
 use crate::cursor::{CursorError, ResumePoint};
-use crate::dedup::ToldItems;
+use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
 use crate::interest::Interest;
 use crate::ring::RingRead;
-use crate::subscription::undelivered::Unheard;
+use crate::subscription::undelivered::UndeliveredRanges;
 
 /// Events that a subscriber takes from the ring at once.
 const TAKE_EVENTS: usize = 64;
 /// Positions that a subscriber reads from the store at once.
 const READ_POSITIONS: usize = 128;
 /// Bytes of events that a subscriber holds, beyond its first.
-const HELD_BYTES_MAX: usize = 1024 * 1024;
+const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Where a subscription begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum Start {
     /// After a cursor. If that cannot be, with the oldest event, after an [`Item::Reset`] that says why.
     After(ResumePoint),
     /// After a cursor that cannot even be read: the same.
-    Lost(CursorError),
+    InvalidCursor(CursorError),
 }
 
 /// What a subscription yields.
@@ -73,24 +73,24 @@ impl Item {
 
 /// The next of the changes that the reader was not told.
 fn next_node_change(
-    (node_changes, told): &mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts),
+    (node_changes, delivered): &mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts),
 ) -> Option<NodeChange> {
     let now = *node_changes.borrow_and_update();
-    if told.status != now.status {
-        told.status = now.status;
+    if delivered.status != now.status {
+        delivered.status = now.status;
         return Some(NodeChange::Status);
     }
-    if told.reach != now.reach {
-        told.reach = now.reach;
+    if delivered.reach != now.reach {
+        delivered.reach = now.reach;
         return Some(NodeChange::Reach);
     }
-    (told.claims != now.claims).then(|| {
-        told.claims = now.claims;
+    (delivered.claims != now.claims).then(|| {
+        delivered.claims = now.claims;
         NodeChange::Claims
     })
 }
 
-async fn changed(node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>) {
+async fn wait_for_node_change(node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>) {
     if let Some((node_changes, _)) = node_changes
         && node_changes.changed().await.is_ok()
     {
@@ -101,18 +101,18 @@ async fn changed(node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, N
 
 /// The stream cannot go on. The reader comes back with its cursor; an operator looks at the store.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StreamError {
     /// The store could not be read.
-    #[error("the stream after position {at} cannot be read: {source}")]
+    #[error("failed to read the event stream after position {at}: {source}")]
     Read {
         /// The last position that was told.
         at: Position,
         source: ReadError,
     },
     /// The source failed on a record, or gave events that do not follow: a fault of this program.
-    #[error("the stream after position {at} is broken")]
-    Broken {
+    #[error("internal error while reading the event stream after position {at}")]
+    Internal {
         /// The last position that was told.
         at: Position,
     },
@@ -123,78 +123,78 @@ pub enum StreamError {
 pub struct Subscription {
     shared: Arc<HubState>,
     /// Tells it apart from the others.
-    number: u64,
+    id: u64,
     interest: Arc<Interest>,
     /// Told when something may concern the reader while it waits at the end of the stream.
     wake: Arc<Notify>,
     /// Everything up to here was told or did not match.
     at: Position,
     /// Events to tell next; all of them are after `at`.
-    held: VecDeque<Arc<EncodedEvent>>,
+    buffer: VecDeque<Arc<EncodedEvent>>,
     /// Nothing else up to here matches, once `held` is told.
-    held_to: Position,
+    scanned_to: Position,
     /// Below this the ring may have older views than this reader has seen, on this connection or the one before.
     ring_from: Position,
     /// When the last item was given; a reader that is not slow asks for the next at once.
-    given_at: Option<Instant>,
+    yielded_at: Option<Instant>,
     checkpoint_at: Instant,
     /// Ends at that time. It is kept from wait to wait: a thousand subscribers would set a thousand timers for each event.
     checkpoint_timer: Option<Pin<Box<Sleep>>>,
     /// What the reader heard of items, if it wants to hear of each once.
-    items: Option<ToldItems>,
+    dedup: Option<ItemDeduplicator>,
     /// Whether what is held may end alerts that stand for others.
-    looks_for_others: bool,
+    needs_replacement_check: bool,
     /// Why the reader's cursor is of no use, until that is told.
-    lost: Option<CursorError>,
+    cursor_error: Option<CursorError>,
     /// What the reader has, until it is known what it has not heard.
-    holds: Option<(BTreeMap<LogId, u64>, Position)>,
+    pending_frontier: Option<(BTreeMap<LogId, u64>, Position)>,
     /// Where what it has not heard is among what came before it.
-    unheard: Unheard,
+    undelivered: UndeliveredRanges,
     /// What changes about the node, for a reader that wants to know, and what it was told last.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
     /// Flash alerts that overtake the rest, for a reader that wants that.
-    overtaking: Option<out_of_order::Overtaking>,
+    flash_priority: Option<out_of_order::FlashPriority>,
     /// A reader that stays away for longer is cut off.
     lag_after: Duration,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl Subscription {
     pub(crate) fn new(
         shared: Arc<HubState>,
-        number: u64,
+        id: u64,
         at: Position,
-        lost: Option<CursorError>,
+        cursor_error: Option<CursorError>,
         interest: Interest,
     ) -> Subscription {
         Subscription {
-            overtaking: None,
+            flash_priority: None,
             lag_after: shared.config.lag_after,
             ring_from: shared.source.views_ahead_to(),
             shared,
-            number,
+            id,
             interest: Arc::new(interest),
             wake: Arc::default(),
             at,
-            held: VecDeque::new(),
-            held_to: at,
-            given_at: None,
+            buffer: VecDeque::new(),
+            scanned_to: at,
+            yielded_at: None,
             // The first item is a checkpoint, so that a reader has a cursor before anything happens.
             checkpoint_at: Instant::now(),
             checkpoint_timer: None,
-            items: None,
-            looks_for_others: false,
-            lost,
-            holds: None,
-            unheard: Unheard::default(),
+            dedup: None,
+            needs_replacement_check: false,
+            cursor_error,
+            pending_frontier: None,
+            undelivered: UndeliveredRanges::default(),
             node_changes: None,
-            is_over: false,
+            is_finished: false,
         }
     }
 
     /// The reader has so many entries of each log, and hears the others of those up to a position.
-    pub(crate) fn of_holder(mut self, heights: BTreeMap<LogId, u64>, to: Position) -> Subscription {
-        self.holds = Some((heights, to));
+    pub(crate) fn with_frontier(mut self, heights: BTreeMap<LogId, u64>, to: Position) -> Subscription {
+        self.pending_frontier = Some((heights, to));
         self
     }
 
@@ -202,8 +202,8 @@ impl Subscription {
     #[must_use]
     pub fn with_node_changes(mut self) -> Subscription {
         self.node_changes = self.shared.source.node_changes().map(|mut node_changes| {
-            let present = *node_changes.borrow_and_update();
-            (node_changes, present)
+            let current = *node_changes.borrow_and_update();
+            (node_changes, current)
         });
         self
     }
@@ -212,12 +212,12 @@ impl Subscription {
     /// it is graver.
     #[must_use]
     pub fn once_per_item(mut self) -> Subscription {
-        self.items = Some(ToldItems::default());
+        self.dedup = Some(ItemDeduplicator::default());
         self
     }
 
     /// The reader may take as long as it needs: it holds no connection.
-    pub fn never_cut_off(mut self) -> Subscription {
+    pub fn without_lag_timeout(mut self) -> Subscription {
         self.lag_after = Duration::MAX;
         self
     }
@@ -227,19 +227,19 @@ impl Subscription {
     /// # Errors
     /// See [`StreamError`]; the subscription is over then.
     pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
-        if self.was_too_slow() {
-            return Ok(Some(self.cut_off()));
+        if self.check_lagged() {
+            return Ok(Some(self.finish_lagged()));
         }
-        self.find_unheard().await.inspect_err(|_| self.is_over = true)?;
-        while !self.is_over {
-            self.overtake().await;
-            if self.looks_for_others {
-                self.add_others().await;
+        self.resolve_frontier().await.inspect_err(|_| self.is_finished = true)?;
+        while !self.is_finished {
+            self.prioritize_flash().await;
+            if self.needs_replacement_check {
+                self.insert_replacements().await;
             }
-            if let Some(item) = self.ready()? {
+            if let Some(item) = self.next_ready()? {
                 return Ok(Some(item));
             }
-            self.advance().await.inspect_err(|_| self.is_over = true)?;
+            self.advance().await.inspect_err(|_| self.is_finished = true)?;
         }
         Ok(None)
     }
@@ -249,7 +249,11 @@ impl Subscription {
     /// # Errors
     /// As [`Subscription::next`].
     pub fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
-        if self.is_over || self.looks_for_others || self.holds.is_some() { Ok(None) } else { self.ready() }
+        if self.is_finished || self.needs_replacement_check || self.pending_frontier.is_some() {
+            Ok(None)
+        } else {
+            self.next_ready()
+        }
     }
 
     /// Everything up to here was told or did not match.
@@ -262,56 +266,56 @@ impl Subscription {
     #[must_use]
     pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
         // Who has left a filter is told so all the same: the erasure itself does not pass that filter.
-        event.position() <= self.shared.source.rewritten_to()
+        event.position() <= self.shared.source.stale_to()
             && !event.has_left()
-            && event.shows().is_some_and(|record| self.is_gone(record))
+            && event.visible_record().is_some_and(|record| self.is_removed(record))
     }
 
     /// Whether the node shows a record no longer.
     #[must_use]
-    pub fn is_gone(&self, record: vatra_model::RecordId) -> bool {
-        self.shared.source.is_gone(record)
+    pub fn is_removed(&self, record: vatra_model::RecordId) -> bool {
+        self.shared.source.is_removed(record)
     }
 
     /// Whether the reader stayed away too long from something that waits for it.
-    fn was_too_slow(&mut self) -> bool {
-        let stayed_away = self.given_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
-        stayed_away && !self.is_over && self.last() > self.at
+    fn check_lagged(&mut self) -> bool {
+        let timed_out = self.yielded_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
+        timed_out && !self.is_finished && self.last() > self.at
     }
 
-    fn cut_off(&mut self) -> Item {
-        self.is_over = true;
+    fn finish_lagged(&mut self) -> Item {
+        self.is_finished = true;
         self.shared.lagged_count.fetch_add(1, Ordering::Relaxed);
         Item::Lagged(self.encode(LocalEvent::Lagged { from: self.at, to: self.last() }))
     }
 
     /// What can be told at once.
-    fn ready(&mut self) -> Result<Option<Item>, StreamError> {
+    fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
         let now = Instant::now();
-        while self.held.front().is_some_and(|event| self.is_withdrawn(event)) {
-            self.held.pop_front();
+        while self.buffer.front().is_some_and(|event| self.is_withdrawn(event)) {
+            self.buffer.pop_front();
         }
-        let item = if let Some(event) = self.held.pop_front() {
+        let item = if let Some(event) = self.buffer.pop_front() {
             self.at = event.position();
             Item::Event(event)
         } else {
-            self.at = self.at.max(self.held_to);
+            self.at = self.at.max(self.scanned_to);
             let pruned_to = self.shared.source.pruned_to();
-            if self.at < pruned_to || self.lost.is_some() {
-                let reason = match self.lost.take() {
+            if self.at < pruned_to || self.cursor_error.is_some() {
+                let reason = match self.cursor_error.take() {
                     Some(error) => error.to_string(),
-                    None => format!("events after position {} are no longer held", self.at),
+                    None => format!("events after position {} are no longer retained", self.at),
                 };
                 self.at = self.at.max(pruned_to);
-                self.held_to = self.at;
+                self.scanned_to = self.at;
                 Item::Reset(self.encode(LocalEvent::Reset { to: self.at, reason }))
             } else if now >= self.checkpoint_at {
                 Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
             } else if let Some(changed) = self.node_changes.as_mut().and_then(next_node_change) {
                 // It says nothing of the stream, so the next checkpoint stays due when it is.
-                self.given_at = Some(now);
+                self.yielded_at = Some(now);
                 return Ok(Some(Item::NodeChanged(
-                    self.encode(LocalEvent::NodeChanged { at: self.at, what: changed }),
+                    self.encode(LocalEvent::NodeChanged { at: self.at, change: changed }),
                 )));
             } else {
                 return Ok(None);
@@ -321,27 +325,27 @@ impl Subscription {
             self.checkpoint_at = now + self.shared.config.checkpoint_every;
             self.checkpoint_timer = None;
         }
-        self.given_at = Some(now);
+        self.yielded_at = Some(now);
         Ok(Some(item))
     }
 
     /// Looks further along the stream, or waits for it to grow or for a checkpoint to be due.
     async fn advance(&mut self) -> Result<(), StreamError> {
-        let stretch = {
+        let ring_read = {
             let mut window = self.shared.window();
             if window.is_closed {
-                self.is_over = true;
+                self.is_finished = true;
                 return Ok(());
             }
-            let stretch = window.ring.after(self.at, TAKE_EVENTS);
-            if matches!(stretch, RingRead::UpToDate) {
-                window.sleepers.add(self.number, &self.interest, self.at, &self.wake);
+            let ring_read = window.ring.after(self.at, TAKE_EVENTS);
+            if matches!(ring_read, RingRead::UpToDate) {
+                window.idle.add(self.id, &self.interest, self.at, &self.wake);
             }
-            stretch
+            ring_read
         };
-        match stretch {
+        match ring_read {
             RingRead::Events(events, end) if self.at >= self.ring_from => {
-                self.hold(events, end);
+                self.buffer_events(events, end);
                 Ok(())
             }
             RingRead::Events(..) | RingRead::TooOld => self.read_store().await,
@@ -351,28 +355,28 @@ impl Subscription {
                     biased;
                     () = self.wake.notified() => {}
                     () = checkpoint => {}
-                    () = changed(self.node_changes.as_mut()) => {}
+                    () = wait_for_node_change(self.node_changes.as_mut()) => {}
                 }
-                let passed_to = self.shared.window().sleepers.remove(self.number);
-                self.held_to = self.held_to.max(passed_to.unwrap_or(self.at));
+                let skipped_to = self.shared.window().idle.remove(self.id);
+                self.scanned_to = self.scanned_to.max(skipped_to.unwrap_or(self.at));
                 Ok(())
             }
         }
     }
 
     /// Looks once through what is stored for what the reader has not heard.
-    async fn find_unheard(&mut self) -> Result<(), StreamError> {
-        let Some((heights, to)) = self.holds.take() else { return Ok(()) };
+    async fn resolve_frontier(&mut self) -> Result<(), StreamError> {
+        let Some((heights, to)) = self.pending_frontier.take() else { return Ok(()) };
         let (at, shared) = (self.at, Arc::clone(&self.shared));
-        match tokio::task::spawn_blocking(move || shared.source.unheard(&heights, to)).await {
-            Ok(Ok(stretches)) => {
-                self.unheard = Unheard::new(stretches, to);
-                self.at = self.unheard.skip_from(at);
-                self.held_to = self.at;
+        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&heights, to)).await {
+            Ok(Ok(ranges)) => {
+                self.undelivered = UndeliveredRanges::new(ranges, to);
+                self.at = self.undelivered.skip_from(at);
+                self.scanned_to = self.at;
                 Ok(())
             }
             Ok(Err(source)) => Err(StreamError::Read { at, source }),
-            Err(_) => Err(StreamError::Broken { at }),
+            Err(_) => Err(StreamError::Internal { at }),
         }
     }
 
@@ -380,82 +384,82 @@ impl Subscription {
         let at = self.at;
         let shared = Arc::clone(&self.shared);
         // The semaphore is never closed; were it, reading without a turn would only be less fair.
-        let turn = self.shared.catch_up.acquire().await.ok();
+        let permit = self.shared.catch_up.acquire().await.ok();
         let read = tokio::task::spawn_blocking(move || {
             let batch = shared.source.events_after(at, READ_POSITIONS)?;
             let follows = batch.follows(at);
             let store = shared.store;
-            let events: Vec<_> = batch.events.iter().map(|event| Arc::new(EncodedEvent::of(event, store))).collect();
+            let events: Vec<_> = batch.events.iter().map(|event| Arc::new(EncodedEvent::new(event, store))).collect();
             Ok(follows.then_some((events, batch.end)))
         });
         let read = read.await;
         self.ring_from = self.shared.source.views_ahead_to();
-        drop(turn);
+        drop(permit);
         match read {
             Ok(Ok(Some((events, end)))) => {
-                self.hold(events, end);
+                self.buffer_events(events, end);
                 Ok(())
             }
             Ok(Err(source)) => {
                 self.shared.read_failed_count.fetch_add(1, Ordering::Relaxed);
                 Err(StreamError::Read { at, source })
             }
-            Ok(Ok(None)) | Err(_) => Err(StreamError::Broken { at }),
+            Ok(Ok(None)) | Err(_) => Err(StreamError::Internal { at }),
         }
     }
 
     /// Takes what passes of a stretch up to `end`.
-    fn hold(&mut self, events: Vec<Arc<EncodedEvent>>, end: Position) {
-        debug_assert!(self.held.is_empty(), "a stretch is taken when the one before is told");
-        self.held_to = self.unheard.skip_from(end);
-        self.looks_for_others = self.items.is_some();
+    fn buffer_events(&mut self, events: Vec<Arc<EncodedEvent>>, end: Position) {
+        debug_assert!(self.buffer.is_empty(), "the buffer must be drained before it is refilled");
+        self.scanned_to = self.undelivered.skip_from(end);
+        self.needs_replacement_check = self.dedup.is_some();
         let mut bytes = 0;
         for event in events {
-            if !self.unheard.has(event.position()) || self.has_overtaken(event.position()) {
+            if !self.undelivered.contains(event.position()) || self.was_delivered_early(event.position()) {
                 continue;
             }
-            let Some(event) = self.interest.answer(event) else { continue };
-            if self.items.as_mut().is_some_and(|items| !items.is_news(event.summary(), event.has_left())) {
+            let Some(event) = self.interest.select(event) else { continue };
+            if self.dedup.as_mut().is_some_and(|items| !items.should_deliver(event.summary(), event.has_left())) {
                 continue;
             }
             bytes += event.bytes();
-            if bytes > HELD_BYTES_MAX && !self.held.is_empty() {
-                self.held_to = self.held.back().map_or(self.at, |last| last.position());
+            if bytes > BUFFER_BYTES_MAX && !self.buffer.is_empty() {
+                self.scanned_to = self.buffer.back().map_or(self.at, |last| last.position());
                 return;
             }
-            self.held.push_back(event);
+            self.buffer.push_back(event);
         }
     }
 
     /// Where the one alert that stood for an item has ended and another member's is in force, puts that one before the
     /// ending: a board must not go dark. It has the cursor before the ending's, so that neither is lost between the two.
-    async fn add_others(&mut self) {
+    async fn insert_replacements(&mut self) {
         let mut index = 0;
-        while let (Some(event), Some(items)) = (self.held.get(index), &mut self.items) {
-            let item = event.summary().and_then(|summary| summary.item).filter(|item| items.has_ended(item));
+        while let (Some(event), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
+            let item = event.summary().and_then(|summary| summary.item).filter(|item| dedup.has_ended(item));
             if let Some(item) = item {
                 let (shared, at) = (Arc::clone(&self.shared), Position(event.position().0.saturating_sub(1)));
                 let read = tokio::task::spawn_blocking(move || {
-                    let events = shared.source.in_force(item, at)?;
+                    let events = shared.source.active_alerts(item, at)?;
                     Ok::<_, ReadError>(
-                        events.iter().map(|event| Arc::new(EncodedEvent::of(event, shared.store))).collect(),
+                        events.iter().map(|event| Arc::new(EncodedEvent::new(event, shared.store))).collect(),
                     )
                 });
                 // What cannot be read now is told with its next change.
                 let others: Vec<Arc<EncodedEvent>> = read.await.ok().and_then(Result::ok).unwrap_or_default();
-                let next = others.into_iter().find_map(|event| self.interest.answer(event));
-                if let Some(next) = next.filter(|next| items.is_news(next.summary(), false)) {
-                    self.held.insert(index, next);
+                let next = others.into_iter().find_map(|event| self.interest.select(event));
+                if let Some(next) = next.filter(|next| dedup.should_deliver(next.summary(), false)) {
+                    self.buffer.insert(index, next);
                     index += 1;
                 }
             }
             index += 1;
         }
-        self.looks_for_others = false;
+        self.needs_replacement_check = false;
     }
 
     fn last(&self) -> Position {
-        self.shared.window().ring.end().max(self.held_to)
+        self.shared.window().ring.end().max(self.scanned_to)
     }
 
     fn encode(&self, event: LocalEvent) -> EncodedEvent {
@@ -465,7 +469,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.shared.leave(self.number);
+        self.shared.unsubscribe(self.id);
     }
 }
 

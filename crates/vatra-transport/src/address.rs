@@ -12,7 +12,7 @@ const LABEL_CHARS_MAX: usize = 63;
 
 /// A UDP address to dial.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum DialAddress {
     /// An IP address and a port.
     Ip(SocketAddr),
@@ -52,25 +52,26 @@ impl fmt::Display for DialAddress {
 
 /// A text is no address that can be dialled.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ParseAddressError {
     /// There is no port, or none that can be dialled.
     #[error(
-        "a host and a port from 1 to 65535 are needed, as node.example.org:4100, 192.0.2.7:4100 or [2001:db8::7]:4100"
+        "expected a host and a port from 1 to 65535, such as node.example.org:4100, 192.0.2.7:4100 or \
+             [2001:db8::7]:4100"
     )]
     Port,
     /// An IPv6 address and its port cannot be told apart.
-    #[error("an IPv6 address stands in brackets, as [2001:db8::7]:4100")]
+    #[error("an IPv6 address must be enclosed in brackets, such as [2001:db8::7]:4100")]
     Brackets,
     /// The address stands for all addresses of a machine.
-    #[error("{0} stands for all addresses of a machine and cannot be dialled")]
+    #[error("{0} is a wildcard address and cannot be dialled")]
     Unspecified(SocketAddr),
     /// The host is neither an IP address nor a name.
-    #[error("{host:?} is neither an IP address nor a host name: {why}")]
+    #[error("{host:?} is not a valid IP address or host name: {reason}")]
     Host {
         /// What stands before the port.
         host: String,
-        why: &'static str,
+        reason: &'static str,
     },
 }
 
@@ -92,15 +93,15 @@ impl FromStr for DialAddress {
         // A sign is no part of a port, though numbers may have one.
         let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = port.and_then(|port| port.parse().ok()).filter(|port| *port != 0).ok_or(ParseAddressError::Port)?;
-        match fault_of(host) {
+        match host_name_error(host) {
             None => Ok(DialAddress::Name { host: host.to_owned(), port }),
-            Some(why) => Err(ParseAddressError::Host { host: host.chars().take(NAME_CHARS_MAX).collect(), why }),
+            Some(reason) => Err(ParseAddressError::Host { host: host.chars().take(NAME_CHARS_MAX).collect(), reason }),
         }
     }
 }
 
 /// What keeps a text from being a host name.
-fn fault_of(host: &str) -> Option<&'static str> {
+fn host_name_error(host: &str) -> Option<&'static str> {
     let name = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
         let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
@@ -117,13 +118,13 @@ fn fault_of(host: &str) -> Option<&'static str> {
         digits.bytes().all(|byte| byte.is_ascii_hexdigit())
     });
     if !name.is_ascii() {
-        Some("write it in its ASCII form, which begins with xn--")
+        Some("use its ASCII (Punycode) form, which begins with xn--")
     } else if name.len() > NAME_CHARS_MAX {
         Some("it has more than 253 characters")
     } else if !name.split('.').all(is_label) {
-        Some("between dots are 1 to 63 letters, digits and hyphens, without a hyphen at either end")
+        Some("each label between dots must be 1 to 63 letters, digits or hyphens, with no hyphen at either end")
     } else if is_number {
-        Some("it ends in a number, and is no complete IP address")
+        Some("it ends in a number but is not a complete IP address")
     } else {
         None
     }
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_are_told_apart_and_printed_as_written() {
+    fn ip_addresses_and_host_names_round_trip() {
         for text in ["192.0.2.7:4100", "[2001:db8::7]:4100", "[::1]:1"] {
             let address: DialAddress = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
             assert!(matches!(address, DialAddress::Ip(_)), "{text}");
@@ -149,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_dialled_is_refused_with_the_reason() {
+    fn invalid_address_is_rejected_with_reason() {
         let long = format!("{}:1", ["a"; 128].join("."));
-        for (text, said) in [
+        for (text, expected) in [
             ("", "a host and a port"),
             ("node.example.org", "a host and a port"),
             ("192.0.2.7", "a host and a port"),
@@ -175,7 +176,7 @@ mod tests {
             (&long, "more than 253"),
         ] {
             let error = text.parse::<DialAddress>().expect_err(text).to_string();
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -38,14 +38,14 @@ pub struct Admission {
     /// Keys that may.
     pub allowed: BTreeSet<NodeKey>,
     /// Keys that may not, whatever `admits_others` says.
-    pub refused: BTreeSet<NodeKey>,
+    pub denied: BTreeSet<NodeKey>,
     /// Whether any other key may link for [`NEWCOMER_WITHIN`]. In that time the caller finds out whose it is, and names
     /// it among the allowed ones or the refused ones.
     pub admits_others: bool,
 }
 
 /// How long a link lasts whose key is not among the allowed ones: long enough for a charter over a thin line.
-pub const NEWCOMER_WITHIN: Duration = Duration::from_secs(30);
+pub const PROVISIONAL_LINK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bounds on what peers and callers may make the mesh hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

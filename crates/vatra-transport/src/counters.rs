@@ -34,7 +34,7 @@ pub struct MeshTotals {
     /// Dials that brought no connection.
     pub dials_failed: u64,
     /// Connections refused.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ pub(crate) struct Counters {
     pub(crate) links_down: AtomicU64,
     pub(crate) dials: AtomicU64,
     pub(crate) dials_failed: AtomicU64,
-    pub(crate) refused: AtomicU64,
+    pub(crate) rejected: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ struct AtomicLaneCounters {
 }
 
 /// Adds one.
-pub(crate) fn count(counter: &AtomicU64) {
+pub(crate) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -70,12 +70,12 @@ impl Counters {
 
     pub(crate) fn received(&self, lane: Lane, bytes: u64) {
         let counters = &self.lanes[lane.index()];
-        count(&counters.received_frames);
+        increment(&counters.received_frames);
         counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn shed(&self, lane: Lane) {
-        count(&self.lanes[lane.index()].shed);
+        increment(&self.lanes[lane.index()].shed);
     }
 
     pub(crate) fn read(&self, lane: Lane) -> LaneCounters {
@@ -96,7 +96,7 @@ impl Counters {
             links_down: self.links_down.load(Ordering::Relaxed),
             dials: self.dials.load(Ordering::Relaxed),
             dials_failed: self.dials_failed.load(Ordering::Relaxed),
-            refused: self.refused.load(Ordering::Relaxed),
+            rejected: self.rejected.load(Ordering::Relaxed),
         }
     }
 }

@@ -18,15 +18,15 @@ use crate::address::DialAddress;
 
 /// Attempts at the start of a run, overlapping, and the time between them.
 const QUICK_ATTEMPTS: u32 = 3;
-const QUICK_GAP: Duration = Duration::from_millis(400);
+const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Time between attempts until the run is [`STEADY_FOR`] old; then it grows by half up to [`GAP_MAX`].
-const STEADY_GAP: Duration = Duration::from_secs(1);
-const STEADY_FOR: Duration = Duration::from_secs(30);
-const GAP_MAX: Duration = Duration::from_secs(5);
+const STEADY_INTERVAL: Duration = Duration::from_secs(1);
+const STEADY_PERIOD: Duration = Duration::from_secs(30);
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// A run younger than this is not started again by mere hope, see [`Dialer::encourage`].
-const RUN_AGE_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_AGE_MIN: Duration = Duration::from_secs(5);
 
 /// Attempts at one peer that may overlap.
 const ATTEMPTS_PER_PEER_MAX: usize = 4;
@@ -36,7 +36,7 @@ const IN_FLIGHT_START: usize = 16;
 const IN_FLIGHT_MIN: usize = 6;
 
 /// Runs of several peers that begin at one moment are spread over this time.
-const SPREAD: Duration = Duration::from_millis(50);
+const START_JITTER: Duration = Duration::from_millis(50);
 
 /// Whom an attempt is for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ pub(crate) enum Outcome {
     /// No answer in time.
     TimedOut,
     /// An answer, but no connection.
-    Refused,
+    Rejected,
 }
 
 /// Whom to dial, and when next.
@@ -75,7 +75,7 @@ pub(crate) struct Dialer {
     targets: BTreeMap<Destination, Target>,
     /// Attempts under way at those that are no target any more.
     orphans: BTreeMap<Destination, usize>,
-    random: SmallRng,
+    rng: SmallRng,
 }
 
 #[derive(Debug)]
@@ -86,14 +86,14 @@ struct Target {
     in_flight: usize,
     /// The end with the larger key begins half a gap later, so that the attempts of two ends alternate.
     lag: Duration,
-    run: Run,
+    backoff: Backoff,
 }
 
 #[derive(Debug)]
-struct Run {
+struct Backoff {
     since: Instant,
     attempts: u32,
-    gap: Duration,
+    interval: Duration,
     next: Instant,
 }
 
@@ -107,12 +107,12 @@ impl Dialer {
             in_flight_max,
             targets: BTreeMap::new(),
             orphans: BTreeMap::new(),
-            random: SmallRng::seed_from_u64(seed),
+            rng: SmallRng::seed_from_u64(seed),
         }
     }
 
     /// Replaces the targets. Runs of targets that stay go on; a changed address starts a new one.
-    pub(crate) fn plan(
+    pub(crate) fn set_targets(
         &mut self,
         now: Instant,
         plan: BTreeMap<Destination, Vec<DialAddress>>,
@@ -130,19 +130,19 @@ impl Dialer {
                 Some(target) if target.addresses == addresses => {}
                 Some(target) => {
                     target.addresses = addresses;
-                    target.run = Run::start(now, target.lag, &mut self.random);
+                    target.backoff = Backoff::start(now, target.lag, &mut self.rng);
                 }
                 None => {
                     let (lag, connections) = match &to {
                         Destination::Node(node) => {
-                            let lag = if self.own < *node { Duration::ZERO } else { QUICK_GAP / 2 };
+                            let lag = if self.own < *node { Duration::ZERO } else { QUICK_INTERVAL / 2 };
                             (lag, connected.get(node).copied().unwrap_or(0))
                         }
                         Destination::Address(_) => (Duration::ZERO, 0),
                     };
-                    let run = Run::start(now, lag, &mut self.random);
+                    let backoff = Backoff::start(now, lag, &mut self.rng);
                     let in_flight = self.orphans.remove(&to).unwrap_or(0);
-                    self.targets.insert(to, Target { addresses, connections, in_flight, lag, run });
+                    self.targets.insert(to, Target { addresses, connections, in_flight, lag, backoff });
                 }
             }
         }
@@ -161,17 +161,17 @@ impl Dialer {
         let Some(target) = self.targets.get_mut(&Destination::Node(node)) else { return };
         target.connections = target.connections.saturating_sub(1);
         if healthy {
-            target.run = Run::start(now, target.lag, &mut self.random);
+            target.backoff = Backoff::start(now, target.lag, &mut self.rng);
         }
     }
 
     /// Whether somebody is to be dialled.
-    pub(crate) fn dials(&self, to: &Destination) -> bool {
+    pub(crate) fn is_target(&self, to: &Destination) -> bool {
         self.targets.contains_key(to)
     }
 
     /// Whether somebody is to be dialled and has no connection.
-    pub(crate) fn waits_for(&self, to: &Destination) -> bool {
+    pub(crate) fn needs_connection(&self, to: &Destination) -> bool {
         self.targets.get(to).is_some_and(|target| target.connections == 0)
     }
 
@@ -189,7 +189,7 @@ impl Dialer {
         self.in_flight_allowed = match outcome {
             Outcome::Connected => (self.in_flight_allowed + 1).min(self.in_flight_max),
             Outcome::TimedOut => (self.in_flight_allowed - 1).max(IN_FLIGHT_MIN.min(self.in_flight_max)),
-            Outcome::Refused => self.in_flight_allowed,
+            Outcome::Rejected => self.in_flight_allowed,
         };
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight = target.in_flight.saturating_sub(1);
@@ -202,10 +202,10 @@ impl Dialer {
     }
 
     /// Another peer was reached or our address changed: the network may be back for everyone.
-    pub(crate) fn encourage(&mut self, now: Instant) {
+    pub(crate) fn reset_backoff(&mut self, now: Instant) {
         for target in self.targets.values_mut() {
-            if target.connections == 0 && now.saturating_duration_since(target.run.since) >= RUN_AGE_MIN {
-                target.run = Run::start(now, target.lag, &mut self.random);
+            if target.connections == 0 && now.saturating_duration_since(target.backoff.since) >= BACKOFF_AGE_MIN {
+                target.backoff = Backoff::start(now, target.lag, &mut self.rng);
             }
         }
     }
@@ -215,18 +215,18 @@ impl Dialer {
         let mut due: Vec<(bool, Instant, Destination)> = self
             .targets
             .iter()
-            .filter(|(_, target)| target.waits() && target.run.next <= now)
-            .map(|(to, target)| (target.in_flight > 0, target.run.next, to.clone()))
+            .filter(|(_, target)| target.may_dial() && target.backoff.next <= now)
+            .map(|(to, target)| (target.in_flight > 0, target.backoff.next, to.clone()))
             .collect();
         due.sort_unstable();
         let mut attempts = Vec::new();
         for (overlaps, _, to) in due {
-            if !self.has_room(overlaps) {
+            if !self.has_capacity(overlaps) {
                 break;
             }
             let Some(target) = self.targets.get_mut(&to) else { continue };
             target.in_flight += 1;
-            target.run.attempted(now, &mut self.random);
+            target.backoff.attempted(now, &mut self.rng);
             self.in_flight += 1;
             attempts.push(Attempt { to, addresses: target.addresses.clone() });
         }
@@ -237,41 +237,41 @@ impl Dialer {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.targets
             .values()
-            .filter(|target| target.waits() && self.has_room(target.in_flight > 0))
-            .map(|target| target.run.next)
+            .filter(|target| target.may_dial() && self.has_capacity(target.in_flight > 0))
+            .map(|target| target.backoff.next)
             .min()
     }
 
     /// Attempts that overlap another at the same peer are for quiet times.
-    fn has_room(&self, overlaps: bool) -> bool {
+    fn has_capacity(&self, overlaps: bool) -> bool {
         let allowed = if overlaps { self.in_flight_allowed / 2 } else { self.in_flight_allowed };
         self.in_flight < allowed
     }
 }
 
 impl Target {
-    fn waits(&self) -> bool {
+    fn may_dial(&self) -> bool {
         self.connections == 0 && self.in_flight < ATTEMPTS_PER_PEER_MAX
     }
 }
 
-impl Run {
-    fn start(now: Instant, lag: Duration, random: &mut SmallRng) -> Run {
-        let next = now + lag + SPREAD.mul_f64(random.random_range(0.0..1.0));
-        Run { since: next, attempts: 0, gap: STEADY_GAP, next }
+impl Backoff {
+    fn start(now: Instant, lag: Duration, rng: &mut SmallRng) -> Backoff {
+        let next = now + lag + START_JITTER.mul_f64(rng.random_range(0.0..1.0));
+        Backoff { since: next, attempts: 0, interval: STEADY_INTERVAL, next }
     }
 
-    fn attempted(&mut self, now: Instant, random: &mut SmallRng) {
+    fn attempted(&mut self, now: Instant, rng: &mut SmallRng) {
         self.attempts += 1;
         self.next = if self.attempts < QUICK_ATTEMPTS {
             // On a fixed grid, so that a late timer does not shift all that follow.
-            (self.since + QUICK_GAP * self.attempts).max(now + QUICK_GAP / 2)
-        } else if now.saturating_duration_since(self.since) < STEADY_FOR {
+            (self.since + QUICK_INTERVAL * self.attempts).max(now + QUICK_INTERVAL / 2)
+        } else if now.saturating_duration_since(self.since) < STEADY_PERIOD {
             // A quarter off either way, so that nodes that lost the same path do not dial in step.
-            now + STEADY_GAP.mul_f64(random.random_range(0.75..1.25))
+            now + STEADY_INTERVAL.mul_f64(rng.random_range(0.75..1.25))
         } else {
-            self.gap = self.gap.mul_f64(1.5).min(GAP_MAX);
-            now + self.gap.mul_f64(random.random_range(0.8..1.0))
+            self.interval = self.interval.mul_f64(1.5).min(INTERVAL_MAX);
+            now + self.interval.mul_f64(rng.random_range(0.8..1.0))
         };
     }
 }

@@ -22,7 +22,7 @@ use crate::link::Link;
 const LINK_EVENTS_MAX: usize = 256;
 
 /// Frames of one receiver that [`MeshEvents::recv`] hands out in a row while a less urgent one waits.
-const TURN_FRAMES: u32 = 64;
+const CONSECUTIVE_FRAMES_MAX: u32 = 64;
 
 /// Names one link for as long as this process runs. A peer that comes back gets a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +36,7 @@ impl fmt::Display for LinkId {
 
 /// News of links. The mesh itself logs it at debug level only: whoever takes it tells the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum LinkEvent {
     /// A link is usable on all lanes.
     Up {
@@ -52,12 +52,12 @@ pub enum LinkEvent {
     /// A link that was up is no more. Frames it had queued in either direction are lost.
     Down { node: NodeKey, link: LinkId, reason: DownReason },
     /// Connections of a key were refused. At most one such event per key in ten seconds.
-    Refused {
+    Rejected {
         /// The key that was proven in the handshake.
         node: NodeKey,
         /// Where it came from, or where we found it.
         remote: SocketAddr,
-        reason: RefusedReason,
+        reason: RejectReason,
         /// Refusals of this key since the last event about it.
         count: u64,
     },
@@ -68,40 +68,40 @@ pub enum LinkEvent {
         /// Where the two are, as they are seen from the other end of their links.
         holders: [SocketAddr; 2],
         /// The peer that says so, if it is our own key.
-        told_by: Option<NodeKey>,
+        reported_by: Option<NodeKey>,
     },
 }
 
 /// Why a link ended.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum DownReason {
     /// Nothing came, not even an acknowledgement. The dialer tries again.
-    #[error("nothing was heard from the peer for {} ms", .silence.as_millis())]
+    #[error("no packets received from the peer for {} ms", .silence.as_millis())]
     Silent { silence: Duration },
     /// The peer closed the connection or the path failed. The dialer tries again.
-    #[error("the connection ended: {detail}")]
+    #[error("connection closed: {detail}")]
     Lost { detail: String },
     /// The peer's key is no longer allowed.
     #[error("the peer's key is no longer allowed")]
     Revoked,
     /// The peer's key did not become an allowed one in time.
-    #[error("the peer did not show in time who it is")]
+    #[error("the peer's key was not admitted in time")]
     NotAdmitted,
     /// A drill cuts us off from the peer.
-    #[error("a drill cuts the link")]
+    #[error("the link was cut by a drill")]
     Cut,
     /// The peer came back on a new connection; a new link follows.
-    #[error("the peer came back on a new connection")]
+    #[error("the peer reconnected on a new connection")]
     Replaced,
     /// The peer announced a frame over the limit.
-    #[error("the peer announced a frame of {length_bytes} bytes on lane {lane}, at most {bytes_max} are allowed")]
+    #[error("the peer announced a frame of {length_bytes} bytes on lane {lane}, exceeding the limit of {bytes_max}")]
     FrameTooLarge { lane: Lane, length_bytes: usize, bytes_max: usize },
     /// The peer does not keep to the protocol of lanes, or speaks another version of it.
-    #[error("the peer breaks the protocol of links: {detail}")]
+    #[error("link protocol violation by the peer: {detail}")]
     Protocol { detail: String },
     /// This node shuts down.
-    #[error("this node shuts down")]
+    #[error("this node is shutting down")]
     Shutdown,
 }
 
@@ -114,15 +114,15 @@ impl DownReason {
 
 /// Why a connection was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum RefusedReason {
+pub enum RejectReason {
     /// The key is not among the allowed ones.
     #[error("the key is not allowed")]
     NotAllowed,
     /// A drill cuts us off from the peer.
-    #[error("a drill cuts the link")]
+    #[error("the link was cut by a drill")]
     Cut,
     /// The address of a peer that we dialled is held by this other key.
-    #[error("the address of node {expected} is held by another key")]
+    #[error("the address of node {expected} is used by a node with a different key")]
     WrongKey {
         /// Whom we dialled.
         expected: NodeKey,
@@ -182,15 +182,15 @@ pub struct MeshEvents {
     pub urgent: Frames,
     /// Frames of lanes `routine` and `bulk`.
     pub bulk: Frames,
-    turn: u32,
+    consecutive_frames: u32,
 }
 
 impl MeshEvents {
     /// The next event: links before control before urgent before bulk frames, except that a less urgent
     /// receiver gets a turn after every 64 frames of the others. `None` once the mesh has stopped.
     pub async fn recv(&mut self) -> Option<MeshEvent> {
-        if self.turn >= TURN_FRAMES {
-            self.turn = 0;
+        if self.consecutive_frames >= CONSECUTIVE_FRAMES_MAX {
+            self.consecutive_frames = 0;
             if let Some(frame) = self.bulk.try_recv().or_else(|| self.urgent.try_recv()) {
                 return Some(MeshEvent::Frame(frame));
             }
@@ -199,15 +199,15 @@ impl MeshEvents {
             biased;
             Some(event) = self.links.recv() => Some(MeshEvent::Link(event)),
             Some(frame) = self.control.recv() => {
-                self.turn += 1;
+                self.consecutive_frames += 1;
                 Some(MeshEvent::Frame(frame))
             }
             Some(frame) = self.urgent.recv() => {
-                self.turn += 1;
+                self.consecutive_frames += 1;
                 Some(MeshEvent::Frame(frame))
             }
             Some(frame) = self.bulk.recv() => {
-                self.turn = 0;
+                self.consecutive_frames = 0;
                 Some(MeshEvent::Frame(frame))
             }
             else => None,
@@ -218,23 +218,23 @@ impl MeshEvents {
 /// Receiver of link news.
 #[derive(Debug)]
 pub struct LinkEvents {
-    receiver: mpsc::Receiver<Announcement>,
+    receiver: mpsc::Receiver<PendingEvent>,
 }
 
 impl LinkEvents {
     /// The next event; `None` once the mesh has stopped. Safe to cancel.
     pub async fn recv(&mut self) -> Option<LinkEvent> {
-        self.receiver.recv().await.map(Announcement::take)
+        self.receiver.recv().await.map(PendingEvent::deliver)
     }
 
     /// The next event if one is there.
     pub fn try_recv(&mut self) -> Option<LinkEvent> {
-        self.receiver.try_recv().ok().map(Announcement::take)
+        self.receiver.try_recv().ok().map(PendingEvent::deliver)
     }
 
     /// The next event, waiting on a thread that runs no async code.
     pub fn blocking_recv(&mut self) -> Option<LinkEvent> {
-        self.receiver.blocking_recv().map(Announcement::take)
+        self.receiver.blocking_recv().map(PendingEvent::deliver)
     }
 }
 
@@ -277,14 +277,14 @@ impl Frames {
 }
 
 /// A link event on its way to the caller.
-pub(crate) struct Announcement {
+pub(crate) struct PendingEvent {
     pub(crate) event: LinkEvent,
     /// The link that may deliver frames once the caller has taken its `Up`.
     pub(crate) starts: Option<Arc<Link>>,
 }
 
-impl Announcement {
-    fn take(self) -> LinkEvent {
+impl PendingEvent {
+    fn deliver(self) -> LinkEvent {
         if let Some(link) = self.starts {
             link.start();
         }
@@ -294,19 +294,19 @@ impl Announcement {
 
 /// The other ends of [`MeshEvents`].
 pub(crate) struct EventSenders {
-    pub(crate) links: mpsc::Sender<Announcement>,
-    inlets: [Inlet; 3],
+    pub(crate) links: mpsc::Sender<PendingEvent>,
+    inlets: [FrameSender; 3],
 }
 
 /// Where the readers of some lanes put frames: room in the queue and a budget of bytes.
 #[derive(Clone)]
-pub(crate) struct Inlet {
+pub(crate) struct FrameSender {
     pub(crate) frames: mpsc::Sender<Frame>,
     pub(crate) budget: Arc<Semaphore>,
 }
 
 impl EventSenders {
-    pub(crate) fn inlet(&self, lane: Lane) -> Inlet {
+    pub(crate) fn inlet(&self, lane: Lane) -> FrameSender {
         let [control, urgent, bulk] = &self.inlets;
         match lane {
             Lane::Control => control.clone(),
@@ -317,15 +317,15 @@ impl EventSenders {
 }
 
 /// Both ends of everything that comes from the mesh.
-pub(crate) fn events(limits: &MeshLimits) -> (EventSenders, MeshEvents) {
+pub(crate) fn channels(limits: &MeshLimits) -> (EventSenders, MeshEvents) {
     // A frame of the greatest size must fit, or its lane would wait for ever.
     let budget = limits.received_bytes_max.max(limits.frame_bytes_max).min(Semaphore::MAX_PERMITS);
     let inlet = || {
         let (frames, receiver) = mpsc::channel(limits.received_frames_max.max(1));
-        (Inlet { frames, budget: Arc::new(Semaphore::new(budget)) }, Frames { receiver })
+        (FrameSender { frames, budget: Arc::new(Semaphore::new(budget)) }, Frames { receiver })
     };
     let (links, receiver) = mpsc::channel(LINK_EVENTS_MAX);
     let [(control_in, control), (urgent_in, urgent), (bulk_in, bulk)] = [inlet(), inlet(), inlet()];
     let senders = EventSenders { links, inlets: [control_in, urgent_in, bulk_in] };
-    (senders, MeshEvents { links: LinkEvents { receiver }, control, urgent, bulk, turn: 0 })
+    (senders, MeshEvents { links: LinkEvents { receiver }, control, urgent, bulk, consecutive_frames: 0 })
 }

@@ -19,7 +19,7 @@ pub(crate) const FRAME_HEADER_BYTES: usize = 4;
 const READ_BYTES: usize = 16 << 10;
 
 /// Small frames are gathered into one write of about this size; a larger frame is written by itself.
-const GATHER_BYTES: usize = 32 << 10;
+const COALESCE_BYTES: usize = 32 << 10;
 
 /// Bytes that a hello or its answer may have. Later versions may append to the four of this one.
 const HELLO_BYTES_MAX: usize = 64;
@@ -30,11 +30,11 @@ pub(crate) const MESH_VERSION: u16 = 1;
 /// Why a stream cannot be read or written any further. The link is closed; the dialer makes a new one.
 #[derive(Debug, Error)]
 pub(crate) enum FrameError {
-    #[error("a frame of {length_bytes} bytes was announced, at most {bytes_max} are allowed")]
+    #[error("frame of {length_bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge { length_bytes: usize, bytes_max: usize },
-    #[error("the stream ended inside a frame")]
+    #[error("stream ended in the middle of a frame")]
     Truncated,
-    #[error("the stream failed: {0}")]
+    #[error("stream I/O failed: {0}")]
     Io(#[from] io::Error),
 }
 
@@ -94,38 +94,38 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 
 impl<S: AsyncWrite + Unpin> FrameReader<S> {
     /// Answers on the stream that is being read.
-    pub(crate) async fn answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
-        let mut gathered = Vec::new();
-        write_frames(&mut self.stream, &mut gathered, &[Bytes::copy_from_slice(payload)]).await
+    pub(crate) async fn reply(&mut self, payload: &[u8]) -> Result<(), FrameError> {
+        let mut scratch = Vec::new();
+        write_frames(&mut self.stream, &mut scratch, &[Bytes::copy_from_slice(payload)]).await
     }
 }
 
 /// Writes frames and flushes. `gathered` is scratch space that is reused from call to call.
 pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
     stream: &mut S,
-    gathered: &mut Vec<u8>,
+    scratch: &mut Vec<u8>,
     payloads: &[Bytes],
 ) -> Result<(), FrameError> {
-    gathered.clear();
+    scratch.clear();
     for payload in payloads {
         let length = u32::try_from(payload.len()).map_err(|_| FrameError::TooLarge {
             length_bytes: payload.len(),
             bytes_max: usize::try_from(u32::MAX).unwrap_or(usize::MAX),
         })?;
-        gathered.extend_from_slice(&length.to_le_bytes());
-        if payload.len() >= GATHER_BYTES {
-            stream.write_all(gathered).await?;
-            gathered.clear();
+        scratch.extend_from_slice(&length.to_le_bytes());
+        if payload.len() >= COALESCE_BYTES {
+            stream.write_all(scratch).await?;
+            scratch.clear();
             stream.write_all(payload).await?;
             continue;
         }
-        gathered.extend_from_slice(payload);
-        if gathered.len() >= GATHER_BYTES {
-            stream.write_all(gathered).await?;
-            gathered.clear();
+        scratch.extend_from_slice(payload);
+        if scratch.len() >= COALESCE_BYTES {
+            stream.write_all(scratch).await?;
+            scratch.clear();
         }
     }
-    stream.write_all(gathered).await?;
+    stream.write_all(scratch).await?;
     stream.flush().await?;
     Ok(())
 }
@@ -139,14 +139,14 @@ pub(crate) fn encode_hello(lane: Lane) -> [u8; 4] {
 /// Why the first frame of a stream was not understood.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum HelloError {
-    #[error("a hello has 4 to {HELLO_BYTES_MAX} bytes, not {0}")]
+    #[error("hello must be 4 to {HELLO_BYTES_MAX} bytes, got {0}")]
     Length(usize),
-    #[error("the peer speaks mesh version {0}, we speak {MESH_VERSION}")]
+    #[error("the peer uses transport version {0}, but this node uses version {MESH_VERSION}")]
     Version(u16),
-    #[error("there is no lane {0}")]
+    #[error("unknown lane {0}")]
     Lane(u8),
-    #[error("the peer refused the {0} stream")]
-    Refused(Lane),
+    #[error("the peer rejected the {0} stream")]
+    Rejected(Lane),
 }
 
 /// Parses a hello.
@@ -165,7 +165,7 @@ pub(crate) fn decode_hello(bytes: &[u8]) -> Result<Lane, HelloError> {
 
 /// What the peer tells in answer to the hello of lane `control`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HelloAnswer {
+pub(crate) struct HelloResponse {
     /// Where our packets come from, as the peer sees it.
     pub(crate) seen_at: SocketAddr,
     /// Where two processes are that have our key.
@@ -174,10 +174,10 @@ pub(crate) struct HelloAnswer {
 
 /// Answer to a hello: the hello itself, with the last byte 1 for "accepted". That of lane `control` goes on with addresses:
 /// where the peer is seen and, if two processes have its key, where they are.
-pub(crate) fn encode_accept(lane: Lane, told: Option<HelloAnswer>) -> Vec<u8> {
+pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<u8> {
     let mut bytes = encode_hello(lane).to_vec();
     bytes[3] = 1;
-    if let Some(HelloAnswer { seen_at, holders }) = told {
+    if let Some(HelloResponse { seen_at, holders }) = response {
         for address in [seen_at].iter().chain(holders.iter().flatten()) {
             encode_address(*address, &mut bytes);
         }
@@ -186,15 +186,15 @@ pub(crate) fn encode_accept(lane: Lane, told: Option<HelloAnswer>) -> Vec<u8> {
 }
 
 /// Checks the answer to our hello.
-pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloAnswer>, HelloError> {
-    let answered = decode_hello(bytes)?;
-    if answered != lane || bytes[3] != 1 {
-        return Err(HelloError::Refused(lane));
+pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloResponse>, HelloError> {
+    let accepted_lane = decode_hello(bytes)?;
+    if accepted_lane != lane || bytes[3] != 1 {
+        return Err(HelloError::Rejected(lane));
     }
     let mut addresses = bytes[4..].chunks_exact(ADDRESS_BYTES).map_while(decode_address);
     let Some(seen_at) = addresses.next() else { return Ok(None) };
     let holders = addresses.next().zip(addresses.next()).map(|(one, other)| [one, other]);
-    Ok(Some(HelloAnswer { seen_at, holders }))
+    Ok(Some(HelloResponse { seen_at, holders }))
 }
 
 /// Bytes of an address: `ip 16 bytes, IPv4 as mapped || port u16 LE`.
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
-        tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
+        tokio::runtime::Builder::new_current_thread().build().expect("runtime should start").block_on(future)
     }
 
     fn read_all(bytes: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, FrameError> {
@@ -240,38 +240,42 @@ mod tests {
 
     fn written(payloads: &[Bytes]) -> Vec<u8> {
         let mut out = Cursor::new(Vec::new());
-        block_on(write_frames(&mut out, &mut Vec::new(), payloads)).expect("memory takes any bytes");
+        block_on(write_frames(&mut out, &mut Vec::new(), payloads)).expect("writing to memory cannot fail");
         out.into_inner()
     }
 
     proptest! {
         #[test]
-        fn frames_survive_writing_and_reading(
+        fn frames_round_trip(
             lengths in proptest::collection::vec(prop_oneof![0_usize..50, 0_usize..70_000], 0..12),
         ) {
             let payloads: Vec<Bytes> =
                 lengths.iter().enumerate().map(|(i, &n)| Bytes::from(vec![i as u8; n])).collect();
-            prop_assert_eq!(read_all(&written(&payloads), 1 << 20).expect("whole frames"), payloads);
+            prop_assert_eq!(read_all(&written(&payloads), 1 << 20).expect("frames should be complete"), payloads);
         }
     }
 
     #[test]
-    fn the_layout_is_golden() {
+    fn wire_format_matches_golden_bytes() {
         assert_eq!(written(&[Bytes::from_static(b"ab"), Bytes::new()]), b"\x02\0\0\0ab\0\0\0\0");
         assert_eq!(encode_hello(Lane::Bulk), [1, 0, 4, 0]);
         assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
         let [seen_at, one, other] =
-            ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"].map(|text| text.parse().expect("an address"));
-        let told = HelloAnswer { seen_at, holders: Some([one, other]) };
-        let bytes = encode_accept(Lane::Control, Some(told));
+            ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"].map(|text| text.parse().expect("valid address"));
+        let response = HelloResponse { seen_at, holders: Some([one, other]) };
+        let bytes = encode_accept(Lane::Control, Some(response));
         assert_eq!(bytes[..22], [1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 3, 2, 1]);
-        assert_eq!((bytes.len(), check_accept(&bytes, Lane::Control)), (58, Ok(Some(told))));
-        let without = Some(HelloAnswer { holders: None, ..told });
-        assert_eq!(check_accept(&bytes[..57], Lane::Control), Ok(without), "a later version may append other things");
+        assert_eq!((bytes.len(), check_accept(&bytes, Lane::Control)), (58, Ok(Some(response))));
+        let without = Some(HelloResponse { holders: None, ..response });
+        assert_eq!(
+            check_accept(&bytes[..57], Lane::Control),
+            Ok(without),
+            "trailing bytes from a later version must be ignored"
+        );
     }
 
     #[test]
-    fn a_frame_over_the_limit_is_refused_before_it_is_read() {
+    fn oversized_frame_is_rejected_before_payload_is_read() {
         let at_limit = written(&[Bytes::from(vec![0; 100])]);
         assert_eq!(read_all(&at_limit, 100).expect("allowed").len(), 1);
         let error = read_all(&u32::MAX.to_le_bytes(), 100).expect_err("too large");
@@ -279,20 +283,20 @@ mod tests {
     }
 
     #[test]
-    fn an_end_inside_a_frame_is_noticed() {
+    fn truncated_frame_is_detected() {
         let whole = written(&[Bytes::from_static(b"abc")]);
         for cut in 1..whole.len() {
-            let error = read_all(&whole[..cut], 100).expect_err("the frame is not whole");
+            let error = read_all(&whole[..cut], 100).expect_err("frame is truncated");
             assert!(matches!(error, FrameError::Truncated), "cut at {cut}: {error}");
         }
     }
 
     #[test]
-    fn hellos_are_checked() {
+    fn hello_validation_checks_length_version_and_lane() {
         for lane in Lane::ALL {
             assert_eq!(decode_hello(&encode_hello(lane)), Ok(lane));
             assert_eq!(check_accept(&encode_accept(lane, None), lane), Ok(None));
-            assert_eq!(check_accept(&encode_hello(lane), lane), Err(HelloError::Refused(lane)));
+            assert_eq!(check_accept(&encode_hello(lane), lane), Err(HelloError::Rejected(lane)));
         }
         assert_eq!(decode_hello(&[1, 0, 0]), Err(HelloError::Length(3)));
         assert_eq!(decode_hello(&[1; 65]), Err(HelloError::Length(65)));

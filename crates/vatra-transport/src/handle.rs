@@ -16,11 +16,11 @@ use crate::config::{Admission, PeerAddress};
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
 use crate::lane::Lane;
-use crate::link::{Link, LinkInfo, Queued, SendError};
-use crate::takeovers::{FORGOTTEN_AFTER, Holders};
+use crate::link::{Link, LinkInfo, QueueDepth, SendError};
+use crate::takeovers::{Holders, TAKEOVER_TTL};
 
 /// Longest that [`Mesh::shutdown`] takes.
-const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running mesh. Clones are handles on the same one; when the last is dropped, the mesh stops at once and what is queued
 /// is lost. [`Mesh::shutdown`] is the polite way.
@@ -42,7 +42,7 @@ impl Drop for Inner {
 
 /// Whom a drill cuts off or heals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Affected {
+pub enum PeerSet {
     /// Every peer, also those that become allowed meanwhile.
     All,
     /// These peers.
@@ -69,7 +69,7 @@ impl Mesh {
     /// Replaces who may link. Links of keys that are no longer allowed close at once, and connections of those that may not
     /// link are refused before any protocol runs. Until first called, nobody may.
     pub fn set_admission(&self, admission: Admission) {
-        self.inner.shared.change(|wanted| wanted.admission = admission);
+        self.inner.shared.change(|desired| desired.admission = admission);
     }
 
     /// The same for these keys alone.
@@ -79,29 +79,29 @@ impl Mesh {
 
     /// Replaces the dial plan. Peers that may not link are not dialled.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
-        self.inner.shared.change(|wanted| wanted.peers = peers);
+        self.inner.shared.change(|desired| desired.peers = peers);
     }
 
     /// Cuts peers off, for a drill: closes their links and refuses new ones in both directions until healed.
-    pub fn cut(&self, affected: Affected) {
-        self.inner.shared.change(|wanted| wanted.cut.cut(affected));
+    pub fn cut(&self, affected: PeerSet) {
+        self.inner.shared.change(|desired| desired.cut.cut(affected));
     }
 
     /// Undoes [`Mesh::cut`] and dials the healed peers at once.
-    pub fn heal(&self, affected: Affected) {
-        self.inner.shared.change(|wanted| wanted.cut.heal(affected));
+    pub fn heal(&self, affected: PeerSet) {
+        self.inner.shared.change(|desired| desired.cut.heal(affected));
     }
 
     /// Replaces all that was cut or healed before in one step, so that a peer that stays cut off never gets in
     /// between; `None` cuts nobody off.
-    pub fn set_cut(&self, affected: Option<Affected>) {
-        self.inner.shared.change(|wanted| wanted.cut = Cut::of(affected));
+    pub fn set_cut(&self, affected: Option<PeerSet>) {
+        self.inner.shared.change(|desired| desired.cut = Cut::new(affected));
     }
 
     /// Whether a drill cuts this peer off.
     #[must_use]
     pub fn is_cut(&self, node: NodeKey) -> bool {
-        self.inner.shared.wanted().cut.holds(node)
+        self.inner.shared.desired().cut.contains(node)
     }
 
     /// Queues a frame. Never blocks; what finds no room is refused, counted, and the caller's to repair.
@@ -112,7 +112,7 @@ impl Mesh {
 
     /// What waits in a lane to a peer, for callers that pace themselves; `None` without a link.
     #[must_use]
-    pub fn queued(&self, node: NodeKey, lane: Lane) -> Option<Queued> {
+    pub fn queued(&self, node: NodeKey, lane: Lane) -> Option<QueueDepth> {
         Some(self.inner.shared.link(node)?.queued(lane))
     }
 
@@ -149,9 +149,9 @@ impl Mesh {
     /// Sends what is queued, closes all links so that peers know at once, and stops. Takes at most a second.
     pub async fn shutdown(&self) {
         let mut stopped = self.inner.shared.stopped.subscribe();
-        self.inner.shared.change(|wanted| wanted.shutdown = true);
+        self.inner.shared.change(|desired| desired.shutdown = true);
         // The orderly end bounds itself; this bound only matters if its task has died.
-        let _ = timeout(SHUTDOWN_WITHIN, stopped.wait_for(|stopped| *stopped)).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
     }
 }
 
@@ -163,17 +163,17 @@ pub struct SharedKey {
     /// Where the two are, as they are seen from the other end of their links.
     pub holders: [SocketAddr; 2],
     /// The peer that says so, if it is our own key.
-    pub told_by: Option<NodeKey>,
+    pub reported_by: Option<NodeKey>,
     /// Since when it is known.
     pub since: SystemTime,
-    last: Instant,
+    last_seen: Instant,
 }
 
 /// What handles and the owner of all links share.
 pub(crate) struct MeshState {
     node: NodeKey,
     local_address: SocketAddr,
-    wanted: Mutex<Wanted>,
+    desired: Mutex<DesiredState>,
     changed: Notify,
     links: RwLock<BTreeMap<NodeKey, Arc<Link>>>,
     failed_dials: Mutex<BTreeMap<Destination, String>>,
@@ -184,7 +184,7 @@ pub(crate) struct MeshState {
 
 /// What the caller wants. The last word counts, so nothing queues.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredState {
     pub(crate) admission: Admission,
     pub(crate) peers: Vec<PeerAddress>,
     pub(crate) cut: Cut,
@@ -200,17 +200,17 @@ impl MeshState {
     /// Those that were noted lately.
     fn shared_keys(&self) -> MutexGuard<'_, Vec<SharedKey>> {
         let mut keys = self.shared_keys.lock().unwrap_or_else(PoisonError::into_inner);
-        keys.retain(|key| key.last.elapsed() < FORGOTTEN_AFTER);
+        keys.retain(|key| key.last_seen.elapsed() < TAKEOVER_TTL);
         keys
     }
 
     /// Notes that two processes have a key; `true` if that is news.
-    pub(crate) fn note_shared_key(&self, node: NodeKey, holders: Holders, told_by: Option<NodeKey>) -> bool {
+    pub(crate) fn record_shared_key(&self, node: NodeKey, holders: Holders, reported_by: Option<NodeKey>) -> bool {
         let mut keys = self.shared_keys();
-        let known = keys.iter().position(|key| key.node == node).map(|place| keys.swap_remove(place));
-        let since = known.as_ref().map_or_else(SystemTime::now, |known| known.since);
-        keys.push(SharedKey { node, holders, told_by, since, last: Instant::now() });
-        known.is_none()
+        let previous = keys.iter().position(|key| key.node == node).map(|index| keys.swap_remove(index));
+        let since = previous.as_ref().map_or_else(SystemTime::now, |previous| previous.since);
+        keys.push(SharedKey { node, holders, reported_by, since, last_seen: Instant::now() });
+        previous.is_none()
     }
 
     pub(crate) fn node(&self) -> NodeKey {
@@ -221,7 +221,7 @@ impl MeshState {
         MeshState {
             node,
             local_address,
-            wanted: Mutex::default(),
+            desired: Mutex::default(),
             changed: Notify::new(),
             links: RwLock::default(),
             failed_dials: Mutex::default(),
@@ -235,14 +235,14 @@ impl MeshState {
         self.local_address
     }
 
-    fn change(&self, change: impl FnOnce(&mut Wanted)) {
-        change(&mut self.wanted());
+    fn change(&self, change: impl FnOnce(&mut DesiredState)) {
+        change(&mut self.desired());
         self.changed.notify_one();
     }
 
     /// A poisoned lock is taken as it is: what the caller wants is replaced whole.
-    pub(crate) fn wanted(&self) -> MutexGuard<'_, Wanted> {
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn desired(&self) -> MutexGuard<'_, DesiredState> {
+        self.desired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn until_changed(&self) {
@@ -283,16 +283,16 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    pub(crate) fn holds(&self, node: NodeKey) -> bool {
+    pub(crate) fn contains(&self, node: NodeKey) -> bool {
         self.all != self.nodes.contains(&node)
     }
 
     /// Whether it holds those that are not named.
-    pub(crate) fn holds_others(&self) -> bool {
+    pub(crate) fn contains_unlisted(&self) -> bool {
         self.all
     }
 
-    fn of(affected: Option<Affected>) -> Cut {
+    fn new(affected: Option<PeerSet>) -> Cut {
         let mut cut = Cut::default();
         if let Some(affected) = affected {
             cut.cut(affected);
@@ -300,17 +300,17 @@ impl Cut {
         cut
     }
 
-    fn cut(&mut self, affected: Affected) {
+    fn cut(&mut self, affected: PeerSet) {
         match affected {
-            Affected::All => *self = Cut { all: true, nodes: BTreeSet::new() },
-            Affected::Nodes(nodes) => self.set(nodes, true),
+            PeerSet::All => *self = Cut { all: true, nodes: BTreeSet::new() },
+            PeerSet::Nodes(nodes) => self.set(nodes, true),
         }
     }
 
-    fn heal(&mut self, affected: Affected) {
+    fn heal(&mut self, affected: PeerSet) {
         match affected {
-            Affected::All => *self = Cut::default(),
-            Affected::Nodes(nodes) => self.set(nodes, false),
+            PeerSet::All => *self = Cut::default(),
+            PeerSet::Nodes(nodes) => self.set(nodes, false),
         }
     }
 
@@ -333,26 +333,26 @@ mod tests {
         NodeKey([n; 32])
     }
 
-    fn nodes(keys: &[u8]) -> Affected {
-        Affected::Nodes(keys.iter().map(|&n| key(n)).collect())
+    fn nodes(keys: &[u8]) -> PeerSet {
+        PeerSet::Nodes(keys.iter().map(|&n| key(n)).collect())
     }
 
     #[test]
-    fn cuts_and_heals_add_up() {
+    fn cuts_and_heals_accumulate() {
         let mut cut = Cut::default();
-        let held = |cut: &Cut| (1..=4).filter(|&n| cut.holds(key(n))).collect::<Vec<u8>>();
+        let cut_keys = |cut: &Cut| (1..=4).filter(|&n| cut.contains(key(n))).collect::<Vec<u8>>();
         cut.cut(nodes(&[1, 2]));
-        assert_eq!(held(&cut), [1, 2]);
+        assert_eq!(cut_keys(&cut), [1, 2]);
         cut.heal(nodes(&[2, 3]));
-        assert_eq!(held(&cut), [1]);
-        cut.cut(Affected::All);
-        assert_eq!(held(&cut), [1, 2, 3, 4]);
+        assert_eq!(cut_keys(&cut), [1]);
+        cut.cut(PeerSet::All);
+        assert_eq!(cut_keys(&cut), [1, 2, 3, 4]);
         cut.heal(nodes(&[1, 4]));
-        assert_eq!(held(&cut), [2, 3]);
+        assert_eq!(cut_keys(&cut), [2, 3]);
         cut.cut(nodes(&[4]));
-        assert_eq!(held(&cut), [2, 3, 4]);
-        assert_eq!(held(&Cut::of(Some(nodes(&[3])))), [3], "nothing of before is left");
-        cut.heal(Affected::All);
-        assert_eq!((&cut, &Cut::of(None)), (&Cut::default(), &Cut::default()));
+        assert_eq!(cut_keys(&cut), [2, 3, 4]);
+        assert_eq!(cut_keys(&Cut::new(Some(nodes(&[3])))), [3], "a new cut must not inherit earlier state");
+        cut.heal(PeerSet::All);
+        assert_eq!((&cut, &Cut::new(None)), (&Cut::default(), &Cut::default()));
     }
 }

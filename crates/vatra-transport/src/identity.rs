@@ -31,8 +31,9 @@ impl Identity {
         let node = Secret::from_seed(seed).node_key();
         let pkcs8 = Zeroizing::new([&SEED_PREFIX[..], &seed[..]].concat());
         seed.zeroize();
-        let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..])).expect("any 32 bytes are an Ed25519 seed");
-        Identity { node, key: Arc::new(CertifiedKey::new(vec![raw_key_of(node)], signer)) }
+        let signer =
+            any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..])).expect("any 32 bytes are a valid Ed25519 seed");
+        Identity { node, key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)) }
     }
 
     /// The public key, by which everyone names this node.
@@ -53,13 +54,13 @@ impl fmt::Debug for Identity {
 }
 
 /// A node key as TLS shows it; what takes the place of a certificate.
-fn raw_key_of(node: NodeKey) -> CertificateDer<'static> {
+fn encode_raw_key(node: NodeKey) -> CertificateDer<'static> {
     [&KEY_PREFIX[..], node.as_bytes()].concat().into()
 }
 
 /// The node key that a peer showed; `None` if it is no Ed25519 key, or one that verifies too much.
-pub(crate) fn node_of(shown: &CertificateDer<'_>) -> Option<NodeKey> {
-    let key: [u8; 32] = shown.strip_prefix(&KEY_PREFIX)?.try_into().ok()?;
+pub(crate) fn decode_raw_key(presented: &CertificateDer<'_>) -> Option<NodeKey> {
+    let key: [u8; 32] = presented.strip_prefix(&KEY_PREFIX)?.try_into().ok()?;
     Public::new(&key).is_ok().then_some(NodeKey(key))
 }
 
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_wiped_and_gives_the_key_of_rfc_8032() {
+    fn seed_is_zeroised_and_matches_rfc_8032_vector() {
         // RFC 8032, section 7.1, test 1.
         let mut seed = [
             0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a, 0xf4, 0x92, 0xec, 0x2c, 0xc4, 0x44, 0x49,
@@ -82,20 +83,20 @@ mod tests {
         let key = identity.key();
         assert_eq!(
             key.key.public_key().as_deref(),
-            Some(&raw_key_of(identity.node())[..]),
-            "what is shown verifies what is signed"
+            Some(&encode_raw_key(identity.node())[..]),
+            "the presented key must match the signing key"
         );
     }
 
     #[test]
-    fn only_sound_ed25519_keys_are_nodes() {
+    fn only_valid_ed25519_keys_are_decoded() {
         let node = Identity::from_seed(&mut [7; 32]).node();
-        let shown = raw_key_of(node);
-        assert_eq!(node_of(&shown), Some(node));
-        assert_eq!(node_of(&shown[..43].into()), None);
-        assert_eq!(node_of(&raw_key_of(NodeKey([0; 32]))), None, "a key of small order");
-        let mut other = shown.to_vec();
+        let presented = encode_raw_key(node);
+        assert_eq!(decode_raw_key(&presented), Some(node));
+        assert_eq!(decode_raw_key(&presented[..43].into()), None);
+        assert_eq!(decode_raw_key(&encode_raw_key(NodeKey([0; 32]))), None, "small-order keys must be rejected");
+        let mut other = presented.to_vec();
         other[8] += 1;
-        assert_eq!(node_of(&other.into()), None, "X448 or another algorithm");
+        assert_eq!(decode_raw_key(&other.into()), None, "other algorithms must be rejected");
     }
 }

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_name_each_channel_once() {
+    fn lane_numbers_match_indexes() {
         for (index, lane) in Lane::ALL.into_iter().enumerate() {
             assert_eq!((lane.index(), Lane::from_number(index as u8)), (index, Some(lane)));
         }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn each_class_has_its_lane() {
+    fn each_class_maps_to_its_lane() {
         assert_eq!(Class::ALL.map(Lane::from), [Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk]);
     }
 }

@@ -26,12 +26,12 @@ mod lane;
 mod tls;
 
 pub use address::{DialAddress, ParseAddressError};
-pub use config::{Admission, MeshConfig, MeshLimits, NEWCOMER_WITHIN, PeerAddress};
+pub use config::{Admission, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress};
 pub use counters::{LaneCounters, MeshTotals};
 pub use endpoint::{StartError, start};
-pub use events::{DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RefusedReason};
-pub use handle::{Affected, Mesh, SharedKey};
+pub use events::{DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RejectReason};
+pub use handle::{Mesh, PeerSet, SharedKey};
 pub use identity::Identity;
 pub use lane::Lane;
-pub use link::{LinkInfo, Queued, SendError};
-pub use liveness::THIN_ROUND_TRIP;
+pub use link::{LinkInfo, QueueDepth, SendError};
+pub use liveness::LOW_BANDWIDTH_RTT;

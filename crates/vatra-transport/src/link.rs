@@ -21,16 +21,16 @@ pub(crate) mod tasks;
 
 /// Why a frame was not queued. Nothing was sent; catch-up repairs what a peer missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum SendError {
     /// There is no link to the peer.
-    #[error("there is no link to the peer")]
+    #[error("no link to the peer")]
     NoLink,
     /// The lane's queue is full by frames or bytes; the frame was counted as shed.
-    #[error("the queue of lane {lane} is full")]
+    #[error("send queue of lane {lane} is full")]
     QueueFull { lane: Lane },
     /// The frame is larger than the limit; the peer would close the link.
-    #[error("a frame of {length_bytes} bytes was to be sent, at most {bytes_max} are allowed")]
+    #[error("frame of {length_bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
         /// Bytes of the frame.
         length_bytes: usize,
@@ -40,7 +40,7 @@ pub enum SendError {
 
 /// What waits in one lane of one link, or is being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queued {
+pub struct QueueDepth {
     /// Frames.
     pub frames: usize,
     /// Bytes, frame headers included.
@@ -67,7 +67,7 @@ pub struct LinkInfo {
     /// Traffic per lane, in the order of [`Lane::ALL`].
     pub lanes: [LaneCounters; Lane::COUNT],
     /// What waits to be written, in the order of [`Lane::ALL`].
-    pub queued: [Queued; Lane::COUNT],
+    pub queued: [QueueDepth; Lane::COUNT],
 }
 
 /// MeshState state of one link.
@@ -82,7 +82,7 @@ pub(crate) struct Link {
     counters: Counters,
     totals: Arc<Counters>,
     /// In microseconds.
-    rtt: AtomicU64,
+    rtt_us: AtomicU64,
     up_since: Mutex<Option<SystemTime>>,
     started: watch::Sender<bool>,
     ended: AtomicBool,
@@ -100,18 +100,18 @@ struct LaneQueue {
 }
 
 /// Receiving ends of a link's lane queues, one for each writer.
-pub(crate) type LaneOutlets = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
+pub(crate) type LaneReceivers = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
 
 impl Link {
     pub(crate) fn new(
         (id, node, remote, dialed_by_us): (LinkId, NodeKey, SocketAddr, bool),
         limits: &MeshLimits,
         totals: Arc<Counters>,
-    ) -> (Link, LaneOutlets) {
-        let mut outlets = LaneOutlets::default();
+    ) -> (Link, LaneReceivers) {
+        let mut receivers = LaneReceivers::default();
         let queues = std::array::from_fn(|index| {
-            let (frames, outlet) = mpsc::channel(limits.lane_queue_frames.max(1));
-            outlets[index] = Some(outlet);
+            let (frames, receiver) = mpsc::channel(limits.lane_queue_frames.max(1));
+            receivers[index] = Some(receiver);
             let (bytes, count) = (AtomicUsize::new(0), AtomicUsize::new(0));
             LaneQueue { frames, bytes, bytes_max: limits.lane_queue_bytes, count }
         });
@@ -125,13 +125,13 @@ impl Link {
             queues,
             counters: Counters::default(),
             totals,
-            rtt: AtomicU64::new(0),
+            rtt_us: AtomicU64::new(0),
             up_since: Mutex::new(None),
             started: watch::Sender::new(false),
             ended: AtomicBool::new(false),
             key_holders: None,
         };
-        (link, outlets)
+        (link, receivers)
     }
 
     /// Queues a frame. Never blocks.
@@ -142,21 +142,21 @@ impl Link {
         }
         let queue = &self.queues[lane.index()];
         let cost = length_bytes + FRAME_HEADER_BYTES;
-        let room = queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
-        let refusal = if room {
+        let fits = queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
+        let send_error = if fits {
             queue.count.fetch_add(1, Ordering::Relaxed);
             match queue.frames.try_send(frame) {
                 Ok(()) => return Ok(()),
-                Err(refusal) => {
+                Err(send_error) => {
                     queue.count.fetch_sub(1, Ordering::Relaxed);
-                    Some(refusal)
+                    Some(send_error)
                 }
             }
         } else {
             None
         };
         queue.bytes.fetch_sub(cost, Ordering::Relaxed);
-        if let Some(mpsc::error::TrySendError::Closed(_)) = refusal {
+        if let Some(mpsc::error::TrySendError::Closed(_)) = send_error {
             return Err(SendError::NoLink);
         }
         for counters in [&self.counters, &*self.totals] {
@@ -188,11 +188,11 @@ impl Link {
 
     /// The round trip is this long now.
     pub(crate) fn set_rtt(&self, rtt: Duration) {
-        self.rtt.store(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.rtt_us.store(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The peer told us where it sees us.
-    pub(crate) fn note_seen_at(&self, address: SocketAddr) {
+    pub(crate) fn set_seen_at(&self, address: SocketAddr) {
         self.seen_at.get_or_init(|| address);
     }
 
@@ -229,9 +229,9 @@ impl Link {
         self.queues.iter().all(|queue| queue.count.load(Ordering::Relaxed) == 0)
     }
 
-    pub(crate) fn queued(&self, lane: Lane) -> Queued {
+    pub(crate) fn queued(&self, lane: Lane) -> QueueDepth {
         let queue = &self.queues[lane.index()];
-        Queued { frames: queue.count.load(Ordering::Relaxed), bytes: queue.bytes.load(Ordering::Relaxed) }
+        QueueDepth { frames: queue.count.load(Ordering::Relaxed), bytes: queue.bytes.load(Ordering::Relaxed) }
     }
 
     pub(crate) fn info(&self) -> LinkInfo {
@@ -243,7 +243,7 @@ impl Link {
             seen_at: self.seen_at.get().copied(),
             dialed_by_us: self.dialed_by_us,
             since: up_since.unwrap_or(SystemTime::UNIX_EPOCH),
-            rtt: Duration::from_micros(self.rtt.load(Ordering::Relaxed)),
+            rtt: Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)),
             lanes: Lane::ALL.map(|lane| self.counters.read(lane)),
             queued: Lane::ALL.map(|lane| self.queued(lane)),
         }
@@ -254,31 +254,31 @@ impl Link {
 mod tests {
     use super::*;
 
-    fn link(limits: &MeshLimits) -> (Arc<Link>, LaneOutlets) {
+    fn link(limits: &MeshLimits) -> (Arc<Link>, LaneReceivers) {
         let remote = SocketAddr::from(([127, 0, 0, 1], 9));
         let (link, outlets) = Link::new((LinkId(1), NodeKey([2; 32]), remote, true), limits, Arc::default());
         (Arc::new(link), outlets)
     }
 
     #[test]
-    fn a_full_queue_is_told_and_counted_by_frames_and_by_bytes() {
+    fn queue_limits_frames_and_bytes_and_counts_shed_frames() {
         let limits = MeshLimits { lane_queue_frames: 3, lane_queue_bytes: 100, ..MeshLimits::default() };
         let (link, mut outlets) = link(&limits);
         let full = Err(SendError::QueueFull { lane: Lane::Bulk });
         for _ in 0..3 {
             assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
         }
-        assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), full, "by frames");
-        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 60])), Ok(()), "lanes are apart");
-        assert!(link.send(Lane::Flash, Bytes::from(vec![0; 60])).is_err(), "by bytes");
-        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 30])), Ok(()), "what fits still fits");
+        assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), full, "frame limit");
+        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 60])), Ok(()), "lanes must be independent");
+        assert!(link.send(Lane::Flash, Bytes::from(vec![0; 60])).is_err(), "byte limit");
+        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 30])), Ok(()), "a smaller frame must still fit");
         let info = link.info();
         assert_eq!((info.lanes[Lane::Bulk.index()].shed, info.lanes[Lane::Flash.index()].shed), (1, 1));
         assert_eq!(info.queued.map(|queued| queued.frames), [0, 2, 0, 0, 3]);
         assert_eq!(info.queued.map(|queued| queued.bytes), [0, 98, 0, 0, 15]);
         assert!(!link.is_drained());
 
-        let outlet = outlets[Lane::Bulk.index()].as_mut().expect("there is an outlet");
+        let outlet = outlets[Lane::Bulk.index()].as_mut().expect("lane should have a receiver");
         let frame = outlet.try_recv().expect("queued");
         link.written(Lane::Bulk, &[frame]);
         assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
@@ -287,11 +287,11 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_frame_is_refused_and_a_closed_lane_is_no_link() {
+    fn oversized_frame_and_closed_lane_are_rejected() {
         let limits = MeshLimits { frame_bytes_max: 10, ..MeshLimits::default() };
         let (link, outlets) = link(&limits);
-        let refused = link.send(Lane::Control, Bytes::from(vec![0; 11]));
-        assert_eq!(refused, Err(SendError::TooLarge { length_bytes: 11, bytes_max: 10 }));
+        let result = link.send(Lane::Control, Bytes::from(vec![0; 11]));
+        assert_eq!(result, Err(SendError::TooLarge { length_bytes: 11, bytes_max: 10 }));
         drop(outlets);
         assert_eq!(link.send(Lane::Control, Bytes::new()), Err(SendError::NoLink));
         assert!(link.is_drained());

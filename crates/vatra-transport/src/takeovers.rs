@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use vatra_model::NodeKey;
 
 /// How long a link is safe after the first takeover; twice as long after each further one, up to the most.
-const KEPT_MIN: Duration = Duration::from_secs(1);
-const KEPT_MAX: Duration = Duration::from_secs(30);
+const PROTECTION_MIN: Duration = Duration::from_secs(1);
+const PROTECTION_MAX: Duration = Duration::from_secs(30);
 /// The most for the process that this peer does not favour: enough to exchange what is new.
-const KEPT_MAX_OTHER: Duration = Duration::from_secs(3);
+const UNFAVOURED_PROTECTION_MAX: Duration = Duration::from_secs(3);
 
 /// Takeovers that cannot be chance, even if no address is seen twice.
-const TOLD_FROM: u32 = 3;
+const REPORT_THRESHOLD: u32 = 3;
 
 /// A key whose link was not taken over for so long has one holder again.
-pub(crate) const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+pub(crate) const TAKEOVER_TTL: Duration = Duration::from_secs(600);
 
 /// Where two processes with one key are.
 pub(crate) type Holders = [SocketAddr; 2];
@@ -36,7 +36,7 @@ pub(crate) struct Takeovers {
 struct Takeover {
     count: u32,
     last: Instant,
-    kept: Duration,
+    protection: Duration,
     /// Who lost the link last, and who has it.
     holders: Holders,
     /// Somebody got back what it had lost.
@@ -46,26 +46,26 @@ struct Takeover {
 impl Takeovers {
     /// Whether a connection from an address must leave the live link alone that another address has.
     pub(crate) fn protects(&self, now: Instant, node: &NodeKey) -> bool {
-        self.keys.get(node).is_some_and(|takeover| now < takeover.last + takeover.kept)
+        self.keys.get(node).is_some_and(|takeover| now < takeover.last + takeover.protection)
     }
 
     /// A live link from the first address gave way to a connection from the second. `favours_lower` says which of the
     /// two addresses this peer favours.
-    pub(crate) fn note(&mut self, now: Instant, node: NodeKey, holders: Holders, favours_lower: bool) {
-        self.keys.retain(|_, takeover| now < takeover.last + FORGOTTEN_AFTER);
+    pub(crate) fn record(&mut self, now: Instant, node: NodeKey, holders: Holders, favours_lower: bool) {
+        self.keys.retain(|_, takeover| now < takeover.last + TAKEOVER_TTL);
         let before = self.keys.get(&node);
         let count = before.map_or(0, |before| before.count).saturating_add(1);
         let has_returned = before.is_some_and(|before| before.has_returned || before.holders[0] == holders[1]);
         let is_favoured = (holders[1] < holders[0]) == favours_lower;
-        let most = if is_favoured { KEPT_MAX } else { KEPT_MAX_OTHER };
-        let kept = KEPT_MIN.saturating_mul(1 << (count - 1).min(16)).min(most);
-        self.keys.insert(node, Takeover { count, last: now, kept, holders, has_returned });
+        let protection_max = if is_favoured { PROTECTION_MAX } else { UNFAVOURED_PROTECTION_MAX };
+        let protection = PROTECTION_MIN.saturating_mul(1 << (count - 1).min(16)).min(protection_max);
+        self.keys.insert(node, Takeover { count, last: now, protection, holders, has_returned });
     }
 
     /// Where the two processes with a key are, once it is certain that there are two.
     pub(crate) fn holders(&self, now: Instant, node: &NodeKey) -> Option<Holders> {
-        let takeover = self.keys.get(node).filter(|takeover| now < takeover.last + FORGOTTEN_AFTER)?;
-        (takeover.has_returned || takeover.count >= TOLD_FROM).then_some(takeover.holders)
+        let takeover = self.keys.get(node).filter(|takeover| now < takeover.last + TAKEOVER_TTL)?;
+        (takeover.has_returned || takeover.count >= REPORT_THRESHOLD).then_some(takeover.holders)
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_always_try_again_change_places_ever_more_seldom() {
+    fn takeover_interval_grows_exponentially() {
         let start = Instant::now();
         let mut takeovers = Takeovers::default();
         let mut holders = [at(1), at(2)];
@@ -88,32 +88,32 @@ mod tests {
         for tenth in 0..1_200 {
             let now = start + Duration::from_millis(100) * tenth;
             if !takeovers.protects(now, &NODE) {
-                takeovers.note(now, NODE, holders, true);
+                takeovers.record(now, NODE, holders, true);
                 holders.reverse();
                 changes.push(tenth / 10);
             }
         }
         assert_eq!(changes, [0, 1, 3, 6, 14, 17, 47, 50, 80, 83, 113, 116]);
-        let later = start + Duration::from_secs(116) + FORGOTTEN_AFTER;
+        let later = start + Duration::from_secs(116) + TAKEOVER_TTL;
         assert_eq!((takeovers.protects(later, &NODE), takeovers.holders(later, &NODE)), (false, None));
-        takeovers.note(later, NODE, holders, true);
-        assert_eq!(takeovers.holders(later, &NODE), None, "counted anew");
+        takeovers.record(later, NODE, holders, true);
+        assert_eq!(takeovers.holders(later, &NODE), None, "an expired history must start again");
     }
 
     #[test]
-    fn two_processes_are_told_once_one_came_back_and_a_move_never() {
+    fn shared_key_is_reported_after_return_but_not_after_move() {
         let now = Instant::now();
         let mut takeovers = Takeovers::default();
-        takeovers.note(now, NODE, [at(1), at(2)], true);
-        assert_eq!(takeovers.holders(now, &NODE), None, "a node has moved");
-        takeovers.note(now, NODE, [at(2), at(1)], true);
+        takeovers.record(now, NODE, [at(1), at(2)], true);
+        assert_eq!(takeovers.holders(now, &NODE), None, "a single address change is not a shared key");
+        takeovers.record(now, NODE, [at(2), at(1)], true);
         assert_eq!(takeovers.holders(now, &NODE), Some([at(2), at(1)]));
         assert_eq!(takeovers.holders(now, &NodeKey([2; 32])), None);
         let mut mapped = Takeovers::default();
         for port in 1..=3 {
             assert_eq!(mapped.holders(now, &NODE), None);
-            mapped.note(now, NODE, [at(port), at(port + 1)], true);
+            mapped.record(now, NODE, [at(port), at(port + 1)], true);
         }
-        assert_eq!(mapped.holders(now, &NODE), Some([at(3), at(4)]), "behind a router each connection has a new port");
+        assert_eq!(mapped.holders(now, &NODE), Some([at(3), at(4)]), "behind NAT, each connection has a new port");
     }
 }

@@ -17,28 +17,28 @@ use rustls::{
 };
 use vatra_model::NodeKey;
 
-use crate::identity::{Identity, node_of};
+use crate::identity::{Identity, decode_raw_key};
 
 /// What both ends say that they speak (RFC 7301). Versions are told in the hello of each stream, so that an end of another
 /// one can be told so.
-const PROTOCOL: &[u8] = b"vatra";
+const ALPN: &[u8] = b"vatra";
 
 /// What a dial expects to find, and found.
 #[derive(Debug)]
-pub(crate) struct Expected {
+pub(crate) struct KeyExpectation {
     own: NodeKey,
     node: Option<NodeKey>,
-    found: OnceLock<NodeKey>,
+    proven_key: OnceLock<NodeKey>,
 }
 
-impl Expected {
-    pub(crate) fn new(own: NodeKey, node: Option<NodeKey>) -> Arc<Expected> {
-        Arc::new(Expected { own, node, found: OnceLock::new() })
+impl KeyExpectation {
+    pub(crate) fn new(own: NodeKey, node: Option<NodeKey>) -> Arc<KeyExpectation> {
+        Arc::new(KeyExpectation { own, node, proven_key: OnceLock::new() })
     }
 
     /// The key that the other end has proven, expected or not.
-    pub(crate) fn found(&self) -> Option<NodeKey> {
-        self.found.get().copied()
+    pub(crate) fn proven_key(&self) -> Option<NodeKey> {
+        self.proven_key.get().copied()
     }
 }
 
@@ -47,39 +47,39 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .expect("the provider has suites of TLS 1.3")
-        .with_client_cert_verifier(Arc::new(AnyNode(provider.signature_verification_algorithms)))
+        .expect("the ring provider supports TLS 1.3")
+        .with_client_cert_verifier(Arc::new(AnyKeyVerifier(provider.signature_verification_algorithms)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity.key())));
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec()];
     // Each connection proves its key anew.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Arc::new(config.try_into().expect("the provider has the suite that QUIC begins with"))
+    Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
 }
 
 /// The TLS side of one dial. The handshake fails before the other end takes us in, unless it shows what is expected.
 pub(crate) fn client_config(
     identity: &Identity,
     provider: &Arc<CryptoProvider>,
-    expected: Arc<Expected>,
+    expected: Arc<KeyExpectation>,
 ) -> Arc<QuicClientConfig> {
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .expect("the provider has suites of TLS 1.3")
+        .expect("the ring provider supports TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ThatNode { expected, algorithms }))
+        .with_custom_certificate_verifier(Arc::new(ExpectedKeyVerifier { expected, algorithms }))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity.key())));
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec()];
     config.enable_sni = false;
     config.resumption = Resumption::disabled();
-    Arc::new(config.try_into().expect("the provider has the suite that QUIC begins with"))
+    Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
 }
 
 /// The node at the other end of a connection, as the handshake has proven it.
-pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<NodeKey> {
-    let shown = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    node_of(shown.first()?)
+pub(crate) fn peer_key(connection: &quinn::Connection) -> Option<NodeKey> {
+    let presented = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    decode_raw_key(presented.first()?)
 }
 
 fn verify(
@@ -97,9 +97,9 @@ fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
 
 /// Lets any sound node key through.
 #[derive(Debug)]
-struct AnyNode(WebPkiSupportedAlgorithms);
+struct AnyKeyVerifier(WebPkiSupportedAlgorithms);
 
-impl ClientCertVerifier for AnyNode {
+impl ClientCertVerifier for AnyKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -110,7 +110,7 @@ impl ClientCertVerifier for AnyNode {
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        node_of(key).ok_or(CertificateError::BadEncoding)?;
+        decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -143,12 +143,12 @@ impl ClientCertVerifier for AnyNode {
 
 /// Lets the expected node through.
 #[derive(Debug)]
-struct ThatNode {
-    expected: Arc<Expected>,
+struct ExpectedKeyVerifier {
+    expected: Arc<KeyExpectation>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for ThatNode {
+impl ServerCertVerifier for ExpectedKeyVerifier {
     fn verify_server_cert(
         &self,
         key: &CertificateDer<'_>,
@@ -157,7 +157,7 @@ impl ServerCertVerifier for ThatNode {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        node_of(key).ok_or(CertificateError::BadEncoding)?;
+        decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -177,9 +177,9 @@ impl ServerCertVerifier for ThatNode {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let proven = verify(message, key, signature, &self.algorithms)?;
-        let node = node_of(key).ok_or(CertificateError::BadEncoding)?;
-        let Expected { own, node: expected, found } = &*self.expected;
-        found.get_or_init(|| node);
+        let node = decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
+        let KeyExpectation { own, node: expected, proven_key } = &*self.expected;
+        proven_key.get_or_init(|| node);
         if node == *own || expected.is_some_and(|expected| expected != node) {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }

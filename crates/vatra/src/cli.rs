@@ -140,7 +140,7 @@ pub(crate) fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
         .unwrap_or_else(|error| exit::report(&error).into());
-    audit::note_command(&matches, code);
+    audit::record_command(&matches, code);
     code
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::Cli;
 
     #[test]
-    fn the_command_tree_is_consistent() {
+    fn command_tree_is_consistent() {
         Cli::command().debug_assert();
     }
 }

@@ -13,14 +13,14 @@ mod signing_log;
 
 use vatra_store::replace_file;
 
-pub(crate) use self::charter_changes::revoked;
+pub(crate) use self::charter_changes::describe_revocation;
 pub(crate) use self::charter_draft::{CharterDraft, is_draft};
-pub(crate) use self::charter_file::{charter_of, install_charter, write_charter};
+pub(crate) use self::charter_file::{current_charter, install_charter, write_charter};
 pub(crate) use self::lab::{LabPlan, Topology};
 pub(crate) use self::member::is_request;
 pub(crate) use self::member::{MemberKeys, PublicMember, fingerprint_of};
-pub(crate) use self::signing_log::note_signature;
-use vatra_node::config::directory::{create_private_dir, lock_files, refuse_existing};
+pub(crate) use self::signing_log::record_signature;
+use vatra_node::config::directory::{create_private_dir, ensure_absent, lock_files};
 
 #[cfg(test)]
 mod tests;

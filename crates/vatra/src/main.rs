@@ -12,18 +12,18 @@ const VERSION: &str = env!("VATRA_VERSION");
 fn main() -> ExitCode {
     // The first provider that is installed stays; nothing ran before this, so it is ours.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    keep_caught_panics_quiet();
+    install_panic_hook();
     cli::main()
 }
 
 /// What the store makes an error of is told as that error, not as a fault of this program as well.
-fn keep_caught_panics_quiet() {
-    let former = panic::take_hook();
+fn install_panic_hook() {
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         if vatra_store::panics_are_errors() {
-            tracing::debug!(%info, "the store's engine panicked; it is told as an error");
+            tracing::debug!(%info, "caught storage engine panic");
         } else {
-            former(info);
+            previous_hook(info);
         }
     }));
 }

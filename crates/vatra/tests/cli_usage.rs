@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 fn vatra(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
     command.args(arguments).env_remove("VATRA_API").env_remove("VATRA_TOKEN").stdin(Stdio::null());
-    command.output().expect("the binary runs")
+    command.output().expect("failed to run vatra")
 }
 
 fn stderr(output: &Output) -> String {
@@ -15,7 +15,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn wrong_arguments_end_with_2_and_say_what_is_allowed() {
+fn invalid_arguments_exit_with_2_and_explain_why() {
     let id = "ab".repeat(16);
     let init = ["node", "init", "--member", "m", "--site", "s", "--node", "n", "--dir", "d", "--mesh", "127.0.0.1:1"];
     let init = [&init[..], &["--api", "localhost:1"]].concat();
@@ -23,13 +23,16 @@ fn wrong_arguments_end_with_2_and_say_what_is_allowed() {
         (&[], "Usage"),
         (&init, "invalid socket address"),
         (&["fly"], "unrecognized subcommand 'fly'"),
-        (&["status"], "name a node: --dir DIR, or --api URL --token TOKEN"),
-        (&["status", "--api", "ftp://x"], "an API address is http://HOST:PORT"),
+        (&["status"], "no node selected; use --dir DIR, or --api URL --token TOKEN"),
+        (&["status", "--api", "ftp://x"], "expected http://HOST:PORT"),
         (&["alert", "show", "12", "--api", "http://127.0.0.1:1"], "32 hexadecimal characters"),
         (&["alert", "publish", "--kind", "rumour"], "possible values: incident, outage"),
-        (&["alert", "publish", "--title", "t", "--api", "http://127.0.0.1:1"], "an alert needs --kind, --severity"),
-        (&["alert", "update", &id, "--api", "http://127.0.0.1:1"], "give at least one field"),
-        (&["alert", "update", &id, "--add", "countries"], "FIELD=VALUE is expected"),
+        (
+            &["alert", "publish", "--title", "t", "--api", "http://127.0.0.1:1"],
+            "missing required options: --kind, --severity",
+        ),
+        (&["alert", "update", &id, "--api", "http://127.0.0.1:1"], "specify at least one field"),
+        (&["alert", "update", &id, "--add", "countries"], "expected FIELD=VALUE"),
         (&["alert", "list", "--limit", "0"], "0 is not in 1..=100000"),
         (&["link", "cut", "LT", "--for", "soon", "--reason", "r"], "--for"),
         (
@@ -48,22 +51,22 @@ fn wrong_arguments_end_with_2_and_say_what_is_allowed() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_ends_with_4() {
+fn unreachable_node_exits_with_4() {
     // A listener that is dropped frees a port on which nobody answers.
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let api = format!("http://127.0.0.1:{port}");
     for arguments in [&["status"][..], &["digest"], &["alert", "list"], &["tail"], &["link", "heal"]] {
         let output = vatra(&[arguments, &["--api", &api, "--token", "t"]].concat());
         assert_eq!(output.status.code(), Some(4), "{arguments:?}: {}", stderr(&output));
-        assert!(stderr(&output).contains(&format!("the node at {api} did not answer")), "{}", stderr(&output));
+        assert!(stderr(&output).contains(&format!("cannot reach the node at {api}")), "{}", stderr(&output));
     }
 }
 
 #[test]
-fn help_and_every_manual_page_document_the_exit_codes() {
+fn help_and_man_pages_document_exit_codes() {
     let help = vatra(&["--help"]);
     assert_eq!(help.status.code(), Some(0));
-    assert!(String::from_utf8_lossy(&help.stdout).contains("4  unreachable"));
+    assert!(String::from_utf8_lossy(&help.stdout).contains("4  node unreachable"));
 
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("man1");
@@ -81,7 +84,7 @@ fn help_and_every_manual_page_document_the_exit_codes() {
 }
 
 #[test]
-fn completions_render_for_every_shell() {
+fn completions_render_for_all_shells() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = vatra(&["completions", shell]);
         assert_eq!(output.status.code(), Some(0), "{shell}");
@@ -91,7 +94,7 @@ fn completions_render_for_every_shell() {
 }
 
 #[test]
-fn no_token_is_ever_printed() {
+fn token_is_never_printed() {
     let secret = "s3cret-t0ken";
     let output = vatra(&["status", "--api", "http://127.0.0.1:1", "--token", secret]);
     assert!(!stderr(&output).contains(secret));

@@ -13,7 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::{Explain, List, describe, out};
 use crate::lab::lock;
-use crate::scenario::batch::Order;
+use crate::scenario::batch::RunRequest;
 use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::netns::{self, Injector, history};
 use crate::scenario::verdict::{HARNESS_EXIT_CODE, Outcome, Verdict};
@@ -21,19 +21,19 @@ use crate::scenario::{library, report, simulated};
 
 /// What a chaos tester does.
 #[derive(Debug, Subcommand)]
-pub enum Chaos {
+pub enum ChaosCommand {
     /// Run scenarios, simulated or on real processes.
     ///
     /// Exit codes: 0 pass, 1 an invariant was broken (safety), 2 the mesh did not come together (liveness), 3 void: the faults did
     /// not bite, 4 the harness failed or was interrupted.
-    Run(RunOrder),
+    Run(RunArgs),
     /// Judge the history of a run on real processes again.
     Check {
         /// Its history.jsonl, or the folder of its report.
         history: PathBuf,
         /// How it is told.
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Say which faults this user can inject on this machine, and what would give the others.
     Doctor {
@@ -47,12 +47,12 @@ pub enum Chaos {
     Explain(Explain),
     /// The second process of a run.
     #[command(hide = true)]
-    Inside(netns::Inside),
+    Inside(netns::InnerArgs),
 }
 
 /// What is run, and how.
 #[derive(Debug, Args)]
-pub struct RunOrder {
+pub struct RunArgs {
     /// Scenario files, or names from `list`.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<String>,
@@ -72,12 +72,12 @@ pub struct RunOrder {
     #[arg(long)]
     skip_unable: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputArgs,
 }
 
 /// How a verdict is told.
 #[derive(Debug, Args)]
-pub struct Output {
+pub struct OutputArgs {
     /// Write report.html, report.json and junit.xml here, and the history and logs of real nodes; of several files into a
     /// folder each.
     #[arg(long, value_name = "DIR")]
@@ -87,40 +87,41 @@ pub struct Output {
     json: bool,
 }
 
-pub(super) fn execute(command: Chaos) -> anyhow::Result<u8> {
+pub(super) fn execute(command: ChaosCommand) -> anyhow::Result<u8> {
     match command {
-        Chaos::Run(order) => order.run_all(),
-        Chaos::Check { history, output } => {
-            let (outcome, scenario) = judge(&history)?;
-            output.tell(&outcome, &scenario, output.report.as_deref(), false).map(Verdict::exit_code)
+        ChaosCommand::Run(args) => args.run_all(),
+        ChaosCommand::Check { history, output } => {
+            let (outcome, scenario) = check_history(&history)?;
+            output.emit(&outcome, &scenario, output.report.as_deref(), false).map(Verdict::exit_code)
         }
-        Chaos::Doctor { json } => doctor(json),
-        Chaos::List(order) => describe::list(&order),
-        Chaos::Explain(order) => describe::explain(&order),
-        Chaos::Inside(order) => netns::inside(&order).map(|()| 0),
+        ChaosCommand::Doctor { json } => doctor(json),
+        ChaosCommand::List(args) => describe::list(&args),
+        ChaosCommand::Explain(args) => describe::explain(&args),
+        ChaosCommand::Inside(args) => netns::run_inner(&args).map(|()| 0),
     }
 }
 
-fn judge(path: &Path) -> anyhow::Result<(Outcome, Scenario)> {
+fn check_history(path: &Path) -> anyhow::Result<(Outcome, Scenario)> {
     let file = if path.is_dir() { path.join(history::FILE) } else { path.to_owned() };
-    let judged = fs::read_to_string(&file).map_err(Into::into).and_then(|text| netns::judge(&text));
-    judged.with_context(|| {
+    let checked = fs::read_to_string(&file).map_err(Into::into).and_then(|text| netns::check_history(&text));
+    checked.with_context(|| {
         format!(
-            "{} is no history of real processes (`sim replay` takes the report.json of a simulated run)",
+            "{} is not a history of a run on real processes (for the report.json of a simulated run, use `sim \
+                 replay`)",
             file.display()
         )
     })
 }
 
 fn doctor(is_json: bool) -> anyhow::Result<u8> {
-    let binary = ("the vatra binary is there", crate::lab::binary::find().map(drop));
-    for (faults, tried) in
+    let binary = ("the vatra binary is available", crate::lab::binary::find().map(drop));
+    for (faults, probe) in
         [binary].into_iter().chain(Injector::ALL.map(|injector| (injector.faults(), injector.probe())))
     {
         let (remedy, [good, odd]) =
-            (tried.err().map(|error| error.to_string()), [Verdict::Pass, Verdict::Void].map(report::style));
+            (probe.err().map(|error| error.to_string()), [Verdict::Pass, Verdict::Void].map(report::style));
         match remedy {
-            _ if is_json => out::line(json!({"what": faults, "able": remedy.is_none(), "remedy": remedy}))?,
+            _ if is_json => out::line(json!({"description": faults, "able": remedy.is_none(), "remedy": remedy}))?,
             None => out::line(format_args!("{good}yes{good:#}  {faults}"))?,
             Some(remedy) => out::line(format_args!("{odd}no{odd:#}   {faults}\n     {remedy}"))?,
         }
@@ -128,8 +129,8 @@ fn doctor(is_json: bool) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-impl Output {
-    fn tell(
+impl OutputArgs {
+    fn emit(
         &self,
         outcome: &Outcome,
         scenario: &Scenario,
@@ -137,15 +138,15 @@ impl Output {
         is_brief: bool,
     ) -> anyhow::Result<Verdict> {
         let (scenario, verdict) = (scenario.to_string(), outcome.verdict);
-        let whole = report::whole(outcome, &scenario);
+        let document = report::json_report(outcome, &scenario);
         if let Some(dir) = dir {
-            let texts = [report::html(outcome, &scenario), format!("{whole:#}\n"), report::junit(outcome)];
+            let texts = [report::html(outcome, &scenario), format!("{document:#}\n"), report::junit(outcome)];
             let written = fs::create_dir_all(dir)
                 .and_then(|()| REPORTS.iter().zip(texts).try_for_each(|(name, text)| fs::write(dir.join(name), text)));
             written.with_context(|| format!("--report {}", dir.display()))?;
         }
         out::line(match (self.json, is_brief && verdict == Verdict::Pass) {
-            (true, _) => whole.to_string(),
+            (true, _) => document.to_string(),
             (false, true) => report::brief(outcome),
             (false, false) => report::text(outcome, false),
         })?;
@@ -155,8 +156,8 @@ impl Output {
 
 const REPORTS: [&str; 3] = ["report.html", "report.json", "junit.xml"];
 
-impl RunOrder {
-    fn check(&self, loaded: &library::Loaded, seed: u64) -> anyhow::Result<()> {
+impl RunArgs {
+    fn check(&self, loaded: &library::LoadedScenario, seed: u64) -> anyhow::Result<()> {
         let (scenario, in_file) = (&loaded.scenario, |error: crate::scenario::format::error::FileError| {
             error.in_file(&loaded.name, &loaded.text)
         });
@@ -172,35 +173,36 @@ impl RunOrder {
             !scenario.mesh.version.is_empty() || scenario.steps.iter().any(|step| step.action.row().name == "upgrade");
         ensure!(
             !upgrades || self.previous.as_ref().is_some_and(|binary| binary.is_file()),
-            "{}: name the version before with --previous",
+            "{}: this scenario needs the previous version; pass its binary with --previous",
             loaded.name
         );
         Ok(())
     }
 
     fn run_all(&self) -> anyhow::Result<u8> {
-        let mut orders = Vec::new();
+        let mut requests = Vec::new();
         for file in &self.files {
             let loaded = library::load(file)?;
             let seed = self.seed.unwrap_or(loaded.scenario.seed);
             match self.check(&loaded, seed) {
-                Err(why) if self.skip_unable => out::note(format_args!("not tested: {why}")),
-                checked => orders.push(checked.map(|()| Order {
+                Err(reason) if self.skip_unable => out::note(format_args!("not tested: {reason}")),
+                checked => requests.push(checked.map(|()| RunRequest {
                     scenario: Some(loaded.scenario),
                     file: Some(loaded.name),
                     seed,
                 })?),
             }
         }
-        ensure!(!orders.is_empty(), "nothing was run");
+        ensure!(!requests.is_empty(), "no scenario was run");
         let interrupted = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|_| self.backend == Backend::Netns) {
             signal_hook::flag::register(signal, interrupted.clone())?;
         }
-        let (bars, waiting, verdicts) = (MultiProgress::new(), Mutex::new(orders.iter()), Mutex::new(Vec::new()));
+        let (bars, pending, verdicts) = (MultiProgress::new(), Mutex::new(requests.iter()), Mutex::new(Vec::new()));
         let work = || {
-            for order in std::iter::from_fn(|| lock(&waiting).next().filter(|_| !interrupted.load(Ordering::Relaxed))) {
-                let verdict = self.run_one(order, &bars, &interrupted).with_context(|| order.scenario().name);
+            for request in std::iter::from_fn(|| lock(&pending).next().filter(|_| !interrupted.load(Ordering::Relaxed)))
+            {
+                let verdict = self.run_one(request, &bars, &interrupted).with_context(|| request.scenario().name);
                 lock(&verdicts).push(
                     verdict.inspect_err(|error| bars.suspend(|| out::note(format_args!("error: {error:#}")))).ok(),
                 );
@@ -211,14 +213,14 @@ impl RunOrder {
         Ok(worst.map_or(HARNESS_EXIT_CODE, Verdict::exit_code))
     }
 
-    fn run_one(&self, order: &Order, bars: &MultiProgress, interrupted: &AtomicBool) -> anyhow::Result<Verdict> {
-        let (scenario, is_one_of_many) = (order.scenario(), self.files.len() > 1);
-        let name = order.file.as_ref().and_then(|file| Path::new(file).file_stem()).filter(|_| is_one_of_many);
+    fn run_one(&self, request: &RunRequest, bars: &MultiProgress, interrupted: &AtomicBool) -> anyhow::Result<Verdict> {
+        let (scenario, is_one_of_many) = (request.scenario(), self.files.len() > 1);
+        let name = request.file.as_ref().and_then(|file| Path::new(file).file_stem()).filter(|_| is_one_of_many);
         let dir = self.output.report.as_ref().map(|dir| dir.join(name.unwrap_or_default()));
         // The verdict of an earlier run must not pass for that of one that breaks off.
         dir.iter().flat_map(|dir| REPORTS.map(|name| dir.join(name))).for_each(|file| drop(fs::remove_file(file)));
         let outcome = if self.backend == Backend::Sim {
-            order.run()?
+            request.run()?
         } else {
             let style = ProgressStyle::with_template("{prefix:20} {bar:20} {pos:>3}/{len} s  {wide_msg}")?;
             let (bar, scratch) = (
@@ -227,10 +229,10 @@ impl RunOrder {
             );
             let dir = dir.as_deref().unwrap_or(scratch.path());
             let previous = self.previous.as_ref().map(std::path::absolute).transpose()?;
-            let ran = netns::run(order, dir, previous.as_deref(), &bar, interrupted);
+            let result = netns::run(request, dir, previous.as_deref(), &bar, interrupted);
             bar.finish_and_clear();
-            Outcome { file: order.file.clone(), ..ran.and_then(|()| judge(dir))?.0 }
+            Outcome { file: request.file.clone(), ..result.and_then(|()| check_history(dir))?.0 }
         };
-        bars.suspend(|| self.output.tell(&outcome, &scenario, dir.as_deref(), is_one_of_many))
+        bars.suspend(|| self.output.emit(&outcome, &scenario, dir.as_deref(), is_one_of_many))
     }
 }

@@ -8,10 +8,10 @@ use crate::scenario::format::Scenario;
 use crate::scenario::library::{LIBRARY, load};
 
 /// Lists the scenarios that come with the program.
-pub(super) fn list(order: &List) -> anyhow::Result<u8> {
+pub(super) fn list(args: &List) -> anyhow::Result<u8> {
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text)?;
-        if order.json {
+        if args.json {
             out::line(json!({ "name": name, "why": scenario.why }))?;
         } else {
             out::line(format_args!("{name:<18} {}", scenario.why))?;
@@ -21,19 +21,19 @@ pub(super) fn list(order: &List) -> anyhow::Result<u8> {
 }
 
 /// Explains something.
-pub(super) fn explain(order: &Explain) -> anyhow::Result<u8> {
-    let Some(word) = &order.word else {
-        out::text(explain::words())?;
+pub(super) fn explain(args: &Explain) -> anyhow::Result<u8> {
+    let Some(word) = &args.word else {
+        out::text(explain::terms())?;
         return Ok(0);
     };
-    if let Some(text) = explain::word(word) {
+    if let Some(text) = explain::term(word) {
         out::text(text)?;
         return Ok(0);
     }
     match load(word) {
         Ok(loaded) => out::text(explain::scenario(&loaded.scenario))?,
         Err(error) if std::path::Path::new(word).exists() => return Err(error.into()),
-        Err(_) => anyhow::bail!("\"{word}\" is nothing that is known here; `vatra-chaos explain` lists all words"),
+        Err(_) => anyhow::bail!("unknown term or scenario \"{word}\"; `vatra-chaos explain` lists all terms"),
     }
     Ok(0)
 }

@@ -8,115 +8,117 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::Deserialize;
 
-use crate::scenario::batch::{self, Order, jobs};
+use crate::scenario::batch::{self, RunRequest, jobs};
 use crate::scenario::command::{Replay, Run, Shrink, load, out};
 use crate::scenario::format::Scenario;
 use crate::scenario::report;
-use crate::scenario::shrink::{self, Smallest};
+use crate::scenario::shrink::{self, Minimised};
 use crate::scenario::simulated;
 use crate::scenario::verdict::{Outcome, Verdict};
 
 /// Runs scenario files; the worst verdict counts.
-pub(super) fn run(order: &Run) -> anyhow::Result<u8> {
+pub(super) fn run(args: &Run) -> anyhow::Result<u8> {
     anyhow::ensure!(
-        order.files.len() == 1 || (order.report.is_none() && order.history.is_none()),
-        "--report and --history take one run; name one FILE"
+        args.files.len() == 1 || (args.report.is_none() && args.history.is_none()),
+        "--report and --history require a single FILE"
     );
-    let mut orders = Vec::new();
-    for file in &order.files {
+    let mut requests = Vec::new();
+    for file in &args.files {
         let loaded = load(file)?;
-        let seed = order.seed.unwrap_or(loaded.scenario.seed);
-        orders.push(Order { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
+        let seed = args.seed.unwrap_or(loaded.scenario.seed);
+        requests.push(RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
     }
-    if let (Some(path), [one]) = (&order.history, orders.as_slice()) {
-        let (outcome, history) = simulated::run_with_history(&one.scenario(), one.seed)?;
-        fs::write(path, history).with_context(|| format!("{} cannot be written", path.display()))?;
-        let outcome = Outcome { file: one.file.clone(), reproduce: one.reproduce(), ..outcome };
-        return tell_run(order, one, &outcome).map(|()| outcome.verdict.exit_code());
+    if let (Some(path), [request]) = (&args.history, requests.as_slice()) {
+        let (outcome, history) = simulated::run_with_history(&request.scenario(), request.seed)?;
+        fs::write(path, history).with_context(|| format!("failed to write {}", path.display()))?;
+        let outcome = Outcome { file: request.file.clone(), reproduce: request.reproduce(), ..outcome };
+        return report_run(args, request, &outcome).map(|()| outcome.verdict.exit_code());
     }
     let mut worst = Verdict::Pass;
-    let mut told = Ok(());
-    batch::run(&orders, jobs(order.jobs), |one, outcome| {
+    let mut result = Ok(());
+    batch::run(&requests, jobs(args.jobs), |request, outcome| {
         worst = worst.min(outcome.verdict);
-        told = tell_run(order, one, &outcome);
-        told.is_ok()
+        result = report_run(args, request, &outcome);
+        result.is_ok()
     })?;
-    told.map(|()| worst.exit_code())
+    result.map(|()| worst.exit_code())
 }
 
-fn tell_run(order: &Run, one: &Order, outcome: &Outcome) -> anyhow::Result<()> {
+fn report_run(args: &Run, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
     // Written even if nobody reads what is printed.
-    if let Some(path) = &order.report {
-        write_report(path, one, outcome)?;
+    if let Some(path) = &args.report {
+        write_report(path, request, outcome)?;
     }
-    if order.brief && outcome.verdict == Verdict::Pass {
+    if args.brief && outcome.verdict == Verdict::Pass {
         out::line(report::brief(outcome))?;
     } else {
-        tell(one, outcome, order.json, order.verbose)?;
+        print_outcome(request, outcome, args.json, args.verbose)?;
     }
     Ok(())
 }
 
-fn tell(order: &Order, outcome: &Outcome, json: bool, verbose: bool) -> io::Result<()> {
+fn print_outcome(request: &RunRequest, outcome: &Outcome, json: bool, verbose: bool) -> io::Result<()> {
     if json {
-        out::line(report::whole(outcome, &order.scenario().to_string()))
+        out::line(report::json_report(outcome, &request.scenario().to_string()))
     } else {
         out::line(report::text(outcome, verbose))
     }
 }
 
 /// Writes the report of a run for machines.
-pub(super) fn write_report(path: &Path, order: &Order, outcome: &Outcome) -> anyhow::Result<()> {
-    let report = report::whole(outcome, &order.scenario().to_string());
-    fs::write(path, format!("{report:#}\n")).with_context(|| format!("{} cannot be written", path.display()))
+pub(super) fn write_report(path: &Path, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
+    let report = report::json_report(outcome, &request.scenario().to_string());
+    fs::write(path, format!("{report:#}\n")).with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// What a report says of how to run it again.
 #[derive(Deserialize)]
-pub(super) struct Reported {
+pub(super) struct SavedReport {
     seed: u64,
     history_hash: String,
     scenario_toml: String,
     file: Option<String>,
 }
 
-impl Reported {
-    fn read(path: &str) -> anyhow::Result<Reported> {
-        let text = fs::read_to_string(path).with_context(|| format!("{path} cannot be read"))?;
-        serde_json::from_str(&text).with_context(|| format!("{path} is no report of `vatra-chaos sim run --report`"))
+impl SavedReport {
+    fn read(path: &str) -> anyhow::Result<SavedReport> {
+        let text = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
+        serde_json::from_str(&text)
+            .with_context(|| format!("{path} is not a report written by `vatra-chaos sim run --report`"))
     }
 }
 
 /// What a word of the command line means: a seed that draws its scenario, a report, or a scenario file.
-pub(super) fn order_of(what: &str, seed: Option<u64>) -> anyhow::Result<(Order, Option<String>)> {
-    if let Ok(seed) = what.parse() {
-        return Ok((Order::drawn(seed), None));
+pub(super) fn resolve_input(input: &str, seed: Option<u64>) -> anyhow::Result<(RunRequest, Option<String>)> {
+    if let Ok(seed) = input.parse() {
+        return Ok((RunRequest::generated(seed), None));
     }
-    if Path::new(what).extension().is_some_and(|extension| extension == "json") {
-        let reported = Reported::read(what)?;
-        let scenario = Scenario::read(what, &reported.scenario_toml)?;
-        simulated::check(&scenario).map_err(|error| error.in_file(what, &reported.scenario_toml))?;
+    if Path::new(input).extension().is_some_and(|extension| extension == "json") {
+        let saved = SavedReport::read(input)?;
+        let scenario = Scenario::read(input, &saved.scenario_toml)?;
+        simulated::check(&scenario).map_err(|error| error.in_file(input, &saved.scenario_toml))?;
         // A drawn scenario has no file: its text is in the report.
-        let file = Some(reported.file.unwrap_or_else(|| what.to_owned()));
-        return Ok((Order { scenario: Some(scenario), file, seed: reported.seed }, Some(reported.history_hash)));
+        let file = Some(saved.file.unwrap_or_else(|| input.to_owned()));
+        return Ok((RunRequest { scenario: Some(scenario), file, seed: saved.seed }, Some(saved.history_hash)));
     }
-    let loaded = load(what)?;
+    let loaded = load(input)?;
     let seed = seed.unwrap_or(loaded.scenario.seed);
-    Ok((Order { scenario: Some(loaded.scenario), file: Some(loaded.name), seed }, None))
+    Ok((RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed }, None))
 }
 
 /// Runs something again, and says whether it went the same way.
-pub(super) fn replay(order: &Replay) -> anyhow::Result<u8> {
-    let (one, hash) = order_of(&order.what, None)?;
-    if order.print {
-        out::text(one.scenario())?;
+pub(super) fn replay(args: &Replay) -> anyhow::Result<u8> {
+    let (request, hash) = resolve_input(&args.input, None)?;
+    if args.print {
+        out::text(request.scenario())?;
         return Ok(0);
     }
-    let outcome = one.run()?;
-    tell(&one, &outcome, order.json, order.verbose)?;
+    let outcome = request.run()?;
+    print_outcome(&request, &outcome, args.json, args.verbose)?;
     if let Some(hash) = hash.filter(|hash| *hash != outcome.history_hash) {
         anyhow::bail!(
-            "the run went another way than the report says: history {} instead of {hash}; it was made by another build",
+            "the replay diverged from the report: history {}, expected {hash}; the report was written by a \
+                 different build",
             outcome.history_hash
         );
     }
@@ -124,41 +126,43 @@ pub(super) fn replay(order: &Replay) -> anyhow::Result<u8> {
 }
 
 /// Finds the smallest scenario that still fails, and prints it.
-pub(super) fn shrink(order: &Shrink) -> anyhow::Result<u8> {
-    let (one, _) = order_of(&order.what, order.seed)?;
+pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
+    let (request, _) = resolve_input(&args.input, args.seed)?;
     let is_terminal = std::io::stderr().is_terminal();
-    let mut tell = |smaller: &Scenario, tried: u64| {
+    let mut on_progress = |smaller: &Scenario, runs: u64| {
         let size = format!(
-            "{} steps, {} nodes, {} (after {tried} runs)",
+            "{} steps, {} nodes, {} (after {runs} runs)",
             smaller.steps.len(),
-            smaller.everybody().count(),
+            smaller.node_names().count(),
             smaller.duration
         );
         if is_terminal {
             drop(write!(io::stderr(), "\r\x1b[K{size}"));
         }
     };
-    let found = shrink::shrink(&one.scenario(), one.seed, Duration::from_secs(order.seconds), &mut tell)?;
+    let minimal =
+        shrink::shrink(&request.scenario(), request.seed, Duration::from_secs(args.seconds), &mut on_progress)?;
     if is_terminal {
         out::note("");
     }
-    let Smallest { scenario, outcome, tried, is_cut_short } = found;
+    let Minimised { scenario, outcome, runs, timed_out: is_cut_short } = minimal;
     let text = scenario.to_string();
-    let name = match &order.out {
+    let name = match &args.out {
         Some(path) => {
-            fs::write(path, &text).with_context(|| format!("{} cannot be written", path.display()))?;
+            fs::write(path, &text).with_context(|| format!("failed to write {}", path.display()))?;
             path.display().to_string()
         }
         None => "FILE".to_owned(),
     };
     out::text(&text)?;
-    let ended = if is_cut_short { "time ran out; there may be smaller ones" } else { "nothing smaller fails" };
-    let (steps, nodes) = (scenario.steps.len(), scenario.everybody().count());
-    out::note(format_args!("# {steps} steps, {nodes} nodes after {tried} runs; {ended}"));
+    let stop_reason =
+        if is_cut_short { "time limit reached; a smaller scenario may exist" } else { "no smaller scenario fails" };
+    let (steps, nodes) = (scenario.steps.len(), scenario.node_names().count());
+    out::note(format_args!("# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"));
     for violation in outcome.violations.iter().take(1) {
-        let what = report::named(violation.what.lines().next().unwrap_or_default(), &outcome.nodes);
-        out::note(format_args!("# {}: {what}", violation.invariant));
+        let message = report::with_node_names(violation.message.lines().next().unwrap_or_default(), &outcome.nodes);
+        out::note(format_args!("# {}: {message}", violation.invariant));
     }
-    out::note(format_args!("# to reproduce: vatra-chaos sim run {name} --seed {}", one.seed));
+    out::note(format_args!("# to reproduce: vatra-chaos sim run {name} --seed {}", request.seed));
     Ok(outcome.verdict.exit_code())
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::scenario::batch::{self, Order, jobs};
+use crate::scenario::batch::{self, RunRequest, jobs};
 use crate::scenario::command::run::write_report;
 use crate::scenario::command::{Seeds, Swarm, load, out};
 use crate::scenario::report;
@@ -22,13 +22,13 @@ const SHOWN_MAX: u64 = 3;
 const CHUNK: u64 = 64;
 
 /// Reads `A..B`.
-pub(super) fn range(text: &str) -> Result<Range<u64>, String> {
-    let expected = "expected A..B, such as 0..500: seeds from A up to but not including B";
+pub(super) fn parse_range(text: &str) -> Result<Range<u64>, String> {
+    let expected = "expected A..B, such as 0..500, for the seeds from A (inclusive) to B (exclusive)";
     let (from, to) = text.split_once("..").ok_or(expected)?;
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("\"{text}\" is no number; {expected}"));
+    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("\"{text}\" is not a number; {expected}"));
     let (from, to) = (number(from)?, number(to)?);
     if from >= to {
-        return Err(format!("{from}..{to} has no seeds; {expected}"));
+        return Err(format!("{from}..{to} is empty; {expected}"));
     }
     if to - from > SEEDS_MAX {
         return Err(format!("{from}..{to} has more than {SEEDS_MAX} seeds"));
@@ -37,7 +37,7 @@ pub(super) fn range(text: &str) -> Result<Range<u64>, String> {
 }
 
 /// What many runs come to.
-struct Tale<'r> {
+struct Progress<'r> {
     json: bool,
     report: Option<&'r Path>,
     worst: Verdict,
@@ -49,8 +49,8 @@ struct Tale<'r> {
     bar: ProgressBar,
 }
 
-impl<'r> Tale<'r> {
-    fn new(json: bool, report: Option<&'r Path>, count: Option<u64>) -> Tale<'r> {
+impl<'r> Progress<'r> {
+    fn new(json: bool, report: Option<&'r Path>, count: Option<u64>) -> Progress<'r> {
         let bar = match count {
             // Hidden where standard error is no terminal.
             Some(count) => ProgressBar::new(count),
@@ -61,7 +61,7 @@ impl<'r> Tale<'r> {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        Tale {
+        Progress {
             json,
             report,
             worst: Verdict::Pass,
@@ -75,7 +75,7 @@ impl<'r> Tale<'r> {
     }
 
     /// Hears of one run.
-    fn hear(&mut self, order: &Order, outcome: &Outcome) -> anyhow::Result<()> {
+    fn record(&mut self, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
         self.worst = self.worst.min(outcome.verdict);
         self.simulated_s += outcome.simulated_s;
         self.bar.inc(1);
@@ -88,33 +88,33 @@ impl<'r> Tale<'r> {
         let fails = matches!(outcome.verdict, Verdict::Safety | Verdict::Liveness);
         // Written even if nobody reads what is printed.
         if let Some(path) = self.report.filter(|_| fails && is_first_failure) {
-            write_report(path, order, outcome)?;
+            write_report(path, request, outcome)?;
         }
         if self.json {
-            out::line(report::line(outcome))?;
+            out::line(report::json_summary(outcome))?;
         } else if outcome.verdict != Verdict::Pass && self.failed + self.void <= SHOWN_MAX {
             self.bar.suspend(|| out::line(report::text(outcome, false)))?;
         } else if outcome.verdict != Verdict::Pass {
-            let line = format!("{}: to reproduce: {}", report::headline(outcome.verdict), order.reproduce());
+            let line = format!("{}: to reproduce: {}", report::headline(outcome.verdict), request.reproduce());
             self.bar.suspend(|| out::line(line))?;
         }
         if self.json && outcome.verdict != Verdict::Pass {
-            self.bar.suspend(|| out::note(format_args!("to reproduce: {}", order.reproduce())));
+            self.bar.suspend(|| out::note(format_args!("to reproduce: {}", request.reproduce())));
         }
         Ok(())
     }
 
-    fn end(self) -> anyhow::Result<u8> {
+    fn finish(self) -> anyhow::Result<u8> {
         self.bar.finish_and_clear();
-        let took = self.began.elapsed().as_secs_f64();
+        let elapsed = self.began.elapsed().as_secs_f64();
         let text = format!(
-            "{} seeds: {} passed, {} failed, {} void; {:.0} s simulated in {took:.1} s ({:.0} times as fast)",
+            "{} seeds: {} passed, {} failed, {} void; {:.0} s simulated in {elapsed:.1} s ({:.0}x real time)",
             self.passed + self.failed + self.void,
             self.passed,
             self.failed,
             self.void,
             self.simulated_s,
-            self.simulated_s / took.max(0.001)
+            self.simulated_s / elapsed.max(0.001)
         );
         if self.json {
             out::note(text);
@@ -127,74 +127,76 @@ impl<'r> Tale<'r> {
 }
 
 /// Runs orders and tells of each; an error while telling ends them.
-fn run(orders: &[Order], jobs: usize, tale: &mut Tale<'_>) -> anyhow::Result<()> {
-    let mut told = Ok(());
-    batch::run(orders, jobs, |order, outcome| {
-        told = tale.hear(order, &outcome);
-        told.is_ok()
+fn run(requests: &[RunRequest], jobs: usize, progress: &mut Progress<'_>) -> anyhow::Result<()> {
+    let mut result = Ok(());
+    batch::run(requests, jobs, |request, outcome| {
+        result = progress.record(request, &outcome);
+        result.is_ok()
     })?;
-    told
+    result
 }
 
 /// Runs a range of seeds.
-pub(super) fn seeds(order: &Seeds) -> anyhow::Result<u8> {
-    let mut orders = match &order.kept {
-        Some(dir) => kept(dir)?,
+pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
+    let mut requests = match &args.kept {
+        Some(dir) => regressions(dir)?,
         None => Vec::new(),
     };
-    let loaded = order.scenario.as_deref().map(load).transpose()?;
-    orders.extend(order.seeds.clone().map(|seed| match &loaded {
-        Some(loaded) => Order { scenario: Some(loaded.scenario.clone()), file: Some(loaded.name.clone()), seed },
-        None => Order::drawn(seed),
+    let loaded = args.scenario.as_deref().map(load).transpose()?;
+    requests.extend(args.seeds.clone().map(|seed| match &loaded {
+        Some(loaded) => RunRequest { scenario: Some(loaded.scenario.clone()), file: Some(loaded.name.clone()), seed },
+        None => RunRequest::generated(seed),
     }));
-    let mut tale = Tale::new(order.json, order.report.as_deref(), Some(orders.len() as u64));
-    run(&orders, jobs(order.jobs), &mut tale)?;
-    tale.end()
+    let mut progress = Progress::new(args.json, args.report.as_deref(), Some(requests.len() as u64));
+    run(&requests, jobs(args.jobs), &mut progress)?;
+    progress.finish()
 }
 
 /// Seeds and scenarios that failed once: `drawn.txt`, a seed and its story a line, and scenario files.
-fn kept(dir: &Path) -> anyhow::Result<Vec<Order>> {
-    let mut orders = Vec::new();
-    let drawn = dir.join("drawn.txt");
-    if drawn.is_file() {
-        let text = fs::read_to_string(&drawn).with_context(|| format!("{} cannot be read", drawn.display()))?;
+fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
+    let mut requests = Vec::new();
+    let seeds_path = dir.join("drawn.txt");
+    if seeds_path.is_file() {
+        let text =
+            fs::read_to_string(&seeds_path).with_context(|| format!("failed to read {}", seeds_path.display()))?;
         for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
             let seed = line.split_whitespace().next().and_then(|word| word.parse().ok());
-            let seed = seed.with_context(|| format!("{}: \"{line}\" does not begin with a seed", drawn.display()))?;
-            orders.push(Order::drawn(seed));
+            let seed =
+                seed.with_context(|| format!("{}: \"{line}\" does not start with a seed", seeds_path.display()))?;
+            requests.push(RunRequest::generated(seed));
         }
     }
-    let files = fs::read_dir(dir).with_context(|| format!("{} cannot be read", dir.display()))?;
+    let files = fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))?;
     let mut paths = Vec::new();
     for file in files {
-        paths.push(file.with_context(|| format!("{} cannot be read", dir.display()))?.path());
+        paths.push(file.with_context(|| format!("failed to read {}", dir.display()))?.path());
     }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
     paths.sort();
     for path in paths {
         let loaded = load(&path.display().to_string())?;
         let seed = loaded.scenario.seed;
-        orders.push(Order { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
+        requests.push(RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
     }
-    Ok(orders)
+    Ok(requests)
 }
 
 /// Runs drawn scenarios until time is up.
-pub(super) fn swarm(order: &Swarm) -> anyhow::Result<u8> {
-    let from = order.from.unwrap_or_else(|| rand::random::<u64>() >> 24);
-    out::note(format_args!("seeds from {from}; `--from {from}` runs the same"));
-    let until = Instant::now() + Duration::from_secs(order.minutes * 60);
-    let mut tale = Tale::new(order.json, order.report.as_deref(), None);
+pub(super) fn swarm(args: &Swarm) -> anyhow::Result<u8> {
+    let from = args.from.unwrap_or_else(|| rand::random::<u64>() >> 24);
+    out::note(format_args!("starting at seed {from}; pass `--from {from}` to repeat this run"));
+    let until = Instant::now() + Duration::from_secs(args.minutes * 60);
+    let mut progress = Progress::new(args.json, args.report.as_deref(), None);
     let mut next = from;
     while Instant::now() < until {
-        let orders: Vec<Order> = (next..next.saturating_add(CHUNK)).map(Order::drawn).collect();
-        let mut told = Ok(());
-        batch::run(&orders, jobs(order.jobs), |order, outcome| {
-            told = tale.hear(order, &outcome);
-            told.is_ok() && Instant::now() < until
+        let requests: Vec<RunRequest> = (next..next.saturating_add(CHUNK)).map(RunRequest::generated).collect();
+        let mut result = Ok(());
+        batch::run(&requests, jobs(args.jobs), |request, outcome| {
+            result = progress.record(request, &outcome);
+            result.is_ok() && Instant::now() < until
         })?;
-        told?;
+        result?;
         next = next.saturating_add(CHUNK);
     }
-    tale.end()
+    progress.finish()
 }

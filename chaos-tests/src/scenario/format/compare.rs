@@ -3,12 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::scenario::format::quantity::Misread;
+use crate::scenario::format::quantity::ParseError;
 use crate::scenario::format::selector::is_name;
 
 /// How to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sign {
+pub enum Operator {
     /// Not more.
     AtMost,
     /// Not less.
@@ -24,20 +24,20 @@ pub enum Sign {
 }
 
 /// Longer signs first.
-const SIGNS: &[(&str, Sign)] = &[
-    ("<=", Sign::AtMost),
-    (">=", Sign::AtLeast),
-    ("==", Sign::Equal),
-    ("!=", Sign::Unequal),
-    ("<", Sign::Below),
-    (">", Sign::Above),
+const OPERATORS: &[(&str, Operator)] = &[
+    ("<=", Operator::AtMost),
+    (">=", Operator::AtLeast),
+    ("==", Operator::Equal),
+    ("!=", Operator::Unequal),
+    ("<", Operator::Below),
+    (">", Operator::Above),
 ];
 
 /// A sign and what to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison<T> {
     /// How.
-    pub sign: Sign,
+    pub operator: Operator,
     /// With what.
     pub value: T,
 }
@@ -46,13 +46,13 @@ impl<T: PartialOrd> Comparison<T> {
     /// Whether a value keeps to it.
     #[must_use]
     pub fn holds(&self, value: &T) -> bool {
-        match self.sign {
-            Sign::AtMost => *value <= self.value,
-            Sign::AtLeast => *value >= self.value,
-            Sign::Equal => *value == self.value,
-            Sign::Unequal => *value != self.value,
-            Sign::Below => *value < self.value,
-            Sign::Above => *value > self.value,
+        match self.operator {
+            Operator::AtMost => *value <= self.value,
+            Operator::AtLeast => *value >= self.value,
+            Operator::Equal => *value == self.value,
+            Operator::Unequal => *value != self.value,
+            Operator::Below => *value < self.value,
+            Operator::Above => *value > self.value,
         }
     }
 }
@@ -61,21 +61,25 @@ impl<T: FromStr> FromStr for Comparison<T>
 where
     T::Err: fmt::Display,
 {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Comparison<T>, Misread> {
+    fn from_str(text: &str) -> Result<Comparison<T>, ParseError> {
         let text = text.trim();
-        let found = SIGNS.iter().find_map(|(name, sign)| text.strip_prefix(name).map(|rest| (*sign, rest.trim())));
-        let (sign, value) = found.ok_or_else(|| Misread::new("it does not begin with one of <=, >=, ==, !=, <, >"))?;
-        let value = value.parse().map_err(|why: T::Err| Misread::new(format!("\"{value}\" cannot be read: {why}")))?;
-        Ok(Comparison { sign, value })
+        let found =
+            OPERATORS.iter().find_map(|(name, operator)| text.strip_prefix(name).map(|rest| (*operator, rest.trim())));
+        let (operator, value) =
+            found.ok_or_else(|| ParseError::new("the comparison must start with one of <=, >=, ==, !=, <, >"))?;
+        let value =
+            value.parse().map_err(|error: T::Err| ParseError::new(format!("invalid operand \"{value}\": {error}")))?;
+        Ok(Comparison { operator, value })
     }
 }
 
 impl<T: fmt::Display> fmt::Display for Comparison<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sign = SIGNS.iter().find(|(_, sign)| *sign == self.sign).map_or("==", |(name, _)| *name);
-        write!(f, "{sign} {}", self.value)
+        let operator =
+            OPERATORS.iter().find(|(_, operator)| *operator == self.operator).map_or("==", |(name, _)| *name);
+        write!(f, "{operator} {}", self.value)
     }
 }
 
@@ -87,13 +91,13 @@ pub struct Condition {
     /// The counter.
     pub counter: String,
     /// What it must be.
-    pub is: Comparison<u64>,
+    pub comparison: Comparison<u64>,
 }
 
 impl FromStr for Condition {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Condition, Misread> {
+    fn from_str(text: &str) -> Result<Condition, ParseError> {
         // Without a sign the comparison says what is missing.
         let (name, rest) = text.split_at(text.find(['<', '>', '=', '!']).unwrap_or(text.len()));
         let name = name.trim();
@@ -104,9 +108,9 @@ impl FromStr for Condition {
         let is_counter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let is_node = node.as_deref().is_none_or(is_name);
         if counter.is_empty() || !counter.chars().all(is_counter) || !is_node {
-            return Err(Misread::new(format!("\"{name}\" is no name of a counter")));
+            return Err(ParseError::new(format!("\"{name}\" is not a valid counter name")));
         }
-        Ok(Condition { node, counter: counter.to_owned(), is: rest.parse()? })
+        Ok(Condition { node, counter: counter.to_owned(), comparison: rest.parse()? })
     }
 }
 
@@ -115,6 +119,6 @@ impl fmt::Display for Condition {
         if let Some(node) = &self.node {
             write!(f, "{node}.")?;
         }
-        write!(f, "{} {}", self.counter, self.is)
+        write!(f, "{} {}", self.counter, self.comparison)
     }
 }

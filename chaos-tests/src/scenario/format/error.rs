@@ -19,7 +19,7 @@ pub struct FileError {
     /// The key, with the tables around it; empty if no key is to blame.
     pub key: String,
     /// What is wrong, and what may stand there.
-    pub why: String,
+    pub message: String,
 }
 
 impl std::error::Error for FileError {}
@@ -33,20 +33,20 @@ impl fmt::Display for FileError {
         if !self.key.is_empty() {
             write!(f, ": {}", self.key)?;
         }
-        write!(f, ": {}", self.why)
+        write!(f, ": {}", self.message)
     }
 }
 
 impl FileError {
     /// What is wrong with a key, of a file that is not named yet.
-    pub fn at(key: impl Into<String>, why: impl Into<String>) -> FileError {
-        FileError { key: key.into(), why: why.into(), ..FileError::default() }
+    pub fn at(key: impl Into<String>, message: impl Into<String>) -> FileError {
+        FileError { key: key.into(), message: message.into(), ..FileError::default() }
     }
 
     /// A name that stands for nothing.
-    pub fn unknown(key: impl Into<String>, found: &str, what: &str, known: &[&str]) -> FileError {
+    pub fn unknown(key: impl Into<String>, found: &str, kind: &str, known: &[&str]) -> FileError {
         let nearest = did_you_mean(found, known.iter().copied());
-        FileError::at(key, format!("\"{found}\" is no {what}{nearest}; known: {}", known.join(", ")))
+        FileError::at(key, format!("unknown {kind} \"{found}\"{nearest}; valid values: {}", known.join(", ")))
     }
 
     /// The same with the name of the file, and the line that the key has in its text.
@@ -65,23 +65,23 @@ pub(super) fn line_at(text: &str, at: usize) -> usize {
 /// The line of a key such as `step[2].node`, or of the innermost table around it that is there.
 fn line_of(text: &str, key: &str) -> usize {
     let Ok(root) = DeTable::parse(text) else { return 1 };
-    let (mut table, mut rest, mut place) = (root.get_ref(), key, 0);
+    let (mut table, mut rest, mut offset) = (root.get_ref(), key, 0);
     let follows = |rest: &str, name: &str| {
         rest.strip_prefix(name).is_some_and(|behind| behind.is_empty() || behind.starts_with(['.', '[']))
     };
     while let Some((name, value)) = table.iter().find(|(name, _)| follows(rest, name.get_ref())) {
         let mut value = value.get_ref();
-        place = name.span().start;
+        offset = name.span().start;
         rest = &rest[name.get_ref().len()..];
         if let Some((index, behind)) = rest.strip_prefix('[').and_then(|rest| rest.split_once(']'))
             && let Some(item) = index.parse::<usize>().ok().and_then(|index| value.get(index.checked_sub(1)?))
         {
-            (value, place, rest) = (item.get_ref(), item.span().start, behind);
+            (value, offset, rest) = (item.get_ref(), item.span().start, behind);
         }
         let Some(inner) = value.as_table() else { break };
         (table, rest) = (inner, rest.trim_start_matches('.'));
     }
-    line_at(text, place)
+    line_at(text, offset)
 }
 
 /// Reads a table; `at` is the key that it stands at. What is wrong names the key, what was found and what is expected.
@@ -94,14 +94,14 @@ pub(super) fn read<T: DeserializeOwned>(at: &str, value: Spanned<DeValue<'_>>) -
             path.push(Segment::Map { key: key.to_owned() });
             message = MISSING;
         }
-        FileError::at(key_of(at, &path), whole_message(message, || expected_at::<T>(whole, &path)))
+        FileError::at(key_of(at, &path), extend_message(message, || expected_at::<T>(whole, &path)))
     })
 }
 
-const MISSING: &str = "this key is missing";
+const MISSING: &str = "missing key";
 
 /// What serde says, with a word that may be meant, and with what is expected.
-fn whole_message(message: &str, expected: impl FnOnce() -> Option<String>) -> String {
+fn extend_message(message: &str, expected: impl FnOnce() -> Option<String>) -> String {
     if message.starts_with("unknown ") {
         let mut words = message.split('`').skip(1).step_by(2);
         let nearest = did_you_mean(words.next().unwrap_or_default(), words);
@@ -135,7 +135,7 @@ impl<'t> Keys<'t> {
         match self.table.remove(key) {
             Some(value) => T::deserialize(ValueDeserializer::from(value)).map_err(|error| {
                 let key = format!("{}.{key}", self.at);
-                FileError::at(key.trim_start_matches('.'), whole_message(error.message(), || Some(expected::<T>())))
+                FileError::at(key.trim_start_matches('.'), extend_message(error.message(), || Some(expected::<T>())))
             }),
             None => {
                 T::deserialize(UnitDeserializer::<value::Error>::new()).map_err(|_| self.missing(key, &expected::<T>()))
@@ -145,10 +145,10 @@ impl<'t> Keys<'t> {
 
     /// A key must be there and is not; one that is not known may be meant for it.
     pub(super) fn missing(&self, key: &str, expected: &str) -> FileError {
-        let slip = self.table.keys().find(|other| nearest(other.get_ref(), [key]).is_some());
-        let slip = slip.map(|slip| format!("; is \"{slip}\" meant for it?")).unwrap_or_default();
+        let typo = self.table.keys().find(|other| nearest(other.get_ref(), [key]).is_some());
+        let typo = typo.map(|typo| format!("; is \"{typo}\" a misspelling of it?")).unwrap_or_default();
         let key = format!("{}.{key}", self.at);
-        FileError::at(key.trim_start_matches('.'), format!("{MISSING}, expected {expected}{slip}"))
+        FileError::at(key.trim_start_matches('.'), format!("{MISSING}, expected {expected}{typo}"))
     }
 
     /// All keys that are left, as a table of their own.
@@ -157,15 +157,15 @@ impl<'t> Keys<'t> {
     }
 
     /// Whether all keys were taken.
-    pub(super) fn must_be_taken(self) -> Result<(), FileError> {
-        let Some(stray) = self.table.keys().next() else { return Ok(()) };
-        Err(FileError::unknown(format!("{}.{stray}", self.at), stray.get_ref(), "key of this step", &self.known))
+    pub(super) fn finish(self) -> Result<(), FileError> {
+        let Some(unknown_key) = self.table.keys().next() else { return Ok(()) };
+        Err(FileError::unknown(format!("{}.{unknown_key}", self.at), unknown_key.get_ref(), "step key", &self.known))
     }
 }
 
 /// What a value of a type looks like, in words: what a text is told that none of them is.
 pub(super) fn expected<T: DeserializeOwned>() -> String {
-    let error = T::deserialize(ValueDeserializer::from(Spanned::new(0..0, NONSENSE))).err();
+    let error = T::deserialize(ValueDeserializer::from(Spanned::new(0..0, INVALID_VALUE))).err();
     error.and_then(|error| after_expected(error.message())).unwrap_or_default()
 }
 
@@ -173,21 +173,21 @@ fn after_expected(message: &str) -> Option<String> {
     message.rsplit_once("expected ").map(|(_, expected)| expected.to_owned())
 }
 
-const NONSENSE: DeValue<'static> = DeValue::String(Cow::Borrowed("?"));
+const INVALID_VALUE: DeValue<'static> = DeValue::String(Cow::Borrowed("?"));
 
 fn expected_at<T: DeserializeOwned>(mut value: Spanned<DeValue<'_>>, path: &[Segment]) -> Option<String> {
-    let mut place = value.get_mut();
+    let mut target = value.get_mut();
     for segment in path {
-        place = match (segment, place) {
+        target = match (segment, target) {
             (Segment::Map { key }, DeValue::Table(table)) => {
                 let key = Spanned::new(0..0, Cow::Owned(key.clone()));
-                table.entry(key).or_insert(Spanned::new(0..0, NONSENSE)).get_mut()
+                table.entry(key).or_insert(Spanned::new(0..0, INVALID_VALUE)).get_mut()
             }
             (Segment::Seq { index }, DeValue::Array(list)) => list.get_mut(*index)?.get_mut(),
             _ => return None,
         };
     }
-    *place = NONSENSE;
+    *target = INVALID_VALUE;
     let error = serde_path_to_error::deserialize::<_, T>(ValueDeserializer::from(value)).err()?;
     let is_there = key_of("", &keys(error.path())) == key_of("", path);
     after_expected(error.inner().message()).filter(|_| is_there)
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn similar_words_are_found() {
+    fn nearest_suggests_only_close_matches() {
         let known = ["delay", "jitter", "loss"];
         assert_eq!(nearest("dealy", known), Some("delay"));
         assert_eq!(nearest("jiter", known), Some("jitter"));

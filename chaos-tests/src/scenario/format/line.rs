@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::format::quantity::{BitRate, Bytes, Misread, Share, Span};
+use crate::scenario::format::quantity::{BitRate, Bytes, ParseError, Share, Span};
 
 /// What is said of a link; what is not said stays as it was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +50,9 @@ pub enum Rate {
 }
 
 impl FromStr for Rate {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Rate, Misread> {
+    fn from_str(text: &str) -> Result<Rate, ParseError> {
         if text == "unlimited" { Ok(Rate::Unlimited) } else { text.parse().map(Rate::Limited) }
     }
 }
@@ -81,7 +81,7 @@ pub enum LineCost {
 /// A kind of link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "each is described by `about`")]
+#[expect(missing_docs, reason = "`about` describes each variant")]
 pub enum Profile {
     Local,
     Near,
@@ -100,12 +100,12 @@ impl Profile {
     #[must_use]
     pub fn about(self) -> (&'static str, &'static str) {
         match self {
-            Profile::Local => ("local", "inside one machine room"),
-            Profile::Near => ("near", "between neighbours, 10 ms"),
-            Profile::Far => ("far", "between continents, 75 ms"),
-            Profile::Satellite => ("satellite", "600 ms there and back, 256 kbit/s"),
-            Profile::Narrow => ("narrow", "1.2 s there and back, 64 kbit/s"),
-            Profile::Rough => ("rough", "a bad line: late, lossy, at times doubled"),
+            Profile::Local => ("local", "within one data centre"),
+            Profile::Near => ("near", "between neighbouring countries, 10 ms delay"),
+            Profile::Far => ("far", "between continents, 75 ms delay"),
+            Profile::Satellite => ("satellite", "600 ms round trip, 256 kbit/s"),
+            Profile::Narrow => ("narrow", "1.2 s round trip, 64 kbit/s"),
+            Profile::Rough => ("rough", "a poor link with high jitter, loss and duplication"),
         }
     }
 
@@ -165,15 +165,15 @@ impl LineChange {
     }
 
     /// The key of a value that makes no sense, and why.
-    pub(super) fn nonsense(&self) -> Option<(&'static str, &'static str)> {
+    pub(super) fn invalid_key(&self) -> Option<(&'static str, &'static str)> {
         let is_below = |size: Option<u64>, least: u64| size.is_some_and(|size| size < least);
         let bits = self.rate.and_then(|rate| if let Rate::Limited(rate) = rate { Some(rate.0) } else { None });
         if is_below(self.burst_end.map(|end| end.0), 1) {
-            Some(("burst_end", "a burst that never ends loses everything; use the step \"cut\""))
+            Some(("burst_end", "a burst that never ends blocks the link; use a \"cut\" step instead"))
         } else if is_below(self.mtu.map(|mtu| mtu.0), 1_200) {
-            Some(("mtu", "QUIC needs packets of 1200B"))
+            Some(("mtu", "QUIC requires packets of at least 1200B"))
         } else if is_below(bits, 1_000) {
-            Some(("rate", "less than 1kbit carries nothing; use the step \"cut\""))
+            Some(("rate", "the rate must be at least 1kbit; use a \"cut\" step to block the link"))
         } else {
             None
         }

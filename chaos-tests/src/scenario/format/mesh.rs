@@ -9,10 +9,10 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::quantity::Span;
-use crate::scenario::format::quantity::{Between, Bytes, Misread, Pace, Share};
+use crate::scenario::format::quantity::{Between, Bytes, Pace, ParseError, Share};
 use crate::scenario::format::selector::Links;
 use crate::scenario::format::text::Count;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 /// Nodes of a scenario, observers included.
 pub const NODES_MAX: usize = 64;
@@ -47,7 +47,7 @@ fn names_or_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Stri
         type Value = Vec<String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of names such as [\"ee\", \"lv\"], or how many, from 1 to {NODES_MAX}")
+            write!(f, "a list of names such as [\"ee\", \"lv\"], or a count from 1 to {NODES_MAX}")
         }
 
         fn visit_i64<E: Error>(self, count: i64) -> Result<Vec<String>, E> {
@@ -102,7 +102,7 @@ pub struct Workload {
     /// Of what is written, for some only.
     pub sealed: Share,
     /// Bytes of an alert's text.
-    pub size: SizeLaw,
+    pub size: SizeDistribution,
     /// Subscribers of streams.
     pub subscribers: Count<0, 64>,
     /// Polls of TAXII, in the whole mesh.
@@ -130,7 +130,7 @@ impl Default for Workload {
             updates: Share(200_000),
             retracts: Share(20_000),
             sealed: Share(0),
-            size: SizeLaw::Uniform(Between { low: Bytes(0), high: Bytes(300) }),
+            size: SizeDistribution::Uniform(Between { low: Bytes(0), high: Bytes(300) }),
             subscribers: Count(0),
             readers: Pace::NEVER,
             trace: None,
@@ -140,42 +140,42 @@ impl Default for Workload {
 
 /// How sizes are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SizeLaw {
+pub enum SizeDistribution {
     /// Any as often as any other.
     Uniform(Between<Bytes>),
     /// Small ones often, large ones seldom.
     Zipf(Between<Bytes>),
 }
 
-impl SizeLaw {
+impl SizeDistribution {
     /// One size.
-    pub fn draw(self, chance: &mut Chance) -> usize {
-        let (SizeLaw::Uniform(range) | SizeLaw::Zipf(range)) = self;
-        let mut high = if matches!(self, SizeLaw::Zipf(_)) { range.low.0.max(64) } else { range.high.0 };
+    pub fn sample(self, rng: &mut SimRng) -> usize {
+        let (SizeDistribution::Uniform(range) | SizeDistribution::Zipf(range)) = self;
+        let mut high = if matches!(self, SizeDistribution::Zipf(_)) { range.low.0.max(64) } else { range.high.0 };
         // Each doubling of the size is half as likely.
-        while high < range.high.0 && chance.permille(500) {
+        while high < range.high.0 && rng.permille(500) {
             high = high.saturating_mul(2);
         }
-        usize::try_from(chance.between(range.low.0, high.min(range.high.0))).unwrap_or(0)
+        usize::try_from(rng.between(range.low.0, high.min(range.high.0))).unwrap_or(0)
     }
 }
 
-impl FromStr for SizeLaw {
-    type Err = Misread;
+impl FromStr for SizeDistribution {
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<SizeLaw, Misread> {
+    fn from_str(text: &str) -> Result<SizeDistribution, ParseError> {
         match text.trim().strip_prefix("zipf ") {
-            Some(rest) => rest.parse().map(SizeLaw::Zipf),
-            None => text.parse().map(SizeLaw::Uniform),
+            Some(rest) => rest.parse().map(SizeDistribution::Zipf),
+            None => text.parse().map(SizeDistribution::Uniform),
         }
     }
 }
 
-impl fmt::Display for SizeLaw {
+impl fmt::Display for SizeDistribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SizeLaw::Uniform(range) => write!(f, "{range}"),
-            SizeLaw::Zipf(range) => write!(f, "zipf {range}"),
+            SizeDistribution::Uniform(range) => write!(f, "{range}"),
+            SizeDistribution::Zipf(range) => write!(f, "zipf {range}"),
         }
     }
 }

@@ -6,67 +6,67 @@ use std::str::FromStr;
 /// Why a text stands for nothing, in words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Misread(String);
+pub struct ParseError(String);
 
-impl Misread {
+impl ParseError {
     /// For this reason.
-    pub(super) fn new(why: impl Into<String>) -> Misread {
-        Misread(why.into())
+    pub(super) fn new(message: impl Into<String>) -> ParseError {
+        ParseError(message.into())
     }
 }
 
 type Units = &'static [(&'static str, u64)];
 
 /// The factor of a unit by name.
-fn factor(unit: &str, units: Units) -> Result<u64, Misread> {
+fn factor(unit: &str, units: Units) -> Result<u64, ParseError> {
     units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor).ok_or_else(|| {
         let known = units.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
-        let why =
-            if unit.is_empty() { "the unit is missing".to_owned() } else { format!("\"{unit}\" is no unit here") };
-        Misread(format!("{why}; units are {known}"))
+        let message =
+            if unit.is_empty() { "the unit is missing".to_owned() } else { format!("unsupported unit \"{unit}\"") };
+        ParseError(format!("{message}; valid units are {known}"))
     })
 }
 
 /// Splits a decimal number from what follows it: digits without the point, and how many stood behind it.
-fn number(text: &str) -> Result<(u128, u32, &str), Misread> {
+fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     const DIGITS_MAX: usize = 18;
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
     if whole.is_empty() || part.contains('.') || digits.ends_with('.') {
-        return Err(Misread::new("there is no number"));
+        return Err(ParseError::new("not a number"));
     }
     if digits.len() > DIGITS_MAX {
-        return Err(Misread::new("it is more than 18 digits"));
+        return Err(ParseError::new("the number has more than 18 digits"));
     }
-    let value = format!("{whole}{part}").parse().map_err(|_| Misread::new("there is no number"))?;
+    let value = format!("{whole}{part}").parse().map_err(|_| ParseError::new("not a number"))?;
     Ok((value, u32::try_from(part.len()).unwrap_or(u32::MAX), rest))
 }
 
 /// Reads a sum of numbers with units, such as `1m30s`.
-fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, Misread> {
+fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, ParseError> {
     let mut rest = text.trim();
     let mut total: u128 = 0;
     loop {
-        let (value, scale, behind) = number(rest)?;
-        let behind = behind.trim_start();
-        let end = behind.find(|c: char| !c.is_ascii_alphabetic() && c != '%').unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(end);
+        let (value, scale, tail) = number(rest)?;
+        let tail = tail.trim_start();
+        let end = tail.find(|c: char| !c.is_ascii_alphabetic() && c != '%').unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(end);
         let factor = u128::from(factor(unit, units)?);
         let tens = 10_u128.pow(scale);
         if !(value * factor).is_multiple_of(tens) {
-            return Err(Misread(format!("it is finer than {finest}")));
+            return Err(ParseError(format!("the smallest unit is {finest}")));
         }
         total += value * factor / tens;
         if total > u128::from(max) {
-            return Err(Misread(format!("it is more than {}", print(max, units))));
+            return Err(ParseError(format!("the maximum is {}", print(max, units))));
         }
-        rest = behind.trim_start();
+        rest = tail.trim_start();
         if rest.is_empty() {
             return Ok(u64::try_from(total).unwrap_or(max));
         }
         if !rest.starts_with(|c: char| c.is_ascii_digit()) {
-            return Err(Misread(format!("\"{rest}\" does not belong there")));
+            return Err(ParseError(format!("invalid trailing text \"{rest}\"")));
         }
     }
 }
@@ -90,9 +90,9 @@ macro_rules! quantity {
         }
 
         impl FromStr for $name {
-            type Err = Misread;
+            type Err = ParseError;
 
-            fn from_str(text: &str) -> Result<$name, Misread> {
+            fn from_str(text: &str) -> Result<$name, ParseError> {
                 sum(text, $units, $finest, $max).map($name)
             }
         }
@@ -125,7 +125,7 @@ quantity!(
     /// Bits in a second.
     BitRate,
     &[("bit", 1), ("kbit", 1_000), ("mbit", 1_000_000), ("gbit", 1_000_000_000)],
-    "a bit a second",
+    "one bit per second",
     100_000_000_000,
     "0bit"
 );
@@ -175,9 +175,9 @@ impl Share {
 pub struct Offset(pub i64);
 
 impl FromStr for Offset {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Offset, Misread> {
+    fn from_str(text: &str) -> Result<Offset, ParseError> {
         let text = text.trim();
         let (sign, rest) = match text.strip_prefix('-') {
             Some(rest) => (-1, rest),
@@ -235,20 +235,20 @@ impl Ord for Pace {
 }
 
 impl FromStr for Pace {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Pace, Misread> {
+    fn from_str(text: &str) -> Result<Pace, ParseError> {
         const COUNT_MAX: u32 = 100_000;
         let (count, unit) = text.split_once('/').unwrap_or((text, ""));
         let (count, scale, rest) = number(count.trim())?;
         if !rest.trim().is_empty() {
-            return Err(Misread(format!("\"{}\" does not belong there", rest.trim())));
+            return Err(ParseError(format!("invalid trailing text \"{}\"", rest.trim())));
         }
         if scale > 0 {
-            return Err(Misread::new("it is finer than a whole number; use /m or /h"));
+            return Err(ParseError::new("the count must be an integer; use /m or /h for lower rates"));
         }
         let count = u32::try_from(count).ok().filter(|count| *count <= COUNT_MAX);
-        let count = count.ok_or_else(|| Misread(format!("it is more than {COUNT_MAX}")))?;
+        let count = count.ok_or_else(|| ParseError(format!("the maximum is {COUNT_MAX}")))?;
         Ok(Pace { count, per_us: factor(unit.trim(), PACES)? })
     }
 }
@@ -277,13 +277,13 @@ impl<T: Copy> Between<T> {
     }
 }
 
-impl<T: Copy + Ord + FromStr<Err = Misread>> FromStr for Between<T> {
-    type Err = Misread;
+impl<T: Copy + Ord + FromStr<Err = ParseError>> FromStr for Between<T> {
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Between<T>, Misread> {
+    fn from_str(text: &str) -> Result<Between<T>, ParseError> {
         let Some((low, high)) = text.split_once("..") else { return Ok(Between::just(text.parse()?)) };
         let (low, high) = (low.parse()?, high.parse()?);
-        if high < low { Err(Misread::new("the range ends before it begins")) } else { Ok(Between { low, high }) }
+        if high < low { Err(ParseError::new("the range ends before it starts")) } else { Ok(Between { low, high }) }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::scenario::format::quantity::Misread;
+use crate::scenario::format::quantity::ParseError;
 
 /// Which nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,13 +39,15 @@ impl Nodes {
     }
 
     /// What a list of choices means.
-    pub(super) fn all_of(items: Vec<Nodes>) -> Result<Nodes, Misread> {
+    pub(super) fn from_list(items: Vec<Nodes>) -> Result<Nodes, ParseError> {
         if let [one] = items.as_slice() {
             return Ok(one.clone());
         }
         let names = items.into_iter().map(|item| match item {
             Nodes::Named(names) => Ok(names),
-            several => Err(Misread::new(format!("\"{several}\" stands for several nodes and cannot be one of a list"))),
+            several => Err(ParseError::new(format!(
+                "\"{several}\" can select several nodes and must be the only item of its list"
+            ))),
         });
         Ok(Nodes::Named(names.collect::<Result<Vec<_>, _>>()?.concat()))
     }
@@ -58,27 +60,27 @@ pub fn is_name(text: &str) -> bool {
     let reserved = ["random", "minority", "leader", "all", "default"];
     text.starts_with(|c: char| c.is_ascii_lowercase())
         && text.len() <= BYTES_MAX
-        && text.chars().all(is_of_words)
+        && text.chars().all(is_name_char)
         && !reserved.contains(&text)
 }
 
-fn is_of_words(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-'
 }
 
-fn name(text: &str) -> Result<String, Misread> {
+fn name(text: &str) -> Result<String, ParseError> {
     let text = text.trim();
     if is_name(text) {
         return Ok(text.to_owned());
     }
-    let form = "a small letter, then up to 15 small letters, digits and hyphens";
-    Err(Misread::new(format!("\"{text}\" is no name: {form}")))
+    let form = "use a lower-case letter followed by up to 15 lower-case letters, digits or hyphens";
+    Err(ParseError::new(format!("\"{text}\" is not a valid name: {form}")))
 }
 
 impl FromStr for Nodes {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Nodes, Misread> {
+    fn from_str(text: &str) -> Result<Nodes, ParseError> {
         let text = text.trim();
         if let Some(rest) = text.strip_prefix("all but ") {
             return Ok(Nodes::AllBut(rest.split(',').map(name).collect::<Result<_, _>>()?));
@@ -87,10 +89,10 @@ impl FromStr for Nodes {
             let number = count.trim().parse().ok().filter(|number| (1..=64).contains(number));
             return number
                 .map(Nodes::Random)
-                .ok_or_else(|| Misread::new(format!("\"{count}\" is no number of nodes from 1 to 64")));
+                .ok_or_else(|| ParseError::new(format!("\"{count}\" is not a node count from 1 to 64")));
         }
         match text {
-            "" => Err(Misread::new("it is empty")),
+            "" => Err(ParseError::new("the value is empty")),
             "*" => Ok(Nodes::All),
             "random" => Ok(Nodes::Random(1)),
             "minority" => Ok(Nodes::Minority),
@@ -123,14 +125,14 @@ pub struct Groups(pub Vec<Nodes>);
 pub struct Label(pub String);
 
 impl FromStr for Label {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Label, Misread> {
-        let is_word = (1..=32).contains(&text.len()) && text.chars().all(is_of_words);
+    fn from_str(text: &str) -> Result<Label, ParseError> {
+        let is_word = (1..=32).contains(&text.len()) && text.chars().all(is_name_char);
         if is_word {
             Ok(Label(text.to_owned()))
         } else {
-            Err(Misread::new("it is no such word, or longer than 32 letters"))
+            Err(ParseError::new("invalid label, or longer than 32 characters"))
         }
     }
 }
@@ -165,12 +167,12 @@ pub enum Links {
 }
 
 impl FromStr for Links {
-    type Err = Misread;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Links, Misread> {
+    fn from_str(text: &str) -> Result<Links, ParseError> {
         let text = text.trim();
         match text {
-            "" => return Err(Misread::new("it is empty")),
+            "" => return Err(ParseError::new("the value is empty")),
             "default" => return Ok(Links::Default),
             "*" => return Ok(Links::All),
             "random" => return Ok(Links::Random),
@@ -178,11 +180,11 @@ impl FromStr for Links {
         }
         let both = text.contains("<->");
         let (from, to) =
-            text.split_once(if both { "<->" } else { "->" }).ok_or_else(|| Misread::new("an arrow is missing"))?;
+            text.split_once(if both { "<->" } else { "->" }).ok_or_else(|| ParseError::new("the arrow is missing"))?;
         let end = |text: &str| if text.trim() == "*" { Ok(None) } else { name(text).map(Some) };
         let (from, to) = (end(from)?, end(to)?);
         if from.is_some() && from == to {
-            return Err(Misread::new("both ends are the same"));
+            return Err(ParseError::new("both ends are the same"));
         }
         Ok(Links::Matching { from, to, both })
     }

@@ -18,7 +18,7 @@ pub struct Step {
     /// When it happens.
     pub when: When,
     /// How long it lasts, if it ends by itself.
-    pub lasts: Option<Between<Span>>,
+    pub duration: Option<Between<Span>>,
     /// What happens.
     pub action: Action,
 }
@@ -51,7 +51,7 @@ impl fmt::Display for Step {
             }
             When::Once(condition) => writeln!(f, "when = \"{condition}\"")?,
         }
-        if let Some(lasts) = &self.lasts {
+        if let Some(lasts) = &self.duration {
             writeln!(f, "for = \"{lasts}\"")?;
         }
         self.action.fmt(f)
@@ -74,53 +74,55 @@ impl Step {
             }
             verb => Action::read(verb, &mut keys)?,
         };
-        keys.must_be_taken()?;
-        let step = Step { when, lasts, action };
-        match step.nonsense() {
-            Some((key, why)) => Err(FileError::at(format!("{at}.{key}").trim_end_matches('.'), why)),
+        keys.finish()?;
+        let step = Step { when, duration: lasts, action };
+        match step.invalid_key() {
+            Some((key, message)) => Err(FileError::at(format!("{at}.{key}").trim_end_matches('.'), message)),
             None => Ok(step),
         }
     }
 
     /// The key that makes no sense beside the others, and why; the key is empty if it is the whole step.
-    fn nonsense(&self) -> Option<(&'static str, String)> {
+    fn invalid_key(&self) -> Option<(&'static str, String)> {
         let row = self.action.row();
-        match (row.lasting, self.lasts) {
+        match (row.lasting, self.duration) {
             (Lasting::No, Some(_)) => {
-                return Some(("for", format!("\"{}\" is over at once and takes no \"for\"", row.name)));
+                return Some(("for", format!("\"{}\" has no duration and does not accept \"for\"", row.name)));
             }
             (Lasting::Must, None) => {
-                return Some(("for", format!("this key is missing, expected how long \"{}\" lasts", row.name)));
+                return Some(("for", format!("missing key, expected the duration of \"{}\"", row.name)));
             }
             _ => {}
         }
         if self.action.nodes() == Some(Nodes::Named(Vec::new())) {
             return Some(("node", "the list is empty".to_owned()));
         }
-        let (key, why) = match &self.action {
+        let (key, message) = match &self.action {
             Action::Set { line, .. } if *line == LineChange::default() => {
-                ("", "nothing is set: give at least one of the keys of [link.*], such as delay or loss")
+                ("", "no setting given; specify at least one [link.*] key, such as delay or loss")
             }
-            Action::Set { line, .. } => line.nonsense()?,
+            Action::Set { line, .. } => line.invalid_key()?,
             Action::Clock { drift, jump, offset, .. } if [drift, jump, offset].into_iter().flatten().count() != 1 => {
-                ("", "\"clock\" needs exactly one of offset, jump and drift")
+                ("", "\"clock\" requires exactly one of offset, jump and drift")
             }
             Action::Disk { fault: DiskFault::Slow | DiskFault::FsyncDelay, delay: None, .. } => {
-                ("fault", "a slow disk needs \"delay\": how much longer a write takes")
+                ("fault", "a slow disk requires \"delay\", the additional latency of a write")
             }
             Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, share: None, .. } => {
-                ("fault", "this fault needs \"share\": how many operations it hits")
+                ("fault", "this fault requires \"share\", the fraction of operations affected")
             }
             Action::Disk { fault: DiskFault::Full, delay, share, .. } if delay.is_some() || share.is_some() => {
-                ("fault", "a full disk takes neither \"delay\" nor \"share\"")
+                ("fault", "a full disk accepts neither \"delay\" nor \"share\"")
             }
-            Action::Partition { groups } if groups.0.len() < 2 => ("groups", "a partition needs at least two groups"),
+            Action::Partition { groups } if groups.0.len() < 2 => {
+                ("groups", "a partition requires at least two groups")
+            }
             Action::Flap { period, .. } if period.low < Span(10_000) => {
-                ("period", "a line cannot flap faster than every 10ms")
+                ("period", "the flap period must be at least 10ms")
             }
             _ => return None,
         };
-        Some((key, why.to_owned()))
+        Some((key, message.to_owned()))
     }
 }
 
@@ -131,26 +133,26 @@ impl When {
         let every: Option<Between<Span>> = keys.take("every")?;
         let keys: &Keys<'_> = keys;
         let repeats = from.is_some() || to.is_some() || every.is_some();
-        let senseless = |key: &str, why: &str| Err(FileError::at(format!("{}.{key}", keys.at), why));
+        let invalid = |key: &str, message: &str| Err(FileError::at(format!("{}.{key}", keys.at), message));
         match (at, when) {
             (Some(at), None) if !repeats => return Ok(When::At(at)),
             (None, Some(condition)) if !repeats => return Ok(When::Once(condition)),
             (None, None) => {}
             _ => {
-                let why = "a step happens \"at\" a time, or \"from\" .. \"to\" with \"every\", or \"when\" something is \
-                           so: give one of them";
-                return senseless("at", why);
+                let message = "conflicting schedules; specify exactly one of \"at\", \"from\" .. \"to\" with \"every\", or \
+                     \"when\"";
+                return invalid("at", message);
             }
         }
         let missing = |key, expected| move || keys.missing(key, expected);
         let from = from.ok_or_else(missing("at", "\"at\", or \"from\", \"to\" and \"every\", or \"when\""))?;
         let to = to.ok_or_else(missing("to", "the time of the last repetition, such as \"3m\""))?;
-        let every = every.ok_or_else(missing("every", "the time between two repetitions, such as \"5s..9s\""))?;
+        let every = every.ok_or_else(missing("every", "the interval between repetitions, such as \"5s..9s\""))?;
         if to < from {
-            return senseless("to", "it ends before it begins");
+            return invalid("to", "\"to\" is earlier than \"from\"");
         }
         if every.low < Span(1_000) {
-            return senseless("every", "steps are at least 1ms apart");
+            return invalid("every", "the interval must be at least 1ms");
         }
         Ok(When::Every { from, to, every })
     }

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use proptest::prelude::*;
 
 use super::compare::{Comparison, Condition};
-use super::mesh::{SizeLaw, Version};
-use super::quantity::{Between, BitRate, Bytes, Misread, Offset, Pace, Share, Span};
+use super::mesh::{SizeDistribution, Version};
+use super::quantity::{Between, BitRate, Bytes, Offset, Pace, ParseError, Share, Span};
 use super::selector::Links;
 use super::step::When;
 use super::verbs::{Action, Lasting, ROWS};
@@ -26,11 +26,11 @@ fn read(text: &str) -> Scenario {
 
 /// What is wrong with the small scenario and something added to it.
 fn error(more: &str) -> String {
-    Scenario::read("x.toml", &format!("{SMALL}{more}")).expect_err("it is wrong").to_string()
+    Scenario::read("x.toml", &format!("{SMALL}{more}")).expect_err("the scenario is invalid").to_string()
 }
 
 #[test]
-fn a_file_says_everything_that_the_manual_knows() {
+fn full_example_parses_and_round_trips() {
     let scenario = read(
         r#"
         schema = 1
@@ -95,99 +95,107 @@ fn a_file_says_everything_that_the_manual_knows() {
     );
     assert_eq!((scenario.seed, scenario.duration, scenario.settle), (42, Span(300_000_000), Span(15_000_000)));
     assert_eq!(scenario.backends, [Backend::Sim, Backend::Netns, Backend::Compose]);
-    assert_eq!(scenario.everybody().last(), Some("nato"));
+    assert_eq!(scenario.node_names().last(), Some("nato"));
     assert_eq!(scenario.mesh.version["lt"], Version::Previous);
     // The default stands first, whatever the file's order is, and a key stands over its profile.
     assert_eq!(scenario.links[0].0, Links::Default);
     assert_eq!(scenario.links[1].1.rate, Some(line::Rate::Limited(BitRate(64_000))));
     assert_eq!(scenario.links[1].1.delay, Some(Span(300_000)));
-    assert_eq!(scenario.workload.size, SizeLaw::Zipf(Between { low: Bytes(200), high: Bytes(16_384) }));
+    assert_eq!(scenario.workload.size, SizeDistribution::Zipf(Between { low: Bytes(200), high: Bytes(16_384) }));
     assert!(matches!(&scenario.steps[0].action, Action::Partition { groups } if groups.0[1] == Nodes::All));
     assert!(matches!(scenario.steps[1].when, When::Every { every: Between { low: Span(5_000_000), .. }, .. }));
-    let When::Once(condition) = &scenario.steps[2].when else { panic!("it waits") };
+    let When::Once(condition) = &scenario.steps[2].when else { panic!("expected a conditional step") };
     assert_eq!(condition.to_string(), "ee.fork_proofs >= 1");
     assert_eq!(scenario.core.keep_broken, Some(Nodes::Named(vec!["us".to_owned()])));
     assert_eq!(scenario.expect.metrics[0].0, "vatra_panics_total");
-    assert_eq!(scenario.must_bite[0], ("dropped_by_cut".to_owned(), ">= 100".parse().expect("it compares")));
+    assert_eq!(scenario.must_bite[0], ("dropped_by_cut".to_owned(), ">= 100".parse().expect("valid comparison")));
     assert_eq!(read(&scenario.to_string()), scenario);
 }
 
 #[test]
-fn errors_say_where_what_and_what_instead() {
+fn errors_name_location_cause_and_alternatives() {
     let cases = [
         ("sed = 3", "x.toml:7: mesh.sed: unknown field `sed`, expected one of `nodes`", "topology"),
         ("topolgy = \"full\"", "x.toml:7: mesh.topolgy: unknown field", "did you mean \"topology\"?"),
         ("[link.default]\ndealy = \"1ms\"", "x.toml:8: link.default.dealy:", "did you mean \"delay\"?"),
         ("[link.default]\ndelay = \"18\"", "x.toml:8: link.default.delay: \"18\": the unit is missing", "\"250ms\""),
-        ("[link.default]\ndelay = \"18mbit\"", "\"mbit\" is no unit here; units are us, ms, s, m, h, d", ""),
+        ("[link.default]\ndelay = \"18mbit\"", "unsupported unit \"mbit\"; valid units are us, ms, s, m, h, d", ""),
         (
             "[link.default]\ndelay = 18",
             "x.toml:8: link.default.delay: invalid type: integer `18`, expected a duration",
             "",
         ),
-        ("[link.default]\nloss = \"120%\"", "it is more than 100%", "a share such as"),
-        ("[link.default]\nrate = \"fast\"", "link.default.rate: \"fast\": there is no number", "\"unlimited\""),
-        ("[link.default]\nrate = \"10bit\"", "less than 1kbit carries nothing", ""),
+        ("[link.default]\nloss = \"120%\"", "the maximum is 100%", "a percentage such as"),
+        ("[link.default]\nrate = \"fast\"", "link.default.rate: \"fast\": not a number", "\"unlimited\""),
+        ("[link.default]\nrate = \"10bit\"", "the rate must be at least 1kbit", ""),
         (
             "[link.default]\nprofile = \"satelite\"",
             "link.default.profile: unknown variant `satelite`",
             "did you mean \"satellite\"?",
         ),
-        ("[link.default]\nmtu = \"100B\"", "QUIC needs packets of 1200B", ""),
+        ("[link.default]\nmtu = \"100B\"", "QUIC requires packets of at least 1200B", ""),
         ("[link.default]\nburst_end = \"0%\"", "a burst that never ends", ""),
-        ("[link.\"ee\"]\ndelay = \"1ms\"", "x.toml:7: link.ee: \"ee\": an arrow is missing", "a<->b"),
+        ("[link.\"ee\"]\ndelay = \"1ms\"", "x.toml:7: link.ee: \"ee\": the arrow is missing", "a<->b"),
         ("[link.\"ee<->ee\"]\ndelay = \"1ms\"", "both ends are the same", ""),
-        ("[link.\"ee<->xx\"]\ndelay = \"1ms\"", "\"xx\" is no node of this mesh", "known: ee, lt, lv"),
-        ("[link.random]\ndelay = \"1ms\"", "cannot be chosen by chance here", ""),
-        ("[workload]\nalerts = \"20\"", "workload.alerts: \"20\": the unit is missing; units are s, m, h", ""),
-        ("[workload]\nalerts = \"0.5/s\"", "it is finer than a whole number; use /m or /h", ""),
-        ("[workload]\nsize = \"9KiB..1KiB\"", "the range ends before it begins", "zipf"),
-        ("[workload]\nupdates = \"60%\"\nretracts = \"50%\"", "more than 100% together", ""),
+        ("[link.\"ee<->xx\"]\ndelay = \"1ms\"", "unknown node \"xx\"", "valid values: ee, lt, lv"),
+        ("[link.random]\ndelay = \"1ms\"", "cannot select a random link", ""),
+        ("[workload]\nalerts = \"20\"", "workload.alerts: \"20\": the unit is missing; valid units are s, m, h", ""),
+        ("[workload]\nalerts = \"0.5/s\"", "the count must be an integer; use /m or /h", ""),
+        ("[workload]\nsize = \"9KiB..1KiB\"", "the range ends before it starts", "zipf"),
+        ("[workload]\nupdates = \"60%\"\nretracts = \"50%\"", "add up to more than 100%", ""),
         (
             "[workload]\nsubscribers = 65",
-            "workload.subscribers: invalid value: integer `65`, expected a whole number from 0",
+            "workload.subscribers: invalid value: integer `65`, expected an integer from 0",
             "",
         ),
-        ("[[step]]\ndo = \"heal\"", "step[1].at: this key is missing, expected \"at\", or \"from\"", ""),
-        ("[[step]]\nat = \"1s\"", "step[1].do: this key is missing", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"kil\"", "\"kil\" is no verb; did you mean \"kill\"?", "known: partition"),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"", "step[1].node: this key is missing", "a node's name"),
+        ("[[step]]\ndo = \"heal\"", "step[1].at: missing key, expected \"at\", or \"from\"", ""),
+        ("[[step]]\nat = \"1s\"", "step[1].do: missing key", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kil\"",
+            "unknown verb \"kil\"; did you mean \"kill\"?",
+            "valid values: partition",
+        ),
+        ("[[step]]\nat = \"1s\"\ndo = \"kill\"", "step[1].node: missing key", "a node name"),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnod = \"ee\"",
-            "step[1].node: this key is missing",
-            "is \"nod\" meant for it?",
+            "step[1].node: missing key",
+            "is \"nod\" a misspelling of it?",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"EE\"", "\"EE\" is no name", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"EE\"", "\"EE\" is not a valid name", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ef\"",
-            "x.toml:7: step[1]: \"ef\" is no node",
+            "x.toml:7: step[1]: unknown node \"ef\"",
             "did you mean \"ee\"?",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"random(0)\"", "\"0\" is no number of nodes", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"random(0)\"", "\"0\" is not a node count", ""),
         ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = []", "the list is empty", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = [\"ee\", \"random\"]", "stands for several nodes", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = [\"ee\", \"random\"]", "can select several nodes", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ee\"\nfor = \"1s\"",
-            "step[1].for: \"kill\" is over at once",
+            "step[1].for: \"kill\" has no duration",
             "",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"pause\"\nnode = \"ee\"", "step[1].for: this key is missing", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"pause\"\nnode = \"ee\"", "step[1].for: missing key", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ee\"\nafter = \"1s\"",
-            "step[1].after: \"after\" is no key of this step; known: ",
+            "step[1].after: unknown step key \"after\"; valid values: ",
             "",
         ),
-        ("[[step]]\nat = \"11s\"\ndo = \"heal\"", "step[1]: it begins after the run's end at 10s", ""),
-        ("[[step]]\nat = \"1s\"\nwhen = \"kills > 1\"\ndo = \"heal\"", "give one of them", ""),
-        ("[[step]]\nfrom = \"3s\"\nto = \"1s\"\nevery = \"1s\"\ndo = \"heal\"", "it ends before it begins", ""),
-        ("[[step]]\nfrom = \"3s\"\nevery = \"1s\"\ndo = \"heal\"", "step[1].to: this key is missing", ""),
-        ("[[step]]\nfrom = \"1s\"\nto = \"3s\"\nevery = \"1us\"\ndo = \"heal\"", "steps are at least 1ms apart", ""),
-        ("[[step]]\nwhen = \"kills\"\ndo = \"heal\"", "it does not begin with one of <=", "a condition such as"),
-        ("[[step]]\nwhen = \"a b > 1\"\ndo = \"heal\"", "\"a b\" is no name of a counter", ""),
-        ("[[step]]\nwhen = \"xx.links > 1\"\ndo = \"heal\"", "\"xx\" is no node of this mesh", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = [[\"ee\"]]", "needs at least two groups", ""),
+        ("[[step]]\nat = \"11s\"\ndo = \"heal\"", "step[1]: the step starts after the run ends at 10s", ""),
+        ("[[step]]\nat = \"1s\"\nwhen = \"kills > 1\"\ndo = \"heal\"", "conflicting schedules", ""),
+        ("[[step]]\nfrom = \"3s\"\nto = \"1s\"\nevery = \"1s\"\ndo = \"heal\"", "\"to\" is earlier than \"from\"", ""),
+        ("[[step]]\nfrom = \"3s\"\nevery = \"1s\"\ndo = \"heal\"", "step[1].to: missing key", ""),
+        (
+            "[[step]]\nfrom = \"1s\"\nto = \"3s\"\nevery = \"1us\"\ndo = \"heal\"",
+            "the interval must be at least 1ms",
+            "",
+        ),
+        ("[[step]]\nwhen = \"kills\"\ndo = \"heal\"", "must start with one of <=", "a condition such as"),
+        ("[[step]]\nwhen = \"a b > 1\"\ndo = \"heal\"", "\"a b\" is not a valid counter name", ""),
+        ("[[step]]\nwhen = \"xx.links > 1\"\ndo = \"heal\"", "unknown node \"xx\"", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = [[\"ee\"]]", "requires at least two groups", ""),
         ("[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = \"ee\"", "expected a list of lists", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"*\"", "nothing is set", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"*\"", "no setting given", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"ee<->lv\"\nlos = \"20%\"",
             "x.toml:11: step[1].los: unknown field `los`",
@@ -195,12 +203,12 @@ fn errors_say_where_what_and_what_instead() {
         ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"clock\"\nnode = \"ee\"\nofset = \"1h\"",
-            "step[1].ofset: \"ofset\" is no key of this step; did you mean \"offset\"?",
+            "step[1].ofset: unknown step key \"ofset\"; did you mean \"offset\"?",
             "",
         ),
         ("[[step]]\nat = \"1s\"\ndo = \"clock\"\nnode = \"ee\"", "exactly one of offset, jump and drift", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"slow\"", "needs \"delay\"", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"eio\"", "needs \"share\"", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"slow\"", "requires \"delay\"", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"eio\"", "requires \"share\"", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"broken\"",
             "step[1].fault: unknown variant `broken`, expected",
@@ -208,94 +216,101 @@ fn errors_say_where_what_and_what_instead() {
         ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"flap\"\nlink = \"*\"\nperiod = \"1ms\"\nfor = \"1s\"",
-            "faster than every 10ms",
+            "the flap period must be at least 10ms",
             "",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"ee\"\nact = \"flood\"", "not named in mesh.byzantine", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"bundle\"\nnode = \"ee\"\nname = \"A B\"", "it is no such word", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"ee\"\nact = \"flood\"", "must be listed in mesh.byzantine", ""),
+        ("[[step]]\nat = \"1s\"\ndo = \"bundle\"\nnode = \"ee\"\nname = \"A B\"", "invalid label", ""),
         ("[swarm]\nkinds = []\nperiod = \"1s\"", "the list is empty", ""),
         (
             "[swarm]\nkinds = [\"kils\"]\nperiod = \"1s\"",
             "swarm.kinds[1]: unknown variant `kils`",
             "did you mean \"kill\"?",
         ),
-        ("[swarm]\nkinds = [\"kill\"]", "swarm.period: this key is missing", ""),
+        ("[swarm]\nkinds = [\"kill\"]", "swarm.period: missing key", ""),
         ("[core]\nkeep_brokn = [\"ee\"]", "core.keep_brokn: unknown field", "did you mean \"keep_broken\"?"),
-        ("[core]\nkeep_broken = [\"xx\"]", "core.keep_broken: \"xx\" is no node", ""),
+        ("[core]\nkeep_broken = [\"xx\"]", "core.keep_broken: unknown node \"xx\"", ""),
         (
             "[core]\nkeep_broken = [\"ee\", \"lv\", \"lt\"]",
-            "core.keep_broken: no core is left",
-            "name fewer, so that two linked nodes at least",
+            "core.keep_broken: no core remains",
+            "keep fewer nodes broken, so that at least two linked nodes",
         ),
-        ("[core]\nkeep_broken = [\"ee\", \"lv\"]", "core.keep_broken: no core is left", ""),
-        ("[core]\nkeep_broken = \"all but ee\"", "core.keep_broken: no core is left", ""),
-        ("[core]\nkeep_broken = \"*\"", "core.keep_broken: no core is left", ""),
-        ("[core]\nkeep_broken = \"random(2)\"", "core.keep_broken: no core is left", ""),
-        ("byzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\"", "core.keep_broken: no core is left", "mesh.byzantine"),
-        ("topology = \"star\"\n[core]\nkeep_broken = \"ee\"", "core.keep_broken: no core is left", "linked"),
-        ("byzantine = [\"ee\", \"lv\", \"lt\"]", "mesh.byzantine: all nodes may turn hostile", "leave one out"),
+        ("[core]\nkeep_broken = [\"ee\", \"lv\"]", "core.keep_broken: no core remains", ""),
+        ("[core]\nkeep_broken = \"all but ee\"", "core.keep_broken: no core remains", ""),
+        ("[core]\nkeep_broken = \"*\"", "core.keep_broken: no core remains", ""),
+        ("[core]\nkeep_broken = \"random(2)\"", "core.keep_broken: no core remains", ""),
+        ("byzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\"", "core.keep_broken: no core remains", "mesh.byzantine"),
+        ("topology = \"star\"\n[core]\nkeep_broken = \"ee\"", "core.keep_broken: no core remains", "linked"),
+        (
+            "byzantine = [\"ee\", \"lv\", \"lt\"]",
+            "mesh.byzantine: all nodes are Byzantine",
+            "keep at least one node honest",
+        ),
         (
             "[swarm]\nkinds = [\"kill\", \"byz\"]\nperiod = \"1s\"",
-            "swarm.kinds: \"byz\" draws from mesh.byzantine, which names nobody",
+            "swarm.kinds: \"byz\" requires nodes in mesh.byzantine, which is empty",
             "",
         ),
-        ("[expect]\nconverge_after_heal = \"5s\"", "it does not begin with one of <=", "\"<= 5s\""),
-        ("[expect]\nconverge_after_heal = \"<= 5\"", "\"5\" cannot be read: the unit is missing", ""),
-        ("[expect.metric]\nx = \"== many\"", "expect.metric.x: \"== many\": \"many\" cannot be read", ""),
+        ("[expect]\nconverge_after_heal = \"5s\"", "must start with one of <=", "\"<= 5s\""),
+        ("[expect]\nconverge_after_heal = \"<= 5\"", "invalid operand \"5\": the unit is missing", ""),
+        ("[expect.metric]\nx = \"== many\"", "expect.metric.x: \"== many\": invalid operand \"many\"", ""),
         ("[must_bite]\nkills = 5", "must_bite.kills: invalid type: integer `5`, expected a comparison", ""),
-        ("[must_bite]\nkills = \">= 0.5\"", "cannot be read", "whole number"),
-        ("links = [\"ee-lv\"]", "mesh.links[1]: \"ee-lv\": an arrow is missing", ""),
-        ("links = [\"ee<->xx\"]", "mesh.links: \"xx\" is no node", ""),
-        ("links = [\"ee<->lv\"]\ntopology = \"ring\"", "give either \"topology\" or \"links\"", ""),
-        ("observers = [\"ee\"]", "a member or an observer, not both", ""),
-        ("byzantine = [\"xx\"]", "mesh.byzantine: \"xx\" is no node", ""),
+        ("[must_bite]\nkills = \">= 0.5\"", "invalid operand", "an integer"),
+        ("links = [\"ee-lv\"]", "mesh.links[1]: \"ee-lv\": the arrow is missing", ""),
+        ("links = [\"ee<->xx\"]", "mesh.links: unknown node \"xx\"", ""),
+        ("links = [\"ee<->lv\"]\ntopology = \"ring\"", "specify either \"topology\" or \"links\"", ""),
+        ("observers = [\"ee\"]", "cannot be both a member and an observer", ""),
+        ("byzantine = [\"xx\"]", "mesh.byzantine: unknown node \"xx\"", ""),
         ("version = { ee = \"next\" }", "mesh.version.ee: unknown variant `next`", "expected `current` or `previous`"),
-        ("version = { xx = \"previous\" }", "mesh.version: \"xx\" is no node", ""),
+        ("version = { xx = \"previous\" }", "mesh.version: unknown node \"xx\"", ""),
     ];
-    let mut wrong = String::new();
+    let mut mismatches = String::new();
     for (more, first, second) in cases {
         let text = error(more);
         if !text.contains(first) || !text.contains(second) {
-            wrong += &format!("{more}\n{text}\nshould say: {first} .. {second}\n\n");
+            mismatches += &format!("{more}\n{text}\nshould contain: {first} .. {second}\n\n");
         }
     }
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(mismatches.is_empty(), "{mismatches}");
 }
 
 #[test]
-fn errors_of_the_whole_file_are_told() {
-    let error = |text: &str| Scenario::read("x.toml", text).expect_err("it is wrong").to_string();
-    assert!(error("schema = ").starts_with("x.toml:1: this is no TOML:"), "{}", error("schema = "));
+fn top_level_errors_are_reported() {
+    let error = |text: &str| Scenario::read("x.toml", text).expect_err("the scenario is invalid").to_string();
+    assert!(error("schema = ").starts_with("x.toml:1: invalid TOML:"), "{}", error("schema = "));
     assert_eq!(
         error("name = \"x\""),
-        "x.toml:1: schema: this key is missing, expected 1, the only one that this version knows"
+        "x.toml:1: schema: missing key, expected 1, the only value that this version supports"
     );
     assert_eq!(
         error("\nschema = 2"),
-        "x.toml:2: schema: invalid value: integer `2`, expected 1, the only one that this version knows"
+        "x.toml:2: schema: invalid value: integer `2`, expected 1, the only value that this version supports"
     );
     assert!(error("schema = \"1\"").contains("schema: invalid type: string \"1\", expected 1"));
-    assert!(error("schema = 1").contains("name: this key is missing"));
-    assert!(error("schema = 1\nname = \"x\"").contains("duration: this key is missing, expected a duration such as"));
-    assert!(error("schema = 1\nname = \"x\"\nduration = \"1s\"").contains("mesh: this key is missing"));
+    assert!(error("schema = 1").contains("name: missing key"));
+    assert!(error("schema = 1\nname = \"x\"").contains("duration: missing key, expected a duration such as"));
+    assert!(error("schema = 1\nname = \"x\"\nduration = \"1s\"").contains("mesh: missing key"));
     let seeded = SMALL.replace("name", "sed = 1\nname");
     assert!(error(&seeded).contains("x.toml:3: sed: unknown field `sed`"));
     let many = SMALL.replace("[\"ee\", \"lv\", \"lt\"]", "65");
-    assert!(error(&many).contains("mesh.nodes: invalid value: integer `65`, expected a list of names such as [\"ee\", \"lv\"], or how many, from 1 to 64"));
+    assert!(error(&many).contains(
+        "mesh.nodes: invalid value: integer `65`, expected a list of names such as [\"ee\", \"lv\"], or a count \
+         from 1 to 64"
+    ));
     let twice = SMALL.replace("\"lt\"", "\"ee\"");
-    assert!(error(&twice).contains("mesh.nodes: \"ee\": it stands there twice"));
+    assert!(error(&twice).contains("mesh.nodes: \"ee\": duplicate name"));
     let none = SMALL.replace("\"10s\"", "\"0s\"");
-    assert!(error(&none).contains("a run lasts from 1ms"));
+    assert!(error(&none).contains("the duration must be from 1ms"));
     let backend = SMALL.replace("name", "backends = [\"simm\"]\nname");
     assert!(error(&backend).contains(
         "backends[1]: unknown variant `simm`, expected one of `sim`, `netns`, `compose`; did you mean \"sim\"?"
     ));
     let twofold = format!("{SMALL}[mesh]\nnodes = 3");
-    assert!(error(&twofold).contains("this is no TOML"), "{}", error(&twofold));
+    assert!(error(&twofold).contains("invalid TOML"), "{}", error(&twofold));
 }
 
 #[test]
-fn a_number_of_nodes_names_them() {
+fn node_count_expands_to_names_and_valid_cores_are_accepted() {
     let scenario = read(&SMALL.replace("[\"ee\", \"lv\", \"lt\"]", "3"));
     assert_eq!(scenario.mesh.nodes, ["n1", "n2", "n3"]);
     assert_eq!(scenario.core.keep_broken, None);
@@ -310,7 +325,7 @@ fn a_number_of_nodes_names_them() {
 }
 
 #[test]
-fn every_verb_reads_what_it_prints() {
+fn every_verb_round_trips() {
     for row in ROWS {
         // What reads a file or a copy needs a step that writes it.
         let writers = ["bundle", "snapshot_disk", "backup"]
@@ -330,7 +345,9 @@ fn every_verb_reads_what_it_prints() {
                 "Bytes" => "\"1KiB\"",
                 "Label" => "\"a-1\"",
                 count if count.starts_with("Count") => "2",
-                _ => &(parameter.expected)().rsplit('`').nth(1).map(|word| format!("\"{word}\"")).expect("a word"),
+                _ => {
+                    &(parameter.expected)().rsplit('`').nth(1).map(|word| format!("\"{word}\"")).expect("an enum value")
+                }
             };
             let key = if parameter.kind == "LineChange" { "loss" } else { parameter.key };
             text.push_str(&format!("{key} = {value}\n"));
@@ -340,29 +357,29 @@ fn every_verb_reads_what_it_prints() {
         }
         let scenario = read(&text);
         assert_eq!(read(&scenario.to_string()), scenario, "{}", row.name);
-        let drawn =
+        let keys =
             row.parameters.iter().filter(|parameter| parameter.kind != "LineChange").map(|parameter| parameter.key);
-        assert!(drawn.is_sorted(), "{} draws in another order", row.name);
+        assert!(keys.is_sorted(), "the arguments of {} are not in alphabetical order", row.name);
     }
 }
 
-fn round_trip<T: FromStr<Err = Misread> + fmt::Display + fmt::Debug + PartialEq>(value: T) {
+fn round_trip<T: FromStr<Err = ParseError> + fmt::Display + fmt::Debug + PartialEq>(value: T) {
     let text = value.to_string();
     assert_eq!(text.parse::<T>().as_ref(), Ok(&value), "{text}");
 }
 
 #[test]
-fn quantities_are_what_people_write() {
+fn quantities_parse_common_notations() {
     assert_eq!("1m30s".parse(), Ok(Span(90_000_000)));
     assert_eq!("0.5s".parse(), Ok(Span(500_000)));
     assert_eq!("1.5 ms".parse(), Ok(Span(1_500)));
     assert_eq!("0.1%".parse(), Ok(Share(1_000)));
     assert_eq!("256kbit".parse(), Ok(BitRate(256_000)));
     assert_eq!("-400d".parse(), Ok(Offset(-400 * 86_400_000_000)));
-    assert_eq!("20/m".parse::<Pace>().expect("a pace").interval(), Some(Span(3_000_000)));
+    assert_eq!("20/m".parse::<Pace>().expect("valid frequency").interval(), Some(Span(3_000_000)));
     assert_eq!(Span(90_000_000).to_string(), "90s");
-    for wrong in ["", "s", "5", "5x", "-5s", "1.s", ".5s", "1..2", "0.0000001s", "9999999d", "1s 2"] {
-        assert!(wrong.parse::<Span>().is_err(), "{wrong}");
+    for invalid in ["", "s", "5", "5x", "-5s", "1.s", ".5s", "1..2", "0.0000001s", "9999999d", "1s 2"] {
+        assert!(invalid.parse::<Span>().is_err(), "{invalid}");
     }
     assert!("5s..1s".parse::<Between<Span>>().is_err());
     assert!("<= 5s x".parse::<Comparison<Span>>().is_err());
@@ -370,7 +387,7 @@ fn quantities_are_what_people_write() {
 
 proptest! {
     #[test]
-    fn quantities_read_what_they_print(number in 0_u64..=1_000_000_000_000, sign in any::<bool>(), unit in 0_usize..3) {
+    fn quantities_round_trip(number in 0_u64..=1_000_000_000_000, sign in any::<bool>(), unit in 0_usize..3) {
         round_trip(Span(number));
         round_trip(BitRate(number % BitRate::MAX.0));
         round_trip(Bytes(number % Bytes::MAX.0));
@@ -381,20 +398,20 @@ proptest! {
     }
 
     #[test]
-    fn ranges_and_comparisons_read_what_they_print(low in 0_u64..10_000_000, more in 0_u64..10_000_000) {
+    fn ranges_and_comparisons_round_trip(low in 0_u64..10_000_000, more in 0_u64..10_000_000) {
         let range = Between { low: Span(low), high: Span(low + more) };
         prop_assert_eq!(range.to_string().parse(), Ok(range));
         for sign in ["<=", ">=", "==", "!=", "<", ">"] {
             let text = format!("{sign} {}", Span(low));
-            let comparison: Comparison<Span> = text.parse().expect("it compares");
+            let comparison: Comparison<Span> = text.parse().expect("valid comparison");
             prop_assert_eq!(comparison.to_string(), text);
-            let condition: Condition = format!("n1.links {sign} {low}").parse().expect("it compares");
+            let condition: Condition = format!("n1.links {sign} {low}").parse().expect("valid condition");
             prop_assert_eq!(condition.to_string().parse(), Ok(condition));
         }
     }
 
     #[test]
-    fn no_text_makes_the_reader_panic(text in "\\PC{0,40}", key in "[a-z_]{1,12}") {
+    fn parsers_never_panic(text in "\\PC{0,40}", key in "[a-z_]{1,12}") {
         drop(text.parse::<Span>());
         drop(text.parse::<Between<Bytes>>());
         drop(text.parse::<Pace>());
@@ -402,7 +419,7 @@ proptest! {
         drop(text.parse::<Nodes>());
         drop(text.parse::<Links>());
         drop(text.parse::<Condition>());
-        drop(text.parse::<SizeLaw>());
+        drop(text.parse::<SizeDistribution>());
         drop(Scenario::read("x.toml", &text));
         drop(Scenario::read("x.toml", &format!("{SMALL}{key} = \"{}\"", text.replace(['"', '\\'], ""))));
     }

@@ -12,7 +12,7 @@ use toml::Spanned;
 
 use crate::scenario::format::compare::{Comparison, Condition};
 use crate::scenario::format::line::Rate;
-use crate::scenario::format::mesh::SizeLaw;
+use crate::scenario::format::mesh::SizeDistribution;
 use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::sim::hostile::Act;
@@ -28,7 +28,7 @@ impl<T: FromStr<Err: Display>> Visitor<'_> for Text<T> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(|why| E::custom(format_args!("\"{text}\": {why}; expected {}", self.0)))
+        text.parse().map_err(|error| E::custom(format_args!("\"{text}\": {error}; expected {}", self.0)))
     }
 }
 
@@ -50,25 +50,25 @@ macro_rules! written_as_text {
 
 written_as_text! {
     Span: "a duration such as \"250ms\", \"5s\" or \"1m30s\"",
-    Between<Span>: "a duration such as \"250ms\", \"5s\" or \"1m30s\", or a range of them (\"a..b\")",
+    Between<Span>: "a duration such as \"250ms\", \"5s\" or \"1m30s\", or a range of durations (\"a..b\")",
     Offset: "a signed duration such as \"+1h\" or \"-400d\"",
-    Pace: "a pace such as \"20/s\", \"30/m\" or \"5/h\"",
-    Share: "a share such as \"5%\" or \"0.1%\", at most 100%",
+    Pace: "a frequency such as \"20/s\", \"30/m\" or \"5/h\"",
+    Share: "a percentage such as \"5%\" or \"0.1%\", at most 100%",
     Bytes: "a size such as \"200B\" or \"16KiB\"",
-    SizeLaw: "\"300B\", \"200B..4KiB\" or \"zipf 200B..16KiB\"",
-    Rate: "a rate such as \"256kbit\" or \"50mbit\" (a second), or \"unlimited\"",
-    Label: "a word of small letters, digits and hyphens",
-    Links: "\"a<->b\" (both ways), \"a->b\" (one way), \"random\" or \"*\"; an end may be \"*\"",
+    SizeDistribution: "\"300B\", \"200B..4KiB\" or \"zipf 200B..16KiB\"",
+    Rate: "a bandwidth such as \"256kbit\" or \"50mbit\" (per second), or \"unlimited\"",
+    Label: "a label of lower-case letters, digits and hyphens",
+    Links: "\"a<->b\" (both directions), \"a->b\" (one direction), \"random\" or \"*\"; either end may be \"*\"",
     Comparison<Span>: "a comparison with a duration, such as \"<= 5s\"",
     Comparison<f64>: "a comparison with a number, such as \"== 0\"",
-    Comparison<u64>: "a comparison with a whole number, such as \">= 100\"",
+    Comparison<u64>: "a comparison with an integer, such as \">= 100\"",
     Condition: "a condition such as \"ee.fork_proofs >= 1\" or \"kills >= 3\"",
 }
 
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Nodes, D::Error> {
         const NODES: &str =
-            "a node's name, a list of names, \"*\", \"random\", \"random(2)\", \"minority\" or \"all but NAME\"";
+            "a node name, a list of names, \"*\", \"random\", \"random(2)\", \"minority\" or \"all but NAME\"";
 
         struct TextOrList;
 
@@ -84,7 +84,7 @@ impl<'de> Deserialize<'de> for Nodes {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Nodes, A::Error> {
-                Nodes::all_of(Vec::deserialize(SeqAccessDeserializer::new(items))?).map_err(A::Error::custom)
+                Nodes::from_list(Vec::deserialize(SeqAccessDeserializer::new(items))?).map_err(A::Error::custom)
             }
         }
 
@@ -162,9 +162,9 @@ impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Count<LEAST, MOST> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if LEAST == MOST {
-            return write!(f, "{LEAST}, the only one that this version knows");
+            return write!(f, "{LEAST}, the only value that this version supports");
         }
-        write!(f, "a whole number from {LEAST} to {MOST}")
+        write!(f, "an integer from {LEAST} to {MOST}")
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Self, E> {

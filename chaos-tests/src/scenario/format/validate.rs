@@ -14,40 +14,41 @@ use crate::scenario::trace;
 
 impl Scenario {
     /// Whether its parts fit each other: names that exist, steps within the run.
-    pub(crate) fn must_make_sense(&self) -> Result<(), FileError> {
-        self.members_have_names()?;
-        if let Some((_, key, why)) = self.rules().into_iter().find(|(is_broken, _, _)| *is_broken) {
-            return Err(FileError::at(key, why));
+    pub(crate) fn validate(&self) -> Result<(), FileError> {
+        self.validate_node_names()?;
+        if let Some((_, key, message)) = self.rules().into_iter().find(|(is_broken, _, _)| *is_broken) {
+            return Err(FileError::at(key, message));
         }
-        self.names_exist()?;
-        if self.breaks_the_core() {
-            let why = "no core is left that could agree; name fewer, so that two linked nodes at least that are not in \
-                       mesh.byzantine are healed";
-            return Err(FileError::at("core.keep_broken", why));
+        self.validate_references()?;
+        if self.keep_broken_leaves_no_core() {
+            let message = "no core remains that could converge; keep fewer nodes broken, so that at least two linked nodes \
+                 outside mesh.byzantine are healed";
+            return Err(FileError::at("core.keep_broken", message));
         }
         for (links, line) in &self.links {
-            if let Some((key, why)) = line.nonsense() {
-                return Err(FileError::at(format!("link.{links}.{key}"), why));
+            if let Some((key, message)) = line.invalid_key() {
+                return Err(FileError::at(format!("link.{links}.{key}"), message));
             }
         }
         trace::events(self)?;
-        self.steps_fit()
+        self.validate_steps()
     }
 
-    fn members_have_names(&self) -> Result<(), FileError> {
+    fn validate_node_names(&self) -> Result<(), FileError> {
         let mesh = &self.mesh;
         let lists = [("nodes", &mesh.nodes), ("observers", &mesh.observers), ("byzantine", &mesh.byzantine)];
         for (key, names) in lists {
             let mut seen = BTreeSet::new();
             for name in names {
-                let why = if !is_name(name) {
-                    "it is no name for a node; expected a small letter, then up to 15 small letters, digits and hyphens"
+                let message = if !is_name(name) {
+                    "invalid node name; expected a lower-case letter followed by up to 15 lower-case letters, \
+                         digits or hyphens"
                 } else if !seen.insert(name) {
-                    "it stands there twice"
+                    "duplicate name"
                 } else {
                     continue;
                 };
-                return Err(FileError::at(format!("mesh.{key}"), format!("\"{name}\": {why}")));
+                return Err(FileError::at(format!("mesh.{key}"), format!("\"{name}\": {message}")));
             }
         }
         Ok(())
@@ -65,85 +66,84 @@ impl Scenario {
             (
                 mesh.nodes.is_empty() || count > NODES_MAX,
                 "mesh.nodes",
-                format!("a mesh has 1 to {NODES_MAX} nodes, this one has {count}"),
+                format!("a mesh must have 1 to {NODES_MAX} nodes, got {count}"),
             ),
             (
                 mesh.observers.iter().any(|name| mesh.nodes.contains(name)),
                 "mesh.observers",
-                "a node is a member or an observer, not both".into(),
+                "a node cannot be both a member and an observer".into(),
             ),
             (
                 mesh.links.is_some() && mesh.topology != Topology::Full,
                 "mesh.links",
-                "give either \"topology\" or \"links\"".into(),
+                "specify either \"topology\" or \"links\", not both".into(),
             ),
             (
                 links.iter().any(|link| link.pair().is_none()),
                 "mesh.links",
-                "one of them names no two nodes; expected pairs such as \"ee<->lv\"".into(),
+                "each link must name two nodes; expected pairs such as \"ee<->lv\"".into(),
             ),
             (
-                self.everybody().all(|name| mesh.byzantine.iter().any(|other| other == name)),
+                self.node_names().all(|name| mesh.byzantine.iter().any(|other| other == name)),
                 "mesh.byzantine",
-                "all nodes may turn hostile, and nothing is promised to those; leave one out at least".into(),
+                "all nodes are Byzantine, so no guarantee can be checked; keep at least one node honest".into(),
             ),
-            (!has_time, "duration", format!("a run lasts from 1ms to {DURATION_MAX}")),
+            (!has_time, "duration", format!("the duration must be from 1ms to {DURATION_MAX}")),
             (self.backends.is_empty(), "backends", "the list is empty".into()),
             (
                 self.links.iter().any(|(links, _)| *links == Links::Random),
                 "link.random",
-                "a link cannot be chosen by chance here; use the step \"set\"".into(),
+                "a [link.*] table cannot select a random link; use a \"set\" step".into(),
             ),
             (
                 work.updates.0 + work.retracts.0 > 1_000_000,
                 "workload.updates",
-                "\"updates\" and \"retracts\" are more than 100% together".into(),
+                "\"updates\" and \"retracts\" add up to more than 100%".into(),
             ),
             (swarm.is_some_and(|swarm| swarm.kinds.is_empty()), "swarm.kinds", "the list is empty".into()),
             (
                 swarm.is_some_and(|swarm| swarm.period.low < Span(10_000)),
                 "swarm.period",
-                "faults are at least 10ms apart".into(),
+                "the period must be at least 10ms".into(),
             ),
             (
                 draws_hostile && mesh.byzantine.is_empty(),
                 "swarm.kinds",
-                "\"byz\" draws from mesh.byzantine, which names nobody; name nodes there, or leave \"byz\" out here"
-                    .into(),
+                "\"byz\" requires nodes in mesh.byzantine, which is empty; add nodes there or remove \"byz\"".into(),
             ),
-            (self.steps.len() > STEPS_MAX, "step", format!("a scenario has at most {STEPS_MAX} steps")),
+            (self.steps.len() > STEPS_MAX, "step", format!("a scenario can have at most {STEPS_MAX} steps")),
         ]
     }
 
-    fn exist<'n>(&self, key: &str, names: impl IntoIterator<Item = &'n String>) -> Result<(), FileError> {
-        let mut known: Vec<&str> = self.everybody().collect();
+    fn require_nodes<'n>(&self, key: &str, names: impl IntoIterator<Item = &'n String>) -> Result<(), FileError> {
+        let mut known: Vec<&str> = self.node_names().collect();
         known.sort_unstable();
         match names.into_iter().find(|name| !known.contains(&name.as_str())) {
-            Some(stranger) => Err(FileError::unknown(key, stranger, "node of this mesh", &known)),
+            Some(unknown_node) => Err(FileError::unknown(key, unknown_node, "node", &known)),
             None => Ok(()),
         }
     }
 
     /// Whether all nodes that the tables name are there.
-    fn names_exist(&self) -> Result<(), FileError> {
-        self.exist("mesh.byzantine", &self.mesh.byzantine)?;
-        self.exist("mesh.version", self.mesh.version.keys())?;
-        self.exist("mesh.links", self.mesh.links.iter().flatten().flat_map(Links::names))?;
+    fn validate_references(&self) -> Result<(), FileError> {
+        self.require_nodes("mesh.byzantine", &self.mesh.byzantine)?;
+        self.require_nodes("mesh.version", self.mesh.version.keys())?;
+        self.require_nodes("mesh.links", self.mesh.links.iter().flatten().flat_map(Links::names))?;
         for (links, _) in &self.links {
-            self.exist(&format!("link.{links}"), links.names())?;
+            self.require_nodes(&format!("link.{links}"), links.names())?;
         }
-        self.exist("core.keep_broken", self.core.keep_broken.iter().flat_map(Nodes::names))
+        self.require_nodes("core.keep_broken", self.core.keep_broken.iter().flat_map(Nodes::names))
     }
 
     /// Whether the file names so many nodes to stay broken that nobody is left to agree.
-    fn breaks_the_core(&self) -> bool {
+    fn keep_broken_leaves_no_core(&self) -> bool {
         let is_among = |names: &[String], name: &str| names.iter().any(|other| other == name);
         match &self.core.keep_broken {
-            Some(Nodes::All) => !self.leaves_a_core(|_| true),
-            Some(Nodes::Named(broken)) => !self.leaves_a_core(|name| is_among(broken, name)),
-            Some(Nodes::AllBut(left)) => !self.leaves_a_core(|name| !is_among(left, name)),
+            Some(Nodes::All) => !self.leaves_core(|_| true),
+            Some(Nodes::Named(broken)) => !self.leaves_core(|name| is_among(broken, name)),
+            Some(Nodes::AllBut(left)) => !self.leaves_core(|name| !is_among(left, name)),
             Some(Nodes::Random(count)) => {
-                let honest = self.everybody().filter(|name| !is_among(&self.mesh.byzantine, name)).count();
+                let honest = self.node_names().filter(|name| !is_among(&self.mesh.byzantine, name)).count();
                 honest > 1 && *count as usize + 2 > honest
             }
             // Fewer than half.
@@ -152,7 +152,7 @@ impl Scenario {
     }
 
     /// Whether two honest nodes that are linked with each other are left; a mesh that has none has none to lose.
-    pub(crate) fn leaves_a_core(&self, is_broken: impl Fn(&str) -> bool) -> bool {
+    pub(crate) fn leaves_core(&self, is_broken: impl Fn(&str) -> bool) -> bool {
         let is_honest = |name: &str| !self.mesh.byzantine.iter().any(|other| other == name);
         let links = links_of(self);
         let is_left = |name: &str| is_honest(name) && !is_broken(name);
@@ -161,37 +161,37 @@ impl Scenario {
     }
 
     /// Whether steps are about nodes that are there, and begin within the run.
-    fn steps_fit(&self) -> Result<(), FileError> {
+    fn validate_steps(&self) -> Result<(), FileError> {
         for (index, step) in self.steps.iter().enumerate() {
             let key = format!("step[{}]", index + 1);
-            self.exist(&key, &step.action.names())?;
+            self.require_nodes(&key, &step.action.names())?;
             let begins_by = match &step.when {
                 When::At(at) => at.high,
                 When::Every { from, .. } => *from,
                 When::Once(condition) => {
-                    self.exist(&format!("{key}.when"), &condition.node)?;
+                    self.require_nodes(&format!("{key}.when"), &condition.node)?;
                     Span(0)
                 }
             };
             if begins_by > self.duration {
-                let why = format!("it begins after the run's end at {}", self.duration);
-                return Err(FileError::at(key, why));
+                let message = format!("the step starts after the run ends at {}", self.duration);
+                return Err(FileError::at(key, message));
             }
-            if let Some((verb, name)) = self.reads_what_nobody_writes(&step.action) {
+            if let Some((verb, name)) = self.missing_prerequisite(&step.action) {
                 let named = name.as_ref().map(|name| format!(" with name = \"{name}\"")).unwrap_or_default();
-                let why = format!("nothing is there to be read; add a step \"{verb}\"{named} before it");
-                return Err(FileError::at(key, why));
+                let message = format!("this step has no input; add a \"{verb}\" step{named} before it");
+                return Err(FileError::at(key, message));
             }
-            if let Some(stray) = self.not_byzantine(&step.action) {
-                let why = format!("\"{stray}\" is not named in mesh.byzantine, so it cannot turn hostile");
-                return Err(FileError::at(key, why));
+            if let Some(honest) = self.not_byzantine(&step.action) {
+                let message = format!("\"{honest}\" must be listed in mesh.byzantine to behave maliciously");
+                return Err(FileError::at(key, message));
             }
         }
         Ok(())
     }
 
     /// The verb that a step relies on, and under which name, if no step has it.
-    fn reads_what_nobody_writes<'a>(&self, action: &'a Action) -> Option<(&'static str, &'a Option<Label>)> {
+    fn missing_prerequisite<'a>(&self, action: &'a Action) -> Option<(&'static str, &'a Option<Label>)> {
         let (verb, wanted) = match action {
             Action::Import { name, .. } => ("bundle", name),
             Action::RestoreDisk { name, .. } => ("snapshot_disk", name),

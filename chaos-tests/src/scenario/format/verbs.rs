@@ -62,11 +62,11 @@ impl Parameter {
     #[must_use]
     pub fn about(&self) -> &'static str {
         match (self.means.trim(), self.key) {
-            ("", "node") if self.is_required() => "whom it hits",
-            ("", "node") => "of these nodes, in this order; all by default",
-            ("", "link") => "which lines",
-            ("", "name") => "a name for it, to have several",
-            ("", "restart_after") => "when it starts again; without, it stays down",
+            ("", "node") if self.is_required() => "the affected nodes",
+            ("", "node") => "the affected nodes, in order (default: all)",
+            ("", "link") => "the affected links",
+            ("", "name") => "a label that distinguishes several of them",
+            ("", "restart_after") => "time until the node restarts; without it, the node stays down",
             (means, _) => means,
         }
     }
@@ -74,7 +74,7 @@ impl Parameter {
 
 /// An argument that is drawn, or that names nodes.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "each has the name of its type")]
+#[expect(missing_docs, reason = "each variant is named after its type")]
 pub enum Open<'a> {
     Nodes(&'a mut Nodes),
     Links(&'a mut Links),
@@ -118,7 +118,7 @@ macro_rules! words {
         $(#[$about])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
-        #[expect(missing_docs, reason = "the verb explains them")]
+        #[expect(missing_docs, reason = "the verb that uses the enum describes its values")]
         pub enum $name { $($word),+ }
     )+};
 }
@@ -147,7 +147,7 @@ macro_rules! verbs {
     )+) => {
         /// A verb with its arguments, which stand in the order of their names: chance draws them in it.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        #[expect(missing_docs, reason = "what many arguments mean is said once, in `Parameter::about`")]
+        #[expect(missing_docs, reason = "`Parameter::about` describes the common arguments")]
         pub enum Action {$(
             $(#[doc = $about])+
             $verb { $($(#[doc = $means])* $key: $type),+ },
@@ -171,7 +171,7 @@ macro_rules! verbs {
             #[must_use]
             pub fn row(&self) -> &'static Row {
                 let name = match self { $(Action::$verb { .. } => $name,)+ };
-                ROWS.iter().find(|row| row.name == name).expect("each verb has its row")
+                ROWS.iter().find(|row| row.name == name).expect("every verb has a row")
             }
 
             /// What chance draws in it, and what names nodes.

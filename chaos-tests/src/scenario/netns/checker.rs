@@ -10,27 +10,27 @@ use super::machine::METRICS;
 use crate::scenario::format::quantity::Span;
 use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::timings::Sample;
-use crate::scenario::verdict::{Bite, INVARIANTS, Outcome, Violation};
+use crate::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
 
 /// The invariants that clients can see broken, and how.
 pub const CHECKED: &[(&str, &str)] = &[
-    ("S1", "an acknowledged write that no node shows in the end, unless every store known to hold it was destroyed"),
-    ("S2", "equal frontiers with other digests"),
-    ("S3", "an alert or edit that no client sent"),
-    ("S6", "a node that shows less of an alert than it has shown"),
-    ("S7", "a cancelled alert that is in force again"),
-    ("S8", "an event or alert that a subscriber, a webhook or a client of TAXII never got"),
-    ("S9", "a sealed alert at a third member, or its text in any node's files or log"),
-    ("S11", "what a key wrote after its revocation, shown in the end"),
-    ("S12", "equal frontiers with other digests, after clocks were wrong"),
+    ("S1", "an acknowledged write that is on no node at the end, unless every store known to contain it was destroyed"),
+    ("S2", "equal frontiers with different digests"),
+    ("S3", "an alert or edit that no client wrote"),
+    ("S6", "a node whose view of an alert loses an edit"),
+    ("S7", "a cancelled alert that becomes active again"),
+    ("S8", "an event or alert that a subscriber, webhook or TAXII client never received"),
+    ("S9", "a sealed alert visible to a third member, or its plaintext in any node's files or log"),
+    ("S11", "a write made after the revocation of its key that is visible at the end"),
+    ("S12", "equal frontiers with different digests after clock faults"),
     ("L1", "a write to an undisturbed node that fails or takes more than 1 s"),
-    ("L2", "healed nodes that do not agree, and writes that are stuck on their way or miss a deadline"),
-    ("L3", "more than 20 dials a second of one node, over 5 s"),
-    ("L4", "a start that takes more than 5 s"),
-    ("O1", "rows that are still damaged in the end"),
+    ("L2", "healed nodes that do not converge, and writes that fail to propagate or miss a deadline"),
+    ("L3", "more than 20 connection attempts per second by one node, averaged over 5 s"),
+    ("L4", "a startup that takes more than 5 s"),
+    ("O1", "rows that are still corrupt at the end"),
     ("R1", "more than 256 MiB of memory"),
     ("R3", "more than 256 open files"),
-    ("O4", "a panic, or a process that ends by itself"),
+    ("O4", "a panic or an unexpected process exit"),
 ];
 /// Counters of scenarios that the harness keeps. Nodes keep some more; the others are the simulator's alone.
 const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hostile_acts limited bad_readers lies upgrades joined \
@@ -38,11 +38,11 @@ const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hos
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
     slow_syncs dropped_by_cut dropped_by_queue black_holes lost_packets burst_losses corrupt_packets reordered duplicates \
     flips_found flips_mended";
-const NOT_SHOWN: [&str; 4] = [
-    "the same run twice: the seed fixes steps and what lines draw, but not the timing of threads",
-    "real machines: all nodes share one kernel and its processors with their clients and lines",
-    "members that lie, and anything that the API does not tell: the simulator looks at those",
-    "sites of several nodes",
+const LIMITATIONS: [&str; 4] = [
+    "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
+    "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
+    "Byzantine members, and state that the API does not expose: the simulator covers both",
+    "sites with several nodes",
 ];
 const SECOND: u64 = 1_000_000;
 /// Violations that are kept of one invariant.
@@ -50,31 +50,31 @@ const VIOLATIONS_MAX: usize = 20;
 
 /// What is known of one node.
 #[derive(Default)]
-struct Seen<'h> {
+struct NodeObservations<'h> {
     /// When its first subscriber first and last heard of each write.
     marks: BTreeMap<u64, (u64, u64)>,
     /// What that one last heard of each alert.
-    shown: BTreeMap<u64, &'h Alert>,
+    views: BTreeMap<u64, &'h Alert>,
     /// The events and the alerts that each reader got.
     read: BTreeMap<Reader, (BTreeSet<&'h str>, BTreeSet<u64>)>,
     /// Its store holds what it showed or acknowledged since then.
-    whole_since: u64,
+    intact_since: u64,
     downs: Vec<u64>,
     dials: Vec<(u64, u64)>,
     /// The witness, and when the revocation began and ended.
     revoked: Option<(usize, u64, u64)>,
     /// The writes that it shows in the end; `None` if it is no member then.
-    holds: Option<BTreeSet<u64>>,
+    final_marks: Option<BTreeSet<u64>>,
 }
 
-struct Judge<'h> {
+struct Checker<'h> {
     /// By mark, with the time of the answer.
     writes: BTreeMap<u64, (&'h Write, u64)>,
     /// The marks of cancels, by alert.
     cancels: BTreeMap<u64, Vec<u64>>,
-    nodes: Vec<Seen<'h>>,
+    nodes: Vec<NodeObservations<'h>>,
     /// Invariants that something could have broken.
-    tried: BTreeSet<&'static str>,
+    exercised: BTreeSet<&'static str>,
     outcome: Outcome,
 }
 
@@ -82,17 +82,21 @@ struct Judge<'h> {
 ///
 /// # Errors
 /// It is no history, or that of a run that did not come to its end.
-pub fn judge(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
+pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     let mut records = serde_json::Deserializer::from_str(history).into_iter().collect::<Result<Vec<Record>, _>>()?;
     records.sort_by_key(|record| record.at);
     let Some(Record { event: Event::Began { scenario, nodes, reproduce }, .. }) = records.first() else {
-        bail!("its first line is missing")
+        bail!("the first line is missing")
     };
     let ended = records.iter().find_map(|it| {
-        if let Event::Ended { bitten, counters } = &it.event { Some((it.at, bitten, counters)) } else { None }
+        if let Event::Ended { bitten: step_counters, counters } = &it.event {
+            Some((it.at, step_counters, counters))
+        } else {
+            None
+        }
     });
-    let (end, bitten, counters) = ended.context("the run did not come to its end")?;
-    let mut scenario = Scenario::read("its scenario", scenario)?;
+    let (end, step_counters, counters) = ended.context("the run did not finish")?;
+    let mut scenario = Scenario::read("scenario in the history", scenario)?;
     let mut outcome = Outcome {
         backend: Backend::Netns,
         scenario: scenario.name.clone(),
@@ -103,54 +107,61 @@ pub fn judge(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         counters: counters.clone().into_iter().filter(|(_, count)| *count > 0).collect(),
         nodes: nodes.clone(),
         reproduce: reproduce.clone(),
-        not_shown: NOT_SHOWN.map(str::to_owned).into(),
+        limitations: LIMITATIONS.map(str::to_owned).into(),
         ..Outcome::default()
     };
     let mut is_counted = |name: &str| {
         let is_counted =
             COUNTED.split_whitespace().chain(METRICS.map(|(counter, _)| counter)).any(|known| known == name);
-        outcome
-            .not_shown
-            .extend((!is_counted).then(|| format!("{name}, which the file asks for: only the simulator counts it")));
+        outcome.limitations.extend(
+            (!is_counted).then(|| format!("{name}, which the scenario requires: only the simulator counts it")),
+        );
         is_counted
     };
     scenario.expect.metrics.retain(|(name, _)| is_counted(name));
     let bites = scenario.must_bite.iter().filter(|(name, _)| is_counted(name));
-    outcome.bites =
-        bites.map(|(name, wanted)| Bite::new(name, wanted, bitten.get(name).copied().unwrap_or(0))).collect();
-    if let (true, Some((name, wanted))) = (outcome.bites.is_empty(), scenario.must_bite.first()) {
-        outcome.bites.push(Bite { holds: false, ..Bite::new(name, wanted, 0) });
+    outcome.effects = bites
+        .map(|(name, wanted)| EffectCheck::new(name, wanted, step_counters.get(name).copied().unwrap_or(0)))
+        .collect();
+    if let (true, Some((name, wanted))) = (outcome.effects.is_empty(), scenario.must_bite.first()) {
+        outcome.effects.push(EffectCheck { holds: false, ..EffectCheck::new(name, wanted, 0) });
     }
 
-    let (writes, cancels, tried) = Default::default();
-    let mut judge = Judge { writes, cancels, nodes: nodes.iter().map(|_| Seen::default()).collect(), tried, outcome };
+    let (writes, cancels, exercised) = Default::default();
+    let mut checker = Checker {
+        writes,
+        cancels,
+        nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
+        exercised,
+        outcome,
+    };
     for Record { at, event } in &records {
         if let Some(node) = event.nodes().into_iter().find(|node| *node >= nodes.len()) {
-            bail!("it names node {node}, and has {}", nodes.len());
+            bail!("the history refers to node {node}, but has only {} nodes", nodes.len());
         }
         if let Event::Write(write) = event {
-            judge.writes.insert(write.mark, (write, *at));
-            judge.cancels.entry(write.alert).or_default().extend((write.verb == Verb::Cancel).then_some(write.mark));
+            checker.writes.insert(write.mark, (write, *at));
+            checker.cancels.entry(write.alert).or_default().extend((write.verb == Verb::Cancel).then_some(write.mark));
         }
     }
-    records.iter().for_each(|record| judge.hear(record));
-    records.iter().for_each(|record| judge.look_back(record, scenario.duration));
-    let panics = judge.count("vatra_panics_total");
-    judge.require("O4", end, panics == 0, || format!("{panics} panics; see the logs"));
-    for invariant in INVARIANTS.iter().filter(|invariant| !judge.tried.contains(invariant.id)) {
-        let can = CHECKED.iter().any(|(id, _)| *id == invariant.id);
-        let why = if can { "nothing in this run could have broken it" } else { "the clients do not look at it" };
-        judge.outcome.untested.insert(invariant.id.to_owned(), why.to_owned());
+    records.iter().for_each(|record| checker.observe(record));
+    records.iter().for_each(|record| checker.check_retrospectively(record, scenario.duration));
+    let panics = checker.count("vatra_panics_total");
+    checker.require("O4", end, panics == 0, || format!("{panics} panics; see the logs"));
+    for invariant in INVARIANTS.iter().filter(|invariant| !checker.exercised.contains(invariant.id)) {
+        let is_checked = CHECKED.iter().any(|(id, _)| *id == invariant.id);
+        let reason = if is_checked { "not exercised by this run" } else { "not observable by clients" };
+        checker.outcome.untested.insert(invariant.id.to_owned(), reason.to_owned());
     }
-    Ok((judge.outcome.judged(&scenario), scenario))
+    Ok((checker.outcome.evaluate(&scenario), scenario))
 }
 
-impl<'h> Judge<'h> {
-    fn require(&mut self, invariant: &'static str, at: u64, holds: bool, what: impl FnOnce() -> String) {
-        self.tried.insert(invariant);
+impl<'h> Checker<'h> {
+    fn require(&mut self, invariant: &'static str, at: u64, holds: bool, message: impl FnOnce() -> String) {
+        self.exercised.insert(invariant);
         let found = &mut self.outcome.violations;
         if !holds && found.iter().filter(|other| other.invariant == invariant).count() < VIOLATIONS_MAX {
-            found.push(Violation::new(invariant, at / 1_000, what()));
+            found.push(Violation::new(invariant, at / 1_000, message()));
         }
     }
 
@@ -174,8 +185,8 @@ impl<'h> Judge<'h> {
     fn check_view(&mut self, at: u64, node: usize, alert: &Alert) {
         let is_sent = |mark: &u64| self.writes.get(mark).is_some_and(|(write, _)| write.alert == alert.mark);
         let is_cancel_sent = self.cancels.get(&alert.mark).is_some_and(|cancels| !cancels.is_empty());
-        let is_true = self.marks_of(alert).iter().all(is_sent) && (is_cancel_sent || !alert.is_cancelled);
-        self.require("S3", at, is_true, || format!("node {node} shows what nobody sent: {alert:?}"));
+        let is_genuine = self.marks_of(alert).iter().all(is_sent) && (is_cancel_sent || !alert.is_cancelled);
+        self.require("S3", at, is_genuine, || format!("node {node} shows data that no client wrote: {alert:?}"));
         if self.writes.get(&alert.mark).is_some_and(|(write, _)| write.sealed_for.is_some()) {
             self.require("S9", at, self.may_read(node, alert.mark), || {
                 format!("node {node} shows the sealed alert {}", alert.id)
@@ -184,37 +195,37 @@ impl<'h> Judge<'h> {
     }
 
     /// A node shows no less of an alert than before, but for what a revocation takes back.
-    fn check_growth(&mut self, at: u64, node: usize, alert: &'h Alert) {
-        let Some(before) = self.nodes[node].shown.insert(alert.mark, alert) else { return };
-        let stands =
+    fn check_monotonicity(&mut self, at: u64, node: usize, alert: &'h Alert) {
+        let Some(before) = self.nodes[node].views.insert(alert.mark, alert) else { return };
+        let is_valid =
             |mark: &u64| self.writes.get(mark).is_some_and(|(write, _)| self.nodes[write.node].revoked.is_none());
-        let (is_whole, has_owner) = (!before.edits.difference(&alert.edits).any(stands), stands(&alert.mark));
-        self.require("S6", at, is_whole, || format!("node {node} went back from {before:?} to {alert:?}"));
+        let (is_monotonic, has_owner) = (!before.edits.difference(&alert.edits).any(is_valid), is_valid(&alert.mark));
+        self.require("S6", at, is_monotonic, || format!("node {node} regressed from {before:?} to {alert:?}"));
         if before.is_cancelled && has_owner {
             self.require("S7", at, alert.is_cancelled, || {
-                format!("resurrected: alert {} was cancelled at node {node}", alert.id)
+                format!("resurrected: alert {} is active again on node {node} after its cancellation", alert.id)
             });
         }
     }
 
     /// One line, with those before it in mind.
-    fn hear(&mut self, record: &'h Record) {
+    fn observe(&mut self, record: &'h Record) {
         let at = record.at;
         match &record.event {
             Event::Note { text } => self.outcome.timeline.push(format!("{:9.3} s  {text}", Span(at).seconds())),
-            Event::Step(band) => self.outcome.timings.bands.push(band.clone()),
+            Event::Step(band) => self.outcome.timings.steps.push(band.clone()),
             Event::Write(write) if write.is_fair => {
-                let (took, Write { node, status, .. }) = (at.saturating_sub(write.began), write);
-                self.outcome.timings.writes.push(Sample { at_us: write.began, took_us: took });
+                let (latency_us, Write { node, status, .. }) = (at.saturating_sub(write.began), write);
+                self.outcome.timings.writes.push(Sample { at_us: write.began, latency_us });
                 // An alert may have ended or been taken back, and a reader not be known yet or any more.
-                let is_answered =
+                let is_valid_response =
                     write.is_acknowledged() || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
-                self.require("L1", at, is_answered && took <= SECOND, || {
+                self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
                     format!(
-                        "node {node} answered {:?} mark-{} with status {status} after {} ms",
+                        "node {node} responded to {:?} mark-{} with status {status} after {} ms",
                         write.verb,
                         write.mark,
-                        took / 1_000
+                        latency_us / 1_000
                     )
                 });
             }
@@ -228,44 +239,48 @@ impl<'h> Judge<'h> {
                     self.marks_of(alert)
                         .into_iter()
                         .for_each(|mark| self.nodes[*node].marks.entry(mark).or_insert((at, at)).1 = at);
-                    if at >= self.nodes[*node].whole_since {
-                        self.check_growth(at, *node, alert);
+                    if at >= self.nodes[*node].intact_since {
+                        self.check_monotonicity(at, *node, alert);
                     }
                 }
             }
-            Event::Started { node, took } => {
-                self.require("L4", at, *took <= 5 * SECOND, || format!("node {node} served after {} ms", took / 1_000))
-            }
+            Event::Started { node, took: latency_us } => self.require("L4", at, *latency_us <= 5 * SECOND, || {
+                format!("node {node} took {} ms to start", latency_us / 1_000)
+            }),
             Event::Down { node } => self.nodes[*node].downs.push(at),
             Event::Died { node, how } => self.require("O4", at, false, || format!("node {node}: {how}")),
             // What it had sent before may still be on its way to the subscriber.
             Event::Destroyed { node } => {
-                (self.nodes[*node].whole_since, self.nodes[*node].shown) = (at + SECOND / 10, BTreeMap::new())
+                (self.nodes[*node].intact_since, self.nodes[*node].views) = (at + SECOND / 10, BTreeMap::new())
             }
             Event::Revoked { node, witness, ended } => self.nodes[*node].revoked = Some((*witness, at, *ended)),
             Event::Usage { node, memory, files, dials } => {
-                self.require("R1", at, *memory <= 256 << 20, || format!("node {node} took {} MiB", memory >> 20));
-                self.require("R3", at, *files <= 256, || format!("node {node} has {files} files open"));
+                self.require("R1", at, *memory <= 256 << 20, || {
+                    format!("node {node} used {} MiB of memory", memory >> 20)
+                });
+                self.require("R3", at, *files <= 256, || format!("node {node} has {files} open files"));
                 self.nodes[*node].dials.push((at, *dials));
-                let lately = self.nodes[*node].dials.iter().rev().take_while(|(then, _)| at - then < 5 * SECOND);
-                let dials: u64 = lately.map(|(_, dials)| dials).sum();
-                self.require("L3", at, dials <= 100, || format!("node {node} dialled {dials} times in 5 s"));
+                let recent = self.nodes[*node].dials.iter().rev().take_while(|(then, _)| at - then < 5 * SECOND);
+                let dials: u64 = recent.map(|(_, dials)| dials).sum();
+                self.require("L3", at, dials <= 100, || format!("node {node} made {dials} connection attempts in 5 s"));
             }
-            Event::Agreed { is_core, nodes, took, states } => self.hear_agreement(at, *is_core, nodes, *took, states),
+            Event::Agreed { is_core, nodes, took: latency_us, states } => {
+                self.check_convergence(at, *is_core, nodes, *latency_us, states)
+            }
             Event::Holds { node, alerts, readers, damaged } => {
-                self.hear_holdings(at, *node, alerts, readers);
+                self.check_final_state(at, *node, alerts, readers);
                 if *damaged > 0 || self.count("flips") + self.count("index_flips") > 0 {
-                    self.require("O1", at, *damaged == 0, || format!("node {node} still has {damaged} damaged rows"));
+                    self.require("O1", at, *damaged == 0, || format!("node {node} still has {damaged} corrupt rows"));
                 }
             }
             Event::Leak { file } => {
-                self.require("S9", at, false, || format!("the text of a sealed alert is in {file}"))
+                self.require("S9", at, false, || format!("found the plaintext of a sealed alert in {file}"))
             }
             Event::Began { .. } | Event::Write(_) | Event::Deadline { .. } | Event::Ended { .. } => {}
         }
     }
 
-    fn hear_agreement(
+    fn check_convergence(
         &mut self,
         at: u64,
         is_core: bool,
@@ -276,9 +291,9 @@ impl<'h> Judge<'h> {
         let outcome = &mut self.outcome;
         let (names, took_ms) = (nodes.iter().map(|node| outcome.nodes[*node].clone()), took.map(|took| took / 1_000));
         if is_core {
-            (outcome.core, outcome.core_agreed_ms) = (names.collect(), took_ms);
+            (outcome.core, outcome.core_converged_ms) = (names.collect(), took_ms);
         } else {
-            (outcome.kept_broken, outcome.all_agreed_ms) =
+            (outcome.kept_broken, outcome.all_converged_ms) =
                 (names.filter(|name| !outcome.core.contains(name)).collect(), took_ms);
         }
         if nodes.len() < 2 {
@@ -289,101 +304,105 @@ impl<'h> Judge<'h> {
             .zip(states)
             .map(|(node, (frontier, digest))| format!("\nnode {node}: frontier {frontier:.8}, digest {digest:.8}"));
         let lines = String::from_iter(lines);
-        self.require("L2", at, took.is_some(), || format!("healed nodes do not agree{lines}"));
+        self.require("L2", at, took.is_some(), || format!("healed nodes did not converge{lines}"));
         // Beyond a gap nodes may hold what no frontier tells: that is a failure to agree.
         let are_alike = took.is_some() || states.iter().any(|state| state.0.is_empty() || state.0 != states[0].0);
         for invariant in ["S2", "S12"].into_iter().take(1 + usize::from(self.count("clock_changes") > 0)) {
-            self.require(invariant, at, are_alike, || format!("equal frontiers, other digests{lines}"));
+            self.require(invariant, at, are_alike, || format!("equal frontiers but different digests{lines}"));
         }
     }
 
-    fn hear_holdings(&mut self, at: u64, node: usize, alerts: &'h [Alert], readers: &[Reader]) {
+    fn check_final_state(&mut self, at: u64, node: usize, alerts: &'h [Alert], readers: &[Reader]) {
         for alert in alerts {
             self.check_view(at, node, alert);
-            self.check_growth(at, node, alert);
+            self.check_monotonicity(at, node, alert);
         }
-        self.nodes[node].holds = Some(alerts.iter().flat_map(|alert| self.marks_of(alert)).collect());
-        let (read, nothing) = (std::mem::take(&mut self.nodes[node].read), Default::default());
+        self.nodes[node].final_marks = Some(alerts.iter().flat_map(|alert| self.marks_of(alert)).collect());
+        let (read, empty) = (std::mem::take(&mut self.nodes[node].read), Default::default());
         for reader in readers {
-            let [(events, heard), (all_events, _)] =
-                [reader, &Reader::Replay].map(|reader| read.get(reader).unwrap_or(&nothing));
+            let [(events, received), (all_events, _)] =
+                [reader, &Reader::Replay].map(|reader| read.get(reader).unwrap_or(&empty));
             // A poll of TAXII reads names alone.
-            let owed = |alert: &Alert| if *reader == Reader::Taxii { vec![alert.mark] } else { self.marks_of(alert) };
-            let alert = alerts
-                .iter()
-                .find(|alert| reader.is_owed(alert) && !owed(alert).iter().all(|mark| heard.contains(mark)));
+            let required =
+                |alert: &Alert| if *reader == Reader::Taxii { vec![alert.mark] } else { self.marks_of(alert) };
+            let alert = alerts.iter().find(|alert| {
+                reader.must_receive(alert) && !required(alert).iter().all(|mark| received.contains(mark))
+            });
             let event = all_events.difference(events).next().filter(|_| matches!(reader, Reader::Subscriber(_)));
             let gap = alert.map(|alert| format!("alert {}", alert.id)).or(event.map(|id| format!("event {id}")));
             self.require("S8", at, gap.is_none(), || {
-                format!("a gap: {reader:?} of node {node} never got {}", gap.unwrap_or_default())
+                format!("gap: {reader:?} on node {node} never received {}", gap.unwrap_or_default())
             });
         }
     }
 
     /// Whether a store that is known to have held an acknowledged write has lasted to the end.
-    fn must_last(&self, write: &Write) -> bool {
-        let heard = |node: usize| self.nodes[node].marks.get(&write.mark).copied();
+    fn must_survive(&self, write: &Write) -> bool {
+        let received = |node: usize| self.nodes[node].marks.get(&write.mark).copied();
         let has_kept = |node: usize| {
-            let held_at = heard(node).map(|(_, last)| last).max((node == write.node).then_some(write.began));
-            self.nodes[node].holds.is_some() && held_at >= Some(self.nodes[node].whole_since)
+            let stored_at = received(node).map(|(_, last)| last).max((node == write.node).then_some(write.began));
+            self.nodes[node].final_marks.is_some() && stored_at >= Some(self.nodes[node].intact_since)
         };
         let is_valid = self.nodes[write.node]
             .revoked
-            .is_none_or(|(witness, began, _)| heard(witness).is_some_and(|(first, _)| first < began));
+            .is_none_or(|(witness, began, _)| received(witness).is_some_and(|(first, _)| first < began));
         write.is_acknowledged() && is_valid && (0..self.nodes.len()).any(has_kept)
     }
 
     /// The readers of an alert that show one of its writes in the end, and those that do not.
     fn holders(&self, alert: u64, mark: u64) -> (Vec<usize>, Vec<usize>) {
         let readers =
-            (0..self.nodes.len()).filter(|node| self.nodes[*node].holds.is_some() && self.may_read(*node, alert));
-        readers.partition(|node| self.nodes[*node].holds.as_ref().is_some_and(|holds| holds.contains(&mark)))
+            (0..self.nodes.len()).filter(|node| self.nodes[*node].final_marks.is_some() && self.may_read(*node, alert));
+        readers.partition(|node| self.nodes[*node].final_marks.as_ref().is_some_and(|holds| holds.contains(&mark)))
     }
 
     /// One line, with the whole run in mind.
-    fn look_back(&mut self, record: &Record, duration: Span) {
-        let named = |write: &Write| format!("{:?} mark-{} of node {}", write.verb, write.mark, write.node);
+    fn check_retrospectively(&mut self, record: &Record, duration: Span) {
+        let describe = |write: &Write| format!("{:?} mark-{} on node {}", write.verb, write.mark, write.node);
         match &record.event {
             Event::Write(write) => {
-                let (have, lack) = self.holders(write.alert, write.mark);
+                let (present, missing) = self.holders(write.alert, write.mark);
                 // An edit goes with its alert, which is judged by itself.
-                if self.must_last(write)
+                if self.must_survive(write)
                     && (write.verb == Verb::Publish || !self.holders(write.alert, write.alert).0.is_empty())
                 {
-                    self.require("S1", record.at, !have.is_empty(), || {
-                        format!("lost: {} was acknowledged, and no node shows it", named(write))
+                    self.require("S1", record.at, !present.is_empty(), || {
+                        format!("lost: {} was acknowledged, but no node shows it", describe(write))
                     });
                 }
-                if let (Some(has), Some(lacks)) = (have.first(), lack.first()) {
+                if let (Some(present_on), Some(missing_on)) = (present.first(), missing.first()) {
                     self.require("L2", record.at, false, || {
-                        format!("stuck: {} is at node {has} and not at node {lacks}", named(write))
+                        format!("stuck: {} reached node {present_on} but not node {missing_on}", describe(write))
                     });
                 }
                 if write.is_acknowledged()
                     && self.nodes[write.node].revoked.is_some_and(|(_, _, ended)| write.began > ended)
                 {
-                    self.require("S11", record.at, have.is_empty(), || {
-                        format!("{} came after its revocation and is shown", named(write))
+                    self.require("S11", record.at, present.is_empty(), || {
+                        format!("{} is visible although it was written after the node's revocation", describe(write))
                     });
                 }
                 let others =
                     self.nodes.iter().enumerate().filter(|(node, _)| *node != write.node && write.began <= duration.0);
                 let times = others.filter_map(|(_, seen)| seen.marks.get(&write.mark)?.0.checked_sub(write.began));
-                self.outcome.timings.deliveries.extend(times.map(|took_us| Sample { at_us: write.began, took_us }));
+                self.outcome
+                    .timings
+                    .deliveries
+                    .extend(times.map(|took_us| Sample { at_us: write.began, latency_us: took_us }));
             }
             Event::Deadline { nodes, marks, until } => {
                 let marks = BTreeSet::from_iter(marks);
                 let is_written = |mark: &&u64| self.writes.get(mark).is_some_and(|(write, _)| write.is_acknowledged());
                 self.require("L1", *until, marks.iter().all(is_written), || {
-                    "a write with a deadline was not taken".to_owned()
+                    "a write with a deadline was not acknowledged".to_owned()
                 });
-                let is_meant = |write: &Write, at: u64| {
+                let is_due = |write: &Write, at: u64| {
                     marks.contains(&write.mark) || (marks.is_empty() && at < record.at && nodes.contains(&write.node))
                 };
                 let due = Vec::from_iter(
                     self.writes
                         .values()
-                        .filter(|(write, at)| is_meant(write, *at) && self.must_last(write))
+                        .filter(|(write, at)| is_due(write, *at) && self.must_survive(write))
                         .map(|it| it.0),
                 );
                 for node in nodes {
@@ -398,7 +417,7 @@ impl<'h> Judge<'h> {
                         .filter(|_| !seen.downs.iter().any(|down| (record.at..*until).contains(down)))
                     {
                         self.require("L2", *until, false, || {
-                            format!("late: {} is not at node {node} by the deadline", named(late))
+                            format!("late: {} did not reach node {node} by the deadline", describe(late))
                         });
                     }
                 }

@@ -11,9 +11,9 @@ use super::history::{Alert, Event, Reader, Verb, Write, mark_in};
 use super::machine::Machine;
 use super::run::Run;
 use crate::lab::receiver::Receiver;
-use crate::lab::{Answer, Start, text};
+use crate::lab::{HttpResponse, Start, text};
 use crate::scenario::format::verbs::{Action, Reading, Receiving};
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 use crate::sim::workload;
 
 /// What the text of every sealed alert begins with.
@@ -33,7 +33,7 @@ impl Machine {
         Write { node: self.index, verb, mark, alert, sealed_for: None, began: run.now(), status: 0, is_fair: false }
     }
 
-    fn note_write(&self, run: &Run, write: Write) {
+    fn record_write(&self, run: &Run, write: Write) {
         let is_acknowledged = write.is_acknowledged();
         self.state().acknowledged += u64::from(is_acknowledged);
         run.count("writes", 1);
@@ -46,9 +46,10 @@ impl Machine {
 
     fn send(&self, run: &Run, write: Write, method: Method, path: &str, body: &Value) {
         let before = self.state().undisturbed();
-        let status = self.client.json(method, &format!("/api/v1/alerts{path}"), body).map_or(0, |answer| answer.status);
+        let status =
+            self.client.json(method, &format!("/api/v1/alerts{path}"), body).map_or(0, |response| response.status);
         let is_fair = before.is_some() && before == self.state().undisturbed();
-        self.note_write(run, Write { status, is_fair, ..write });
+        self.record_write(run, Write { status, is_fair, ..write });
     }
 
     pub(super) fn publish(&self, run: &Run, mark: u64, class: Class, body: &str, sealed_for: Option<usize>) {
@@ -63,14 +64,14 @@ impl Machine {
     /// As an import does.
     pub(super) fn publish_all(&self, run: &Run, marks: &[u64], class: Class, size: usize) {
         for marks in marks.chunks(BULK_ALERTS) {
-            let mut chance = run.chance(&format!("texts from {}", marks[0]));
+            let mut rng = run.rng(&format!("texts from {}", marks[0]));
             let lines =
-                String::from_iter(marks.iter().map(|mark| format!("{}\n", draft(*mark, class, &chance.digits(size)))));
+                String::from_iter(marks.iter().map(|mark| format!("{}\n", draft(*mark, class, &rng.hex_digits(size)))));
             let writes = Vec::from_iter(marks.iter().map(|mark| self.attempt(run, Verb::Publish, *mark, *mark)));
-            let answers = self.client.bulk(lines.into_bytes()).unwrap_or_default();
+            let results = self.client.bulk(lines.into_bytes()).unwrap_or_default();
             for (line, write) in writes.into_iter().enumerate() {
-                let status = if answers.get(line).is_some_and(|answer| answer["id"].is_string()) { 201 } else { 0 };
-                self.note_write(run, Write { status, ..write });
+                let status = if results.get(line).is_some_and(|result| result["id"].is_string()) { 201 } else { 0 };
+                self.record_write(run, Write { status, ..write });
             }
         }
     }
@@ -97,28 +98,28 @@ impl Machine {
     }
 
     /// One write of the workload.
-    pub(super) fn work(&self, run: &Run, mut chance: Chance) {
+    pub(super) fn random_write(&self, run: &Run, mut rng: SimRng) {
         let work = &run.scenario.workload;
-        let draw = chance.below(1_000_000);
-        if draw < work.updates.0 + work.retracts.0 {
-            let cancels = draw >= work.updates.0;
+        let roll = rng.below(1_000_000);
+        if roll < work.updates.0 + work.retracts.0 {
+            let cancels = roll >= work.updates.0;
             let seen = Vec::from_iter(
                 self.state().alerts.iter().filter(|(_, (_, is_own))| *is_own || !cancels).map(|(mark, _)| *mark),
             );
-            if chance.pick(&seen).is_some_and(|alert| self.edit(run, *alert, cancels)) {
+            if rng.pick(&seen).is_some_and(|alert| self.edit(run, *alert, cancels)) {
                 return;
             }
         }
         let others = Vec::from_iter(run.members().map(|other| other.original).filter(|other| *other != self.original));
-        let sealed_for = chance.pick(&others).copied().filter(|_| chance.hits(work.sealed));
-        let size = work.size.draw(&mut chance);
-        self.publish(run, run.next_mark(), workload::class(&mut chance), &chance.digits(size), sealed_for);
+        let sealed_for = rng.pick(&others).copied().filter(|_| rng.hits(work.sealed));
+        let size = work.size.sample(&mut rng);
+        self.publish(run, run.next_mark(), workload::class(&mut rng), &rng.hex_digits(size), sealed_for);
     }
 
-    fn note_read(&self, run: &Run, at: u64, reader: Reader, id: String, alert: Alert) {
+    fn record_read(&self, run: &Run, at: u64, reader: Reader, id: String, alert: Alert) {
         let marks = Vec::from_iter(alert.edits.iter().copied().chain([alert.mark]));
         run.record_at(at, Event::Read { node: self.index, reader, id, alert });
-        self.state().heard.entry(reader).or_default().extend(marks);
+        self.state().received.entry(reader).or_default().extend(marks);
     }
 
     /// Follows the stream, and goes on from its cursor whenever that breaks. Steps hinder subscriber 1.
@@ -130,11 +131,11 @@ impl Machine {
             mode.filter(|_| reader == Reader::Subscriber(1))
         };
         let mut start = Start::First;
-        while run.goes_on_after(20) {
+        while run.continues_after(20) {
             let Ok(follower) = self.client.follow(start.clone()) else { continue };
-            let mut goes_on = true;
-            while goes_on && run.goes_on_after(50) {
-                goes_on = follower.ended().is_none() && mode() != Some(Reading::Reconnects);
+            let mut connected = true;
+            while connected && run.continues_after(50) {
+                connected = follower.ended().is_none() && mode() != Some(Reading::Reconnects);
                 follower.pause_after_each(match mode() {
                     Some(Reading::Never) => Duration::MAX,
                     Some(Reading::Slow) => Duration::from_secs(1),
@@ -149,7 +150,7 @@ impl Machine {
                         let is_own = event.body["data"]["owner"] == run.federation.codes[self.original];
                         self.state().alerts.insert(alert.mark, (alert.clone(), is_own));
                     }
-                    self.note_read(run, run.time_of(event.at), reader, text(&event.body, "id"), alert);
+                    self.record_read(run, run.time_of(event.at), reader, text(&event.body, "id"), alert);
                 }
             }
         }
@@ -157,12 +158,12 @@ impl Machine {
 
     /// Receives a webhook, as badly as steps say.
     pub(super) fn receive(&self, run: &Run) -> anyhow::Result<()> {
-        let (receiver, mut before) = (Receiver::on([10, 77, 0, 254].into())?, None);
+        let (receiver, mut before) = (Receiver::bind([10, 77, 0, 254].into())?, None);
         receiver.subscribe(&self.client, "hook", &[])?;
-        while run.goes_on_after(50) {
+        while run.continues_after(50) {
             let mode =
                 self.state().fault(|action| if let Action::Webhook { mode, .. } = action { Some(*mode) } else { None });
-            receiver.answer(match mode {
+            receiver.respond_with(match mode {
                 Some(Receiving::Dead) => |_| 0,
                 Some(Receiving::Refuses) => |_| 500,
                 Some(Receiving::Slow) => |_| {
@@ -179,7 +180,7 @@ impl Machine {
             }
             for event in receiver.take_events() {
                 let Some(alert) = Alert::of(&event["data"]) else { continue };
-                self.note_read(run, run.now(), Reader::Webhook, text(&event, "id"), alert);
+                self.record_read(run, run.now(), Reader::Webhook, text(&event, "id"), alert);
             }
         }
         Ok(())
@@ -188,18 +189,18 @@ impl Machine {
     /// Asks TAXII again and again for what was added since the last answer.
     pub(super) fn poll(&self, run: &Run, every_ms: u64) {
         let (mut after, mut due) = ("1970-01-01T00:00:00Z".to_owned(), 0);
-        while run.goes_on_after(20) {
+        while run.continues_after(20) {
             if run.now() < due.min(run.scenario.duration.0) {
                 continue;
             }
             due = run.now() + every_ms * 1_000;
             let path = format!("/api/ops/collections/alerts/objects/?match%5Btype%5D=report&added_after={after}");
-            let Ok(page @ Answer { status: 200, .. }) = self.client.get(&path) else { continue };
+            let Ok(page @ HttpResponse { status: 200, .. }) = self.client.get(&path) else { continue };
             run.count("polls", 1);
             for report in page.json()["objects"].as_array().into_iter().flatten() {
                 after.clone_from(&page.added_last);
                 let Some(mark) = mark_in(&report["name"]) else { continue };
-                self.note_read(run, run.now(), Reader::Taxii, text(report, "id"), Alert { mark, ..Alert::default() });
+                self.record_read(run, run.now(), Reader::Taxii, text(report, "id"), Alert { mark, ..Alert::default() });
             }
         }
     }
@@ -209,7 +210,7 @@ impl Machine {
         let (mut alerts, mut cursor) = (Vec::new(), String::new());
         loop {
             let page = self.client.get(&format!("/api/v1/alerts?limit=1000{cursor}"))?.expect_status(200)?;
-            alerts.extend(page["items"].as_array().context("a page has items")?.iter().filter_map(Alert::of));
+            alerts.extend(page["items"].as_array().context("the page has no items")?.iter().filter_map(Alert::of));
             let Some(next) = page["next"].as_str() else { return Ok(alerts) };
             cursor = format!("&cursor={next}");
         }

@@ -12,52 +12,52 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use vatra_model::Class;
 
-use super::Inside;
+use super::InnerArgs;
 use super::clients::SECRET;
 use super::federation::{Federation, public_address};
 use super::history::{self, Event, Reader};
 use super::machine::{Machine, own_address};
 use super::run::Run;
 use super::support::Injector;
-use super::system::{Namespace, command, execute, within};
+use super::system::{Namespace, command, execute, poll_until};
 use crate::lab::client::links_up_in;
 use crate::lab::{Wan, lock, text};
 use crate::scenario::format::Scenario;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::mesh::Version;
 use crate::scenario::format::verbs::Action;
-use crate::scenario::network::{Lines, Network, Switch, Ticket, largest_linked, switches};
+use crate::scenario::network::{FaultId, Network, NetworkFaults, Switch, largest_component, switches};
 use crate::scenario::plan::{OCCURRENCES_MAX, Occurrence, Plan, links_of};
-use crate::scenario::timings::Band;
+use crate::scenario::timings::StepInterval;
 use crate::scenario::trace;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 /// Time for everybody to link at the start and to agree in the end, at least.
-const REUNION: Duration = Duration::from_secs(30);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes that wait for a node that does not answer; people give up further ones.
-const WRITES_WAITING_MAX: usize = 64;
+const WRITES_QUEUED_MAX: usize = 64;
 
 type Job = Box<dyn FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send>;
 
-enum Todo {
+enum Task {
     Begin(Occurrence),
-    End(Ticket, Action),
-    Switch(Ticket, Switch),
+    End(FaultId, Action),
+    Switch(FaultId, Switch),
     Start(usize),
-    Write(Chance),
+    Write(SimRng),
     Replay(trace::Event),
     /// Looks whether a step's condition holds.
-    Look(Condition, Occurrence),
+    Poll(Condition, Occurrence),
 }
 
 struct Director {
     run: Arc<Run>,
     names: Vec<String>,
     wan: Wan,
-    lines: Lines,
+    network_faults: NetworkFaults,
     /// By millisecond and ticket.
-    todo: BTreeMap<(u64, Ticket), Todo>,
-    tickets: Ticket,
+    tasks: BTreeMap<(u64, FaultId), Task>,
+    last_id: FaultId,
     /// Of each machine one does what steps say, one after the other, and one writes: the timeline waits for neither.
     operators: Vec<SyncSender<Job>>,
     writers: Vec<SyncSender<Job>>,
@@ -71,12 +71,15 @@ struct Director {
 ///
 /// # Errors
 /// The harness failed, or a command of the manual did.
-pub fn inside(order: &Inside) -> anyhow::Result<()> {
-    ensure!(std::process::id() == 2, "this is for `vatra-chaos run`, which gives it namespaces of its own");
-    let scenario = Scenario::read("scenario", &fs::read_to_string(order.work.join("scenario.toml"))?)?;
+pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
+    ensure!(
+        std::process::id() == 2,
+        "this command is internal to `vatra-chaos run`, which starts it in new namespaces"
+    );
+    let scenario = Scenario::read("scenario", &fs::read_to_string(args.work.join("scenario.toml"))?)?;
     let plan = Plan::new(&scenario, scenario.seed);
-    let mut director = Director::new(order, scenario, &plan)?;
-    let played = director.play(plan);
+    let mut director = Director::new(args, scenario, &plan)?;
+    let result = director.execute(plan);
     let run = &director.run;
     run.is_over.store(true, Ordering::Relaxed);
     for machine in &run.machines {
@@ -87,31 +90,36 @@ pub fn inside(order: &Inside) -> anyhow::Result<()> {
     history.flush()?;
     // Readers that are still at work write no half line behind it.
     std::mem::forget(history);
-    played
+    result
 }
 
 impl Director {
-    fn new(order: &Inside, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
+    fn new(args: &InnerArgs, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
         execute(
             command("sh -ec")
                 .arg("ip link set lo up; ip address add 10.77.0.254/24 dev lo; mount -t tmpfs none /dev/shm"),
         )?;
-        let (logs, later, cloned) = (order.report.join("logs"), plan.nodes_of("join"), plan.nodes_of("clone"));
-        [&logs, &order.work.join("nodes")].into_iter().try_for_each(fs::create_dir_all)?;
-        let everybody = || scenario.everybody().enumerate();
-        let founders = Vec::from_iter(everybody().filter(|(_, name)| !later.contains(*name)).map(|(node, _)| node));
-        let (federation, apart) =
-            (Federation::found(&order.work, &scenario, &founders)?, Arc::new(Namespace::new("mount")?));
+        let (logs, joiners, cloned) = (args.report.join("logs"), plan.nodes_of("join"), plan.nodes_of("clone"));
+        [&logs, &args.work.join("nodes")].into_iter().try_for_each(fs::create_dir_all)?;
+        let all_nodes = || scenario.node_names().enumerate();
+        let founders = Vec::from_iter(all_nodes().filter(|(_, name)| !joiners.contains(*name)).map(|(node, _)| node));
+        let (federation, fuse_namespace) =
+            (Federation::create(&args.work, &scenario, &founders)?, Arc::new(Namespace::new("mount")?));
         let copies =
-            everybody().filter(|(_, name)| cloned.contains(*name)).map(|(node, name)| (node, format!("{name}-copy")));
+            all_nodes().filter(|(_, name)| cloned.contains(*name)).map(|(node, name)| (node, format!("{name}-copy")));
         let (originals, names): (Vec<_>, Vec<_>) =
-            everybody().map(|(node, name)| (node, name.to_owned())).chain(copies).unzip();
+            all_nodes().map(|(node, name)| (node, name.to_owned())).chain(copies).unzip();
         let mut machines = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let own = plan.actions().filter(|action| action.nodes().is_some_and(|nodes| nodes.names().contains(name)));
             let needs = Vec::from_iter(own.map(Injector::of));
-            let machine =
-                Machine::new((index, name, originals[index]), &federation, &logs, &needs, (&apart, scenario.seed))?;
+            let machine = Machine::new(
+                (index, name, originals[index]),
+                &federation,
+                &logs,
+                &needs,
+                (&fuse_namespace, scenario.seed),
+            )?;
             machine.state().is_member = founders.contains(&index);
             machine.state().runs_previous = scenario.mesh.version.get(name) == Some(&Version::Previous);
             machines.push(machine);
@@ -127,32 +135,30 @@ impl Director {
             scenario.seed,
         )?;
 
-        let history = Mutex::new(BufWriter::new(File::create(order.report.join(history::FILE))?));
-        let (previous, (began, counts, marks, failure, is_over)) = (order.previous.clone(), Default::default());
+        let history = Mutex::new(BufWriter::new(File::create(args.report.join(history::FILE))?));
+        let (previous, (began, counts, marks, failure, is_over)) = (args.previous.clone(), Default::default());
         let run =
             Arc::new(Run { scenario, federation, machines, previous, began, history, counts, marks, failure, is_over });
         run.record(Event::Began {
             scenario: run.scenario.to_string(),
             nodes: names.clone(),
-            reproduce: order.reproduce.clone(),
+            reproduce: args.reproduce.clone(),
         });
-        let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_WAITING_MAX].map(|room| {
+        let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_QUEUED_MAX].map(|capacity| {
             let worker = |node| {
-                let (sender, jobs) = sync_channel::<Job>(room);
+                let (sender, jobs) = sync_channel::<Job>(capacity);
                 spawn(&run, node, move |run, machine| jobs.into_iter().for_each(|job| run.fail_on(job(run, machine))));
                 sender
             };
             (0..names.len()).map(worker).collect()
         });
-        let (lines, todo, replayed) = Default::default();
-        Ok(Director { run, names, wan, lines, todo, tickets: 0, operators, writers, replayed, deadline: 0 })
+        let (network_faults, tasks, replayed) = Default::default();
+        Ok(Director { run, names, wan, network_faults, tasks, last_id: 0, operators, writers, replayed, deadline: 0 })
     }
 
     fn operate(&self, node: usize, job: impl FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send + 'static) {
         self.run.fail_on(
-            self.operators[node]
-                .send(Box::new(job))
-                .map_err(|_| anyhow::anyhow!("a thread of the harness has panicked")),
+            self.operators[node].send(Box::new(job)).map_err(|_| anyhow::anyhow!("a harness thread panicked")),
         );
     }
 
@@ -175,13 +181,13 @@ impl Director {
         lock(&self.run.failure).take().map_or(Ok(()), Err)
     }
 
-    fn later(&mut self, at_ms: u64, todo: Todo) {
-        self.tickets += 1;
-        self.todo.insert((at_ms, self.tickets), todo);
+    fn schedule(&mut self, at_ms: u64, task: Task) {
+        self.last_id += 1;
+        self.tasks.insert((at_ms, self.last_id), task);
     }
 
     fn can_write(&self, node: usize) -> bool {
-        self.run.machines[node].runs() && self.run.machines[node].original < self.run.scenario.mesh.nodes.len()
+        self.run.machines[node].is_running() && self.run.machines[node].original < self.run.scenario.mesh.nodes.len()
     }
 
     fn start(&mut self, plan: &Plan) -> anyhow::Result<()> {
@@ -193,14 +199,14 @@ impl Director {
                 .wan
                 .directions()
                 .into_iter()
-                .filter(|(from, to)| *from == machine.index && run.machines[*to].runs());
+                .filter(|(from, to)| *from == machine.index && run.machines[*to].is_running());
             // In a large mesh a node keeps links with a few only.
             let status = machine.client.status().unwrap_or_default();
             links_up_in(&status).len() >= neighbours.count().min(2) && status["site_group"]["has_quorum"] == true
         };
         ensure!(
-            within(REUNION, || run.members().all(is_linked)),
-            "the nodes do not link before any fault; see their logs"
+            poll_until(CONVERGE_TIMEOUT, || run.members().all(is_linked)),
+            "the nodes failed to link before any fault was injected; see their logs"
         );
         let work = &run.scenario.workload;
         for (node, name) in self.names.iter().enumerate() {
@@ -219,7 +225,7 @@ impl Director {
     }
 
     fn add_reader(&self, node: usize, reader: Reader) {
-        self.run.machines[node].state().heard.entry(reader).or_default();
+        self.run.machines[node].state().received.entry(reader).or_default();
         spawn(&self.run, node, move |run, machine| match reader {
             Reader::Subscriber(_) | Reader::Replay => machine.subscribe(run, reader),
             Reader::Webhook => run.fail_on(machine.receive(run)),
@@ -230,78 +236,81 @@ impl Director {
         });
     }
 
-    fn play(&mut self, plan: Plan) -> anyhow::Result<()> {
+    fn execute(&mut self, plan: Plan) -> anyhow::Result<()> {
         self.start(&plan)?;
         let run = self.run.clone();
-        plan.timed.into_iter().for_each(|step| self.later(step.at.ms(), Todo::Begin(step)));
-        plan.waiting.into_iter().for_each(|(condition, step)| self.later(0, Todo::Look(condition, step)));
-        trace::events(&run.scenario)?.into_iter().for_each(|event| self.later(event.at_ms, Todo::Replay(event)));
-        self.write_later(0, run.chance("people"));
+        plan.timed.into_iter().for_each(|step| self.schedule(step.at.ms(), Task::Begin(step)));
+        plan.conditional.into_iter().for_each(|(condition, step)| self.schedule(0, Task::Poll(condition, step)));
+        trace::events(&run.scenario)?.into_iter().for_each(|event| self.schedule(event.at_ms, Task::Replay(event)));
+        self.schedule_write(0, run.rng("people"));
         run.began.get_or_init(Instant::now);
         loop {
             let end = run.scenario.duration.0.max(self.deadline);
-            let next = self.todo.pop_first().filter(|((at_ms, _), _)| at_ms * 1_000 <= end);
+            let next = self.tasks.pop_first().filter(|((at_ms, _), _)| at_ms * 1_000 <= end);
             std::thread::sleep(Duration::from_micros(
                 next.as_ref().map_or(end, |((at_ms, _), _)| at_ms * 1_000).saturating_sub(run.now()),
             ));
-            let Some(((at_ms, ticket), todo)) = next else { break };
-            self.act(at_ms, ticket, todo);
+            let Some(((at_ms, fault_id), task)) = next else { break };
+            self.act(at_ms, fault_id, task);
             self.wait_for(&[])?;
         }
         self.wait_for(&self.operators)?;
-        let bitten = self.counters();
+        let step_counters = self.counters();
 
         run.machines.iter().filter(|copy| copy.original != copy.index).try_for_each(|copy| copy.retire(&run))?;
-        let everybody = Vec::from_iter(run.members().map(|machine| machine.index));
-        let core = everybody.iter().copied().filter(|node| !plan.keep_broken.contains(&self.names[*node]));
-        let core = largest_linked(&self.wan, &Vec::from_iter(core));
-        everybody
+        let members = Vec::from_iter(run.members().map(|machine| machine.index));
+        let core = members.iter().copied().filter(|node| !plan.keep_broken.contains(&self.names[*node]));
+        let core = largest_component(&self.wan, &Vec::from_iter(core));
+        members
             .iter()
             .filter(|node| !core.contains(node))
-            .for_each(|node| self.lines.isolate(&mut self.wan, 0, *node));
+            .for_each(|node| self.network_faults.isolate(&mut self.wan, 0, *node));
         let settle = Duration::from_micros(run.scenario.settle.0);
-        self.must_agree(&core, true, settle)?;
-        self.must_agree(&everybody, false, settle.max(REUNION))?;
-        self.look_at_the_end(settle.max(REUNION))?;
-        run.record(Event::Ended { bitten, counters: self.counters() });
+        self.await_convergence(&core, true, settle)?;
+        self.await_convergence(&members, false, settle.max(CONVERGE_TIMEOUT))?;
+        self.record_final_state(settle.max(CONVERGE_TIMEOUT))?;
+        run.record(Event::Ended { bitten: step_counters, counters: self.counters() });
         self.wait_for(&[])
     }
 
-    fn write_later(&mut self, now_ms: u64, mut chance: Chance) {
+    fn schedule_write(&mut self, now_ms: u64, mut rng: SimRng) {
         if let Some(interval) = self.run.scenario.workload.alerts.interval() {
-            self.later(now_ms + chance.below(2 * interval.ms() + 1), Todo::Write(chance));
+            self.schedule(now_ms + rng.below(2 * interval.ms() + 1), Task::Write(rng));
         }
     }
 
-    fn act(&mut self, now_ms: u64, ticket: Ticket, todo: Todo) {
+    fn act(&mut self, now_ms: u64, fault_id: FaultId, task: Task) {
         let run = self.run.clone();
-        match todo {
-            Todo::Look(condition, step) if !self.is_so(&condition) => {
-                self.later(now_ms + 100, Todo::Look(condition, step))
+        match task {
+            Task::Poll(condition, step) if !self.condition_holds(&condition) => {
+                self.schedule(now_ms + 100, Task::Poll(condition, step))
             }
-            Todo::Begin(step) | Todo::Look(_, step) => self.begin(now_ms, ticket, &step),
-            Todo::Switch(ticket, switch) => run.count("cuts", self.lines.switch(&mut self.wan, ticket, &switch)),
-            Todo::Start(node) => self.operate(node, |run, machine| machine.start(run)),
-            Todo::End(ticket, action) => {
+            Task::Begin(step) | Task::Poll(_, step) => self.begin(now_ms, fault_id, &step),
+            Task::Switch(fault_id, switch) => {
+                run.count("cuts", self.network_faults.switch(&mut self.wan, fault_id, &switch))
+            }
+            Task::Start(node) => self.operate(node, |run, machine| machine.start(run)),
+            Task::End(fault_id, action) => {
                 run.note(format!("end of {}", action.brief()));
-                self.lines.end(&mut self.wan, ticket);
-                self.lines.reshape(&mut self.wan, &run.scenario, &self.names);
+                self.network_faults.end(&mut self.wan, fault_id);
+                self.network_faults.reshape(&mut self.wan, &run.scenario, &self.names);
                 let is_clone = matches!(action, Action::Clone { .. });
                 for node in self.nodes_of(&action) {
-                    self.operate(node, move |run, machine| match machine.twin(run).filter(|_| is_clone) {
+                    self.operate(node, move |run, machine| match machine.clone_machine(run).filter(|_| is_clone) {
                         Some(copy) => copy.retire(run),
-                        None => machine.change_faults(run, |faults| drop(faults.remove(&ticket))),
+                        None => machine.change_faults(run, |faults| drop(faults.remove(&fault_id))),
                     });
                 }
             }
-            Todo::Write(mut chance) => {
-                let own = Chance::new(chance.next_u64(), "write");
-                let able = Vec::from_iter((0..self.names.len()).filter(|node| self.can_write(*node)));
-                let _is_taken =
-                    chance.pick(&able).is_some_and(|node| self.write(*node, |run, machine| machine.work(run, own)));
-                self.write_later(now_ms, chance);
+            Task::Write(mut rng) => {
+                let write_rng = SimRng::new(rng.next_u64(), "write");
+                let writable = Vec::from_iter((0..self.names.len()).filter(|node| self.can_write(*node)));
+                let _is_queued = rng
+                    .pick(&writable)
+                    .is_some_and(|node| self.write(*node, |run, machine| machine.random_write(run, write_rng)));
+                self.schedule_write(now_ms, rng);
             }
-            Todo::Replay(event) => {
+            Task::Replay(event) => {
                 let mark = *self.replayed.entry(event.alert).or_insert_with(|| run.next_mark());
                 let replay = move |run: &Run, machine: &Machine| {
                     if event.is_issue {
@@ -309,37 +318,37 @@ impl Director {
                             run,
                             mark,
                             Class::Priority,
-                            &run.chance(&format!("text {mark}")).digits(event.bytes),
+                            &run.rng(&format!("text {mark}")).hex_digits(event.bytes),
                             None,
                         );
                     }
                     run.count("replayed", (event.is_issue || machine.edit(run, mark, false)).into());
                 };
-                let is_there = event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
-                if !(is_there && self.can_write(event.node) && self.write(event.node, replay)) {
-                    self.later(now_ms + 100, Todo::Replay(event));
+                let is_available = event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
+                if !(is_available && self.can_write(event.node) && self.write(event.node, replay)) {
+                    self.schedule(now_ms + 100, Task::Replay(event));
                 }
             }
         }
     }
 
     fn nodes_of(&self, action: &Action) -> Vec<usize> {
-        let Some(nodes) = action.nodes() else { return (0..self.run.scenario.everybody().count()).collect() };
+        let Some(nodes) = action.nodes() else { return (0..self.run.scenario.node_names().count()).collect() };
         nodes.names().iter().filter_map(|name| self.names.iter().position(|other| other == name)).collect()
     }
 
-    fn begin(&mut self, now_ms: u64, ticket: Ticket, step: &Occurrence) {
+    fn begin(&mut self, now_ms: u64, fault_id: FaultId, step: &Occurrence) {
         let (run, action, nodes) = (self.run.clone(), &step.action, self.nodes_of(&step.action));
         run.note(step.brief());
-        run.record(Event::Step(Band::of(step, now_ms)));
-        let chance = run.chance(&format!("{} at {now_ms}", action.brief()));
-        match (switches(step, &nodes, &self.names, &self.wan, chance), action) {
-            (Some(cuts), _) => {
-                cuts.into_iter().for_each(|switch| self.later(now_ms + switch.after_ms, Todo::Switch(ticket, switch)))
-            }
+        run.record(Event::Step(StepInterval::of(step, now_ms)));
+        let rng = run.rng(&format!("{} at {now_ms}", action.brief()));
+        match (switches(step, &nodes, &self.names, &self.wan, rng), action) {
+            (Some(cuts), _) => cuts
+                .into_iter()
+                .for_each(|switch| self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch))),
             (_, Action::Set { link, line }) => {
-                self.lines.change(&self.wan, ticket, &self.names, link, *line);
-                self.lines.reshape(&mut self.wan, &run.scenario, &self.names);
+                self.network_faults.change(&self.wan, fault_id, &self.names, link, *line);
+                self.network_faults.reshape(&mut self.wan, &run.scenario, &self.names);
             }
             (_, Action::Heal { link: Some(link), .. }) => {
                 self.heal(&[], |a, b| link.matches(&run.machines[a].name, &run.machines[b].name))
@@ -358,7 +367,7 @@ impl Director {
                     let (class, size) = (class.unwrap_or(Class::Routine), size.map_or(300, |size| size.0 as usize));
                     self.write(node, move |run, machine| match marks[..] {
                         [mark] => {
-                            machine.publish(run, mark, class, &run.chance(&format!("text {mark}")).digits(size), None)
+                            machine.publish(run, mark, class, &run.rng(&format!("text {mark}")).hex_digits(size), None)
                         }
                         _ => machine.publish_all(run, &marks, class, size),
                     });
@@ -370,25 +379,27 @@ impl Director {
                     action
                         .restart_after()
                         .into_iter()
-                        .for_each(|after| self.later(now_ms + after.ms(), Todo::Start(node)));
-                    self.operate(node, move |run, machine| machine.perform(run, ticket, &action));
+                        .for_each(|after| self.schedule(now_ms + after.ms(), Task::Start(node)));
+                    self.operate(node, move |run, machine| machine.perform(run, fault_id, &action));
                 }
             }
         }
-        step.lasts.into_iter().for_each(|lasts| self.later(now_ms + lasts.ms(), Todo::End(ticket, action.clone())));
+        step.duration
+            .into_iter()
+            .for_each(|duration| self.schedule(now_ms + duration.ms(), Task::End(fault_id, action.clone())));
     }
 
     fn set_deadline(&mut self, nodes: impl Iterator<Item = usize>, marks: Vec<u64>, within_us: u64) {
         let (nodes, until) =
-            (nodes.filter(|node| self.run.machines[*node].runs()).collect(), self.run.now() + within_us);
+            (nodes.filter(|node| self.run.machines[*node].is_running()).collect(), self.run.now() + within_us);
         self.deadline = self.deadline.max(until);
         self.run.record(Event::Deadline { nodes, marks, until });
     }
 
     /// Heals some lines, ends all faults of these nodes, and starts them.
-    fn heal(&mut self, nodes: &[usize], is_meant: impl FnMut(usize, usize) -> bool) {
-        self.lines.forget(&mut self.wan, is_meant);
-        self.lines.reshape(&mut self.wan, &self.run.scenario, &self.names);
+    fn heal(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
+        self.network_faults.clear(&mut self.wan, is_selected);
+        self.network_faults.reshape(&mut self.wan, &self.run.scenario, &self.names);
         for node in nodes {
             self.operate(*node, |run, machine| {
                 machine.change_faults(run, BTreeMap::clear).and_then(|()| machine.start(run))
@@ -396,14 +407,14 @@ impl Director {
         }
     }
 
-    fn is_so(&self, condition: &Condition) -> bool {
+    fn condition_holds(&self, condition: &Condition) -> bool {
         let Some(machine) = self.run.machines.iter().find(|machine| condition.node.as_ref() == Some(&machine.name))
         else {
-            return condition.is.holds(self.counters().get(&condition.counter).unwrap_or(&0));
+            return condition.comparison.holds(self.counters().get(&condition.counter).unwrap_or(&0));
         };
         // A frozen node would hold the timeline up.
-        let is_well = machine.state().undisturbed().is_some();
-        let status = || is_well.then(|| machine.client.status().ok()).flatten();
+        let is_healthy = machine.state().undisturbed().is_some();
+        let status = || is_healthy.then(|| machine.client.status().ok()).flatten();
         let value = match condition.counter.as_str() {
             "runs" => Some(machine.state().starts),
             "acknowledged" => Some(machine.state().acknowledged),
@@ -411,7 +422,7 @@ impl Director {
             "entries" => status().and_then(|status| status["frontier"]["entries"].as_u64()),
             _ => status().and_then(|status| Some(status["forks"].as_array()?.len() as u64)),
         };
-        value.is_some_and(|value| condition.is.holds(&value))
+        value.is_some_and(|value| condition.comparison.holds(&value))
     }
 
     fn counters(&self) -> BTreeMap<String, u64> {
@@ -433,7 +444,7 @@ impl Director {
     }
 
     /// These are healed, each writes, and all must come to hold and show the same.
-    fn must_agree(&mut self, nodes: &[usize], is_core: bool, time: Duration) -> anyhow::Result<()> {
+    fn await_convergence(&mut self, nodes: &[usize], is_core: bool, time: Duration) -> anyhow::Result<()> {
         let (run, began) = (self.run.clone(), self.run.now());
         run.note(format!("healed: {}", Vec::from_iter(nodes.iter().map(|node| self.names[*node].as_str())).join(", ")));
         self.heal(nodes, |from, to| !is_core || (nodes.contains(&from) && nodes.contains(&to)));
@@ -443,17 +454,22 @@ impl Director {
         }
         self.wait_for(&Vec::from_iter(nodes.iter().map(|node| self.writers[*node].clone())))?;
         let mut states = Vec::new();
-        let agree = within(time, || {
+        let converged = poll_until(time, || {
             let statuses = nodes.iter().map(|node| run.machines[*node].client.status().unwrap_or_default());
             states = statuses.map(|status| (text(&status["frontier"], "hash"), text(&status, "digest"))).collect();
             states.iter().all(|state| !state.0.is_empty() && *state == states[0])
         });
-        run.record(Event::Agreed { is_core, nodes: nodes.to_vec(), took: agree.then(|| run.now() - began), states });
+        run.record(Event::Agreed {
+            is_core,
+            nodes: nodes.to_vec(),
+            took: converged.then(|| run.now() - began),
+            states,
+        });
         Ok(())
     }
 
     /// Records what each node holds, once its readers have had their time, and looks for secrets in files.
-    fn look_at_the_end(&self, time: Duration) -> anyhow::Result<()> {
+    fn record_final_state(&self, time: Duration) -> anyhow::Result<()> {
         let run = &self.run;
         // Who has heard of the last alert has read the whole stream.
         let last = run.members().find(|machine| self.can_write(machine.index)).map(|writer| (writer, run.next_mark()));
@@ -462,23 +478,24 @@ impl Director {
             let last = last.map(|(_, mark)| mark);
             self.add_reader(machine.index, Reader::Replay);
             self.operate(machine.index, move |run, machine| {
-                within(time, || last.is_none_or(|mark| machine.state().alerts.contains_key(&mark)));
-                let damaged = || machine.client.status().unwrap_or_default()["store"]["damaged"].as_u64().unwrap_or(0);
-                within(time, || damaged() == 0);
+                poll_until(time, || last.is_none_or(|mark| machine.state().alerts.contains_key(&mark)));
+                let corrupt_rows =
+                    || machine.client.status().unwrap_or_default()["store"]["damaged"].as_u64().unwrap_or(0);
+                poll_until(time, || corrupt_rows() == 0);
                 // A node that lists nothing shows nothing.
                 let alerts = machine
                     .list()
                     .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
                     .unwrap_or_default();
-                within(time, || {
-                    machine.state().heard.iter().all(|(reader, heard)| {
-                        alerts.iter().filter(|it| reader.is_owed(it)).all(|it| {
-                            heard.contains(&it.mark) && (*reader == Reader::Taxii || it.edits.is_subset(heard))
+                poll_until(time, || {
+                    machine.state().received.iter().all(|(reader, received)| {
+                        alerts.iter().filter(|it| reader.must_receive(it)).all(|it| {
+                            received.contains(&it.mark) && (*reader == Reader::Taxii || it.edits.is_subset(received))
                         })
                     })
                 });
-                let readers = machine.state().heard.keys().copied().collect();
-                run.record(Event::Holds { node: machine.index, alerts, readers, damaged: damaged() });
+                let readers = machine.state().received.keys().copied().collect();
+                run.record(Event::Holds { node: machine.index, alerts, readers, damaged: corrupt_rows() });
                 Ok(())
             });
         }
@@ -497,7 +514,10 @@ impl Director {
                 && machine.stop(run)?
                 && let Err(error) = run.federation.vatra(&format!("fsck --dir nodes/{}", machine.name))
             {
-                run.record(Event::Died { node, how: format!("its store is damaged in the end: {error:#}") });
+                run.record(Event::Died {
+                    node,
+                    how: format!("fsck found corruption at the end of the run: {error:#}"),
+                });
             }
         }
         if run.scenario.workload.sealed.0 > 0 {
@@ -505,11 +525,11 @@ impl Director {
             let found =
                 crate::lab::cli::run(command("grep -rlaF --exclude=*.image").arg(SECRET).arg(&run.federation.work))?;
             ensure!(
-                found.err.lines().all(|line| line.contains("No such file")),
-                "files cannot be searched: {}",
-                found.err
+                found.stderr.lines().all(|line| line.contains("No such file")),
+                "failed to search files: {}",
+                found.stderr
             );
-            found.out.lines().for_each(|file| run.record(Event::Leak { file: file.to_owned() }));
+            found.stdout.lines().for_each(|file| run.record(Event::Leak { file: file.to_owned() }));
         }
         Ok(())
     }

@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::system::{Namespace, command, execute, within};
+use super::system::{Namespace, command, execute, poll_until};
 use crate::lab::lock;
 use crate::scenario::format::quantity::{Share, Span};
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 const DISK_BYTES: u64 = 4 << 30;
 const SECTOR_BYTES: usize = 512;
 /// A power cut waits so long for a flush, which is the worst moment for one.
-const FLUSH_WITHIN: Duration = Duration::from_millis(300);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 const FLUSH: u16 = 3;
@@ -39,14 +39,14 @@ pub(super) struct Faults {
     /// Reads with a flipped bit.
     pub flips: Share,
     /// Flushes are answered and not done.
-    pub lies: bool,
+    pub ignores_flushes: bool,
 }
 
 pub(super) struct Device {
     durable: File,
     /// Sectors that were written and not flushed, by offset.
     cache: BTreeMap<u64, Vec<u8>>,
-    chance: Chance,
+    rng: SimRng,
     /// The next flush cuts the power, which leaves this share of the cache.
     armed: Option<Share>,
     has_power: bool,
@@ -57,9 +57,9 @@ pub(super) struct Device {
 }
 
 impl Device {
-    fn new(durable: File, chance: Chance) -> Device {
+    fn new(durable: File, rng: SimRng) -> Device {
         let (cache, faults, counts) = Default::default();
-        Device { durable, cache, chance, armed: None, has_power: true, has_failed: false, faults, counts }
+        Device { durable, cache, rng, armed: None, has_power: true, has_failed: false, faults, counts }
     }
 
     fn count(&mut self, name: &'static str, more: u64) {
@@ -69,7 +69,7 @@ impl Device {
     /// Empties the cache; this share of it becomes durable.
     fn drain(&mut self, share: Share) -> io::Result<()> {
         let (kept, lost): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.cache).into_iter().partition(|_| self.chance.hits(share));
+            std::mem::take(&mut self.cache).into_iter().partition(|_| self.rng.hits(share));
         self.count("lost_sectors", lost.len() as u64);
         self.count("lost_batches", u64::from(!lost.is_empty()));
         self.count("torn_writes", u64::from(!lost.is_empty() && !kept.is_empty()));
@@ -86,7 +86,7 @@ impl Device {
         if kind == FLUSH && self.armed.is_some() && !self.cache.is_empty() {
             self.cut_power()?;
         }
-        if !self.has_power || (kind != READ && self.chance.hits(self.faults.errors)) {
+        if !self.has_power || (kind != READ && self.rng.hits(self.faults.errors)) {
             self.count("write_errors", u64::from(self.has_power));
             self.has_failed = true;
             return Ok(false);
@@ -97,15 +97,15 @@ impl Device {
                 for (at, sector) in self.cache.range(offset..offset + bytes.len() as u64) {
                     bytes[(at - offset) as usize..][..sector.len()].copy_from_slice(sector);
                 }
-                if self.chance.hits(self.faults.flips) {
-                    bytes[self.chance.below(bytes.len() as u64) as usize] ^= 1 << self.chance.below(8);
+                if self.rng.hits(self.faults.flips) {
+                    bytes[self.rng.below(bytes.len() as u64) as usize] ^= 1 << self.rng.below(8);
                     self.count("flips", 1);
                 }
             }
             WRITE => {
                 self.cache.extend((offset..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES).map(<[u8]>::to_vec)))
             }
-            _ if self.faults.lies => {}
+            _ if self.faults.ignores_flushes => {}
             _ => self.drain(Share::MAX)?,
         }
         self.count("slow_syncs", u64::from(kind == FLUSH && self.faults.delay.0 > 0));
@@ -142,25 +142,27 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
 
 pub(super) struct Disk {
     /// Where it is mounted; its other files have this name with extensions.
-    place: PathBuf,
+    mount_point: PathBuf,
     /// `nbdfuse` must not see the file system that rests on it: as the last to leave it would wait for itself.
-    apart: Arc<Namespace>,
+    fuse_namespace: Arc<Namespace>,
     nbdfuse: Mutex<Option<Child>>,
     pub device: Arc<Mutex<Device>>,
 }
 
 impl Disk {
     /// A disk with the files of a folder, to be mounted over it.
-    pub(super) fn new(place: &Path, apart: Arc<Namespace>, chance: Chance) -> anyhow::Result<Disk> {
-        let image = File::create_new(place.with_extension("image"))?;
+    pub(super) fn new(mount_point: &Path, fuse_namespace: Arc<Namespace>, rng: SimRng) -> anyhow::Result<Disk> {
+        let image = File::create_new(mount_point.with_extension("image"))?;
         image.set_len(DISK_BYTES)?;
-        execute(command("mkfs.ext4 -q -N 4096 -J size=8 -d").args([place, &place.with_extension("image")]))?;
-        File::create(place.with_extension("nbd"))?;
+        execute(
+            command("mkfs.ext4 -q -N 4096 -J size=8 -d").args([mount_point, &mount_point.with_extension("image")]),
+        )?;
+        File::create(mount_point.with_extension("nbd"))?;
         let (device, listener) =
-            (Arc::new(Mutex::new(Device::new(image, chance))), UnixListener::bind(place.with_extension("sock"))?);
+            (Arc::new(Mutex::new(Device::new(image, rng))), UnixListener::bind(mount_point.with_extension("sock"))?);
         let served = device.clone();
         std::thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(serve(client, &served))));
-        Ok(Disk { place: place.to_owned(), apart, nbdfuse: Mutex::default(), device })
+        Ok(Disk { mount_point: mount_point.to_owned(), fuse_namespace, nbdfuse: Mutex::default(), device })
     }
 
     /// Mounts it, unless it is.
@@ -170,20 +172,20 @@ impl Disk {
             return Ok(());
         }
         let [image, file, socket, ready] =
-            ["image", "nbd", "sock", "pid"].map(|extension| self.place.with_extension(extension));
+            ["image", "nbd", "sock", "pid"].map(|extension| self.mount_point.with_extension(extension));
         let faults = std::mem::take(&mut lock(&self.device).faults);
         // As at a boot. Its exit code says whether it had work; what it cannot mend fails below.
-        crate::lab::cli::run(command(if faults.lies { "e2fsck -y -f" } else { "e2fsck -y" }).arg(image))?;
+        crate::lab::cli::run(command(if faults.ignores_flushes { "e2fsck -y -f" } else { "e2fsck -y" }).arg(image))?;
         lock(&self.device).has_power = true;
         lock(&self.device).has_failed = false;
-        let mut start = self.apart.command("nbdfuse -C 1 -P");
+        let mut start = self.fuse_namespace.command("nbdfuse -C 1 -P");
         *nbdfuse = Some(start.args([&ready, &file]).arg("--unix").arg(socket).stderr(Stdio::null()).spawn()?);
-        ensure!(within(Duration::from_secs(20), || fs::remove_file(&ready).is_ok()), "nbdfuse does not start");
+        ensure!(poll_until(Duration::from_secs(20), || fs::remove_file(&ready).is_ok()), "nbdfuse failed to start");
         // A loop device belongs to no namespace. One that is detached while it is open goes with its last user.
-        let device = execute(self.apart.command("losetup --find --show").arg(file))?;
+        let device = execute(self.fuse_namespace.command("losetup --find --show").arg(file))?;
         let _open = File::open(device.trim())?;
         execute(command("losetup --detach").arg(device.trim()))?;
-        execute(command("mount -t ext4 -o noinit_itable").arg(device.trim()).arg(&self.place))?;
+        execute(command("mount -t ext4 -o noinit_itable").arg(device.trim()).arg(&self.mount_point))?;
         lock(&self.device).faults = faults;
         Ok(())
     }
@@ -191,15 +193,15 @@ impl Disk {
     /// Cuts the power in the next flush, or soon; this share of what was not flushed is kept.
     pub(super) fn cut_power(&self, share: Share) -> io::Result<()> {
         lock(&self.device).armed = Some(share);
-        within(FLUSH_WITHIN, || !lock(&self.device).has_power);
+        poll_until(FLUSH_TIMEOUT, || !lock(&self.device).has_power);
         lock(&self.device).cut_power()
     }
 
     /// Takes away what the kernel remembers of it. No process has files open there.
     pub(super) fn unmount(&self) -> anyhow::Result<()> {
         let Some(mut nbdfuse) = lock(&self.nbdfuse).take() else { return Ok(()) };
-        execute(command("umount").arg(&self.place))?;
-        execute(self.apart.command("umount --lazy").arg(self.place.with_extension("nbd")))?;
+        execute(command("umount").arg(&self.mount_point))?;
+        execute(self.fuse_namespace.command("umount --lazy").arg(self.mount_point.with_extension("nbd")))?;
         nbdfuse.kill()?;
         nbdfuse.wait()?;
         Ok(lock(&self.device).drain(Share::MAX)?)
@@ -211,8 +213,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_power_cut_leaves_what_was_flushed_and_tears_the_rest() -> io::Result<()> {
-        let mut device = Device::new(tempfile::tempfile()?, Chance::new(1, "test"));
+    fn power_loss_keeps_flushed_data_and_tears_unflushed_data() -> io::Result<()> {
+        let mut device = Device::new(tempfile::tempfile()?, SimRng::new(1, "test"));
         let mut read = [0; 64 * SECTOR_BYTES];
         assert!(device.request(WRITE, 0, &mut read.map(|_| 1))? && device.request(FLUSH, 0, &mut [])?);
         assert!(device.request(WRITE, 0, &mut read.map(|_| 2))? && device.request(READ, 0, &mut read)?);

@@ -33,8 +33,8 @@ pub(super) struct Federation {
 
 impl Federation {
     /// Makes keys and nodes for everybody, and a charter of those who do not join later.
-    pub(super) fn found(work: &Path, scenario: &Scenario, founders: &[usize]) -> anyhow::Result<Federation> {
-        let mut codes = Vec::from_iter(scenario.everybody().map(str::to_uppercase));
+    pub(super) fn create(work: &Path, scenario: &Scenario, founders: &[usize]) -> anyhow::Result<Federation> {
+        let mut codes = Vec::from_iter(scenario.node_names().map(str::to_uppercase));
         if codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
             codes = (0..codes.len()).map(|node| format!("N{node}")).collect();
         }
@@ -47,13 +47,13 @@ impl Federation {
         };
         this.vatra(&format!("lab new --host 10.77.0.{{}} --dir lab --members {}", this.codes.join(",")))?;
         this.vatra("charter new --federation chaos --out draft")?;
-        founders.iter().try_for_each(|node| this.vatra(&this.addition(scenario, *node)))?;
+        founders.iter().try_for_each(|node| this.vatra(&this.add_member_command(scenario, *node)))?;
         this.sign(&lock(&this.signers))?;
         Ok(this)
     }
 
-    pub(super) fn vatra(&self, words: &str) -> anyhow::Result<()> {
-        execute(Command::new(&self.binary).args(words.split(' ')).current_dir(&self.work)).map(drop)
+    pub(super) fn vatra(&self, arguments: &str) -> anyhow::Result<()> {
+        execute(Command::new(&self.binary).args(arguments.split(' ')).current_dir(&self.work)).map(drop)
     }
 
     fn keys(&self, node: usize) -> String {
@@ -65,7 +65,7 @@ impl Federation {
         format!("{}-1", self.codes[node].to_lowercase())
     }
 
-    fn addition(&self, scenario: &Scenario, node: usize) -> String {
+    fn add_member_command(&self, scenario: &Scenario, node: usize) -> String {
         let role = if node < scenario.mesh.nodes.len() { "" } else { " --observer" };
         format!("charter add draft {}/member.toml{role}", self.keys(node))
     }
@@ -79,25 +79,25 @@ impl Federation {
     }
 
     /// Puts the newest charter into the directory of a node.
-    pub(super) fn hand_charter_to(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(super) fn install_charter(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(vatra_store::replace_file(&dir.join("charter.vatra"), &fs::read(self.work.join("charter"))?)?)
     }
 
     /// Makes an epoch with a change about one member, who does not sign it, and puts it into force at another.
-    fn next_epoch(&self, run: &Run, about: &Machine, change: &str) -> anyhow::Result<()> {
+    fn next_epoch(&self, run: &Run, subject: &Machine, change: &str) -> anyhow::Result<()> {
         let signers = lock(&self.signers);
         self.vatra("charter new --from charter --out draft")?;
         self.vatra(change)?;
-        self.sign(&Vec::from_iter(signers.iter().copied().filter(|node| *node != about.index)))?;
-        let witness = witness(run, about)?;
-        self.hand_charter_to(&witness.dir)?;
+        self.sign(&Vec::from_iter(signers.iter().copied().filter(|node| *node != subject.index)))?;
+        let witness = witness(run, subject)?;
+        self.install_charter(&witness.dir)?;
         self.vatra(&format!("node reload --dir nodes/{}", witness.name))
     }
 
     pub(super) fn join(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
-        self.next_epoch(run, machine, &self.addition(&run.scenario, machine.index))?;
+        self.next_epoch(run, machine, &self.add_member_command(&run.scenario, machine.index))?;
         lock(&self.signers).extend(Some(machine.index).filter(|node| *node < run.scenario.mesh.nodes.len()));
-        self.hand_charter_to(&machine.dir)
+        self.install_charter(&machine.dir)
     }
 
     pub(super) fn leave(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
@@ -124,18 +124,18 @@ impl Federation {
             "member new --code {code} --name {code} --address {} --out {keys}",
             public_address(machine.index)
         ))?;
-        self.next_epoch(run, machine, &self.addition(&run.scenario, machine.index))?;
-        self.hand_charter_to(&machine.dir)?;
+        self.next_epoch(run, machine, &self.add_member_command(&run.scenario, machine.index))?;
+        self.install_charter(&machine.dir)?;
         self.vatra(&format!("node rotate-key --dir nodes/{name} --member {keys}"))?;
         self.vatra(&format!("node key add {keys}/sealing.key --dir nodes/{name}"))
     }
 }
 
 /// Where the operator sits who brings a new epoch: at the first other node that is well.
-fn witness<'r>(run: &'r Run, but: &Machine) -> anyhow::Result<&'r Machine> {
+fn witness<'r>(run: &'r Run, subject: &Machine) -> anyhow::Result<&'r Machine> {
     let is_honest = |machine: &Machine| !run.scenario.mesh.byzantine.contains(&machine.name);
     let found = run
         .members()
-        .find(|other| other.index != but.index && is_honest(other) && other.state().undisturbed().is_some());
-    found.with_context(|| format!("no other node is well enough to take an epoch about {}", but.name))
+        .find(|other| other.index != subject.index && is_honest(other) && other.state().undisturbed().is_some());
+    found.with_context(|| format!("no healthy node is available to activate an epoch about {}", subject.name))
 }

@@ -2,14 +2,14 @@
 //!
 //! Every write carries a *mark*, a number of its own: a new alert in its title, an update as a vulnerability, an answer as a
 //! sighting. So any view tells which writes it contains. Nodes are numbered, times are microseconds since the run began.
-#![expect(missing_docs, reason = "fields without a comment are what their names say")]
+#![expect(missing_docs, reason = "the undocumented fields are described by their names")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::scenario::timings::Band;
+use crate::scenario::timings::StepInterval;
 
 /// Name of the file.
 pub const FILE: &str = "history.jsonl";
@@ -31,7 +31,7 @@ pub enum Event {
     /// For people.
     Note { text: String },
     /// A step began.
-    Step(Band),
+    Step(StepInterval),
     /// A write was answered or given up.
     Write(Write),
     /// A reader got an alert, in the event with this id.
@@ -131,7 +131,7 @@ pub enum Reader {
 impl Reader {
     /// Whether it has to have heard of an alert in the end.
     #[must_use]
-    pub fn is_owed(self, alert: &Alert) -> bool {
+    pub fn must_receive(self, alert: &Alert) -> bool {
         match self {
             Reader::Subscriber(_) | Reader::Replay => true,
             Reader::Webhook => !alert.is_sealed,
@@ -159,9 +159,11 @@ pub(super) fn mark_in(text: &Value) -> Option<u64> {
 
 impl Alert {
     pub(super) fn of(view: &Value) -> Option<Alert> {
-        let answers = view["responses"].as_object().into_iter().flat_map(|responses| responses.values());
-        let sightings =
-            answers.filter_map(|answer| answer["sightings"].as_array()).flatten().map(|sighting| &sighting["id"]);
+        let member_responses = view["responses"].as_object().into_iter().flat_map(|responses| responses.values());
+        let sightings = member_responses
+            .filter_map(|response| response["sightings"].as_array())
+            .flatten()
+            .map(|sighting| &sighting["id"]);
         Some(Alert {
             id: view["id"].as_str()?.to_owned(),
             // No write has the mark 0.

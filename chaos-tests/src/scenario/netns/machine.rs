@@ -15,12 +15,12 @@ use super::federation::{Federation, public_address};
 use super::history::{Alert, Event, Reader};
 use super::run::Run;
 use super::support::Injector;
-use super::system::{Namespace, command, execute, faketime, within};
+use super::system::{Namespace, command, execute, faketime, poll_until};
 use crate::lab::wire::metric_sum;
 use crate::lab::{Client, Node, READY_SECONDS_MAX, lock, usage};
 use crate::scenario::format::verbs::{Action, DiskFault};
-use crate::scenario::network::Ticket;
-use crate::sim::rng::Chance;
+use crate::scenario::network::FaultId;
+use crate::sim::rng::SimRng;
 
 /// A client gives a request up after this long.
 const REQUEST_SECONDS_MAX: u64 = 15;
@@ -65,7 +65,7 @@ pub(super) struct State {
     pub starts: u64,
     pub acknowledged: u64,
     /// Steps that are under way here, and since when.
-    pub faults: BTreeMap<Ticket, (u64, Action)>,
+    pub faults: BTreeMap<FaultId, (u64, Action)>,
     /// How often one began or ended.
     changes: u64,
     /// When a fault of its disk last ended.
@@ -73,13 +73,13 @@ pub(super) struct State {
     /// What people here have seen, by mark, and whether it is their own.
     pub alerts: BTreeMap<u64, (Alert, bool)>,
     /// The alerts that each reader has heard of.
-    pub heard: BTreeMap<Reader, BTreeSet<u64>>,
+    pub received: BTreeMap<Reader, BTreeSet<u64>>,
 }
 
 impl State {
     /// What the latest step under way that cares about something says of it.
-    pub(super) fn fault<T>(&self, says: impl Fn(&Action) -> Option<T>) -> Option<T> {
-        self.faults.values().rev().find_map(|(_, action)| says(action))
+    pub(super) fn fault<T>(&self, select: impl Fn(&Action) -> Option<T>) -> Option<T> {
+        self.faults.values().rev().find_map(|(_, action)| select(action))
     }
 
     /// While the node has to answer at once, a number that changes if it ever did not have to.
@@ -114,16 +114,16 @@ impl Machine {
         federation: &Federation,
         logs: &Path,
         needs: &[Injector],
-        (apart, seed): (&Arc<Namespace>, u64),
+        (fuse_namespace, seed): (&Arc<Namespace>, u64),
     ) -> anyhow::Result<Machine> {
-        let (network, mesh, gate) = (Namespace::new("net")?, own_address(index), format!("10.78.{index}.1"));
+        let (network, mesh, gateway) = (Namespace::new("net")?, own_address(index), format!("10.78.{index}.1"));
         let outside = format!(
-            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gate}/24 dev n{index}",
+            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}",
             network.pid()
         );
         execute(command("sh -ec").arg(outside))?;
         let inside = format!(
-            "ip link set lo up; ip link set eth0 up; ip address add {}/24 dev eth0; ip route add 10.77.0.0/24 via {gate}",
+            "ip link set lo up; ip link set eth0 up; ip address add {}/24 dev eth0; ip route add 10.77.0.0/24 via {gateway}",
             mesh.ip()
         );
         execute(network.command("sh -ec").arg(inside))?;
@@ -136,19 +136,19 @@ impl Machine {
             dir.join("node.toml"),
             config.replace(&format!("{}:{}", public.ip(), public.port() + 1), &api.to_string()),
         )?;
-        federation.hand_charter_to(&dir)?;
+        federation.install_charter(&dir)?;
         let log = logs.join(format!("{name}.log"));
         fs::write(&log, "")?;
         let node = Node::open(name, &federation.codes[original], &dir, mesh, api, log, false)?;
         let disk = needs
             .contains(&Injector::Disks)
-            .then(|| Disk::new(&dir, apart.clone(), Chance::new(seed, name)))
+            .then(|| Disk::new(&dir, fuse_namespace.clone(), SimRng::new(seed, name)))
             .transpose()?;
         Ok(Machine {
             index,
             name: name.to_owned(),
             original,
-            client: Client::impatient(api, node.client().token(), REQUEST_SECONDS_MAX),
+            client: Client::with_timeout(api, node.client().token(), REQUEST_SECONDS_MAX),
             clock: needs.contains(&Injector::Clocks).then(|| dir.with_extension("clock")),
             dir,
             disk,
@@ -162,7 +162,7 @@ impl Machine {
         lock(&self.state)
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.state().pid.is_some()
     }
 
@@ -178,7 +178,7 @@ impl Machine {
 
     /// Starts the node of a member, unless it runs, and waits until it serves.
     pub(super) fn start(&self, run: &Run) -> anyhow::Result<()> {
-        if self.runs() || !self.state().is_member {
+        if self.is_running() || !self.state().is_member {
             return Ok(());
         }
         self.mount()?;
@@ -196,9 +196,9 @@ impl Machine {
         }
         launch.arg(run.previous.as_ref().filter(|_| self.state().runs_previous).unwrap_or(&run.federation.binary));
         let (mut node, began) = (lock(&self.node), run.now());
-        node.start_by(launch)?;
+        node.start_with(launch)?;
         let serves = || self.client.get("/livez").is_ok();
-        if within(Duration::from_secs(READY_SECONDS_MAX), || serves() || node.reap().unwrap_or(true))
+        if poll_until(Duration::from_secs(READY_SECONDS_MAX), || serves() || node.reap().unwrap_or(true))
             && node.is_running()
         {
             let mut state = self.state();
@@ -213,38 +213,42 @@ impl Machine {
             return Ok(());
         }
         node.kill()?;
-        let how = format!("it does not start: {}", node.log_tail().lines().last().unwrap_or_default());
+        let how = format!("failed to start: {}", node.log_tail().lines().last().unwrap_or_default());
         drop(node);
         if !std::mem::take(&mut self.state().may_not_open) {
-            self.note_death(run, how);
+            self.record_death(run, how);
             return Ok(());
         }
-        run.note(format!("{}: {how}; its operator starts it with an empty store", self.name));
+        run.note(format!("{}: {how}; restarting it with an empty store, as an operator would", self.name));
         self.wipe(run)?;
         self.start(run)
     }
 
     /// A node without a disk or without files to open has a right to end.
-    fn note_death(&self, run: &Run, how: String) {
+    fn record_death(&self, run: &Run, cause: String) {
         let is_excused = |action: &Action| {
             matches!(action, Action::Fds { .. } | Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, .. })
         };
         match self.state().fault(|action| is_excused(action).then_some(())) {
-            Some(()) => run.note(format!("{}: {how}", self.name)),
-            None => run.record(Event::Died { node: self.index, how }),
+            Some(()) => run.note(format!("{}: {cause}", self.name)),
+            None => run.record(Event::Died { node: self.index, how: cause }),
         }
     }
 
     /// Ends the process in some way, and kills what is left of it; whether it ran.
-    pub(super) fn end(&self, run: &Run, how: impl FnOnce(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<bool> {
+    pub(super) fn end(
+        &self,
+        run: &Run,
+        shutdown: impl FnOnce(&mut Node) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
         let mut node = lock(&self.node);
         if self.state().pid.take().is_none() {
             return Ok(false);
         }
         run.record(Event::Down { node: self.index });
         match node.exit_status()? {
-            Some(status) => self.note_death(run, format!("it ended with {status}")),
-            None => how(&mut node)?,
+            Some(status) => self.record_death(run, format!("exited with {status}")),
+            None => shutdown(&mut node)?,
         }
         node.kill().map(|()| true)
     }
@@ -255,12 +259,12 @@ impl Machine {
 
     /// In good order; a node that is frozen, or waits for its disk, is killed after a while as a service manager would.
     pub(super) fn stop(&self, run: &Run) -> anyhow::Result<bool> {
-        let is_well = self.state().undisturbed().is_some();
+        let is_healthy = self.state().undisturbed().is_some();
         self.end(run, |node| {
             match node.stop() {
                 Ok((status, _)) if status.success() => {}
-                stopped if is_well => self.note_death(run, format!("it does not stop in good order: {stopped:?}")),
-                _ => run.note(format!("{} does not stop and is killed", self.name)),
+                stopped if is_healthy => self.record_death(run, format!("graceful shutdown failed: {stopped:?}")),
+                _ => run.note(format!("{} did not stop and was killed", self.name)),
             }
             Ok(())
         })
@@ -278,7 +282,7 @@ impl Machine {
     pub(super) fn change_faults(
         &self,
         run: &Run,
-        change: impl FnOnce(&mut BTreeMap<Ticket, (u64, Action)>),
+        change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
     ) -> anyhow::Result<()> {
         let (mut state, mut faults) = (self.state(), Faults::default());
         state.disk_healed =
@@ -288,18 +292,21 @@ impl Machine {
         for (_, action) in state.faults.values() {
             let Action::Disk { delay, fault, share, .. } = action else { continue };
             match fault {
-                DiskFault::Slow | DiskFault::FsyncDelay => faults.delay = delay.context("it was checked")?.low,
+                DiskFault::Slow | DiskFault::FsyncDelay => {
+                    faults.delay = delay.context("a slow disk has a delay after validation")?.low
+                }
                 DiskFault::Eio => faults.errors = share.unwrap_or_default(),
                 DiskFault::Flip => faults.flips = share.unwrap_or_default(),
-                DiskFault::Lie => faults.lies = true,
+                DiskFault::Lie => faults.ignores_flushes = true,
                 DiskFault::Full => {}
             }
         }
         for (resource, _, limit) in state.limits() {
-            let usual = getrlimit(resource);
+            let default_limit = getrlimit(resource);
             // It may have just ended.
-            let _ =
-                state.pid.map(|pid| prlimit(Some(pid), resource, Rlimit { current: limit.or(usual.current), ..usual }));
+            let _ = state.pid.map(|pid| {
+                prlimit(Some(pid), resource, Rlimit { current: limit.or(default_limit.current), ..default_limit })
+            });
         }
         let is_paused = state.fault(|action| matches!(action, Action::Pause { .. }).then_some(())).is_some();
         drop(state);
@@ -312,7 +319,7 @@ impl Machine {
             let ran = self.kill(run)?;
             disk.unmount()?;
             if ran {
-                run.note(format!("{} is rebooted after the errors of its disk", self.name));
+                run.note(format!("rebooting {} after disk errors", self.name));
                 self.start(run)?;
             }
         }
@@ -321,26 +328,26 @@ impl Machine {
 
     fn set_clock(&self, now: u64) -> anyhow::Result<()> {
         let Some(file) = &self.clock else { return Ok(()) };
-        let (state, mut wrong_us) = (self.state(), 0);
+        let (state, mut skew_us) = (self.state(), 0);
         for (since, action) in state.faults.values() {
             let Action::Clock { drift, jump, offset, .. } = action else { continue };
             let gained = drift.unwrap_or_default().0 / 3_600 * (now.saturating_sub(*since) / 1_000_000).cast_signed();
-            wrong_us = offset.map_or(wrong_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
+            skew_us = offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
         }
-        fs::write(file.with_extension("next"), format!("{:+.3}\n", wrong_us as f64 / 1e6))?;
+        fs::write(file.with_extension("next"), format!("{:+.3}\n", skew_us as f64 / 1e6))?;
         Ok(fs::rename(file.with_extension("next"), file)?)
     }
 
     /// Leaves the process a share of every tenth of a second while a step says so. It needs no control group, and so no root.
     pub(super) fn throttle(&self, run: &Run) {
         let mut runs_ms = 0;
-        while run.goes_on_after(runs_ms) {
+        while run.continues_after(runs_ms) {
             let share =
                 self.state().fault(|action| if let Action::Cpu { share, .. } = action { Some(share.0) } else { None });
             runs_ms = share.map_or(100, |share| share.div_ceil(10_000));
             if runs_ms < 100 {
                 self.signal(Signal::STOP);
-                run.goes_on_after(100 - runs_ms);
+                run.continues_after(100 - runs_ms);
                 self.signal(Signal::CONT);
             }
         }
@@ -349,7 +356,7 @@ impl Machine {
     /// How many damaged entries its log names, and how many of them are whole again. The metrics leave out what a start meets.
     pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
         let log = lock(&self.node).log().unwrap_or_default();
-        let rows = log.lines().filter_map(|line| line.split_once("damage=row ")?.1.split_once(" of entries"));
+        let rows = log.lines().filter_map(|line| line.split_once("corruption=row ")?.1.split_once(" of entries"));
         let found = BTreeSet::from_iter(rows).len() as u64;
         let left = (found > 0).then(|| self.client.status().ok()?["store"]["damaged"].as_u64()).flatten();
         [("flips_found", found), ("flips_mended", found.saturating_sub(left.unwrap_or(found)))]
@@ -358,15 +365,15 @@ impl Machine {
     /// Looks twice a second at what the process uses and counts, and whether it is still there.
     pub(super) fn watch(&self, run: &Run) -> anyhow::Result<()> {
         let mut counted = BTreeMap::new();
-        while run.goes_on_after(500) {
+        while run.continues_after(500) {
             self.set_clock(run.now())?;
             let mut node = lock(&self.node);
             if let Some(status) = node.exit_status()? {
                 node.reap()?;
                 self.state().pid = None;
-                self.note_death(
+                self.record_death(
                     run,
-                    format!("it ended with {status}: {}", node.log_tail().lines().last().unwrap_or_default()),
+                    format!("exited with {status}: {}", node.log_tail().lines().last().unwrap_or_default()),
                 );
             }
             let Some(pid) = node.pid() else { continue };
@@ -380,7 +387,7 @@ impl Machine {
                 .state()
                 .fault(|action| if let Action::Memory { limit, .. } = action { Some(limit.0) } else { None });
             if limit.is_some_and(|limit| usage.rss_bytes > limit) {
-                run.note(format!("{} is out of memory: it is killed, and started again", self.name));
+                run.note(format!("{} exceeded its memory limit; killing and restarting it", self.name));
                 run.count("kills", self.kill(run)?.into());
                 self.start(run)?;
                 continue;

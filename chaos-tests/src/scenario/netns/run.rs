@@ -13,7 +13,7 @@ use super::history::{Event, Record};
 use super::machine::Machine;
 use crate::lab::lock;
 use crate::scenario::format::Scenario;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
 pub(super) struct Run {
     pub scenario: Scenario,
@@ -61,14 +61,14 @@ impl Run {
         *lock(&self.counts).entry(name).or_default() += more;
     }
 
-    pub(super) fn fail_on(&self, done: anyhow::Result<()>) {
-        if let Err(error) = done {
+    pub(super) fn fail_on(&self, result: anyhow::Result<()>) {
+        if let Err(error) = result {
             lock(&self.failure).get_or_insert(error);
         }
     }
 
-    pub(super) fn chance(&self, name: &str) -> Chance {
-        Chance::new(self.scenario.seed, name)
+    pub(super) fn rng(&self, name: &str) -> SimRng {
+        SimRng::new(self.scenario.seed, name)
     }
 
     pub(super) fn next_mark(&self) -> u64 {
@@ -76,7 +76,7 @@ impl Run {
     }
 
     /// Waits for a time; whether the run goes on.
-    pub(super) fn goes_on_after(&self, ms: u64) -> bool {
+    pub(super) fn continues_after(&self, ms: u64) -> bool {
         std::thread::sleep(Duration::from_millis(ms));
         !self.is_over.load(Ordering::Relaxed)
     }

@@ -19,7 +19,7 @@ use crate::scenario::format::mesh::Version;
 use crate::scenario::format::quantity::Share;
 use crate::scenario::format::selector::Label;
 use crate::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
-use crate::scenario::network::Ticket;
+use crate::scenario::network::FaultId;
 use crate::sim::disk::corruption::INDEX;
 
 fn label(name: &Option<Label>) -> &str {
@@ -28,24 +28,24 @@ fn label(name: &Option<Label>) -> &str {
 
 impl Machine {
     /// A step begins here.
-    pub(super) fn perform(&self, run: &Run, ticket: Ticket, action: &Action) -> anyhow::Result<()> {
+    pub(super) fn perform(&self, run: &Run, fault_id: FaultId, action: &Action) -> anyhow::Result<()> {
         let (federation, is_member) = (&run.federation, self.state().is_member);
-        let lasting = |counter| {
-            self.change_faults(run, |faults| drop(faults.insert(ticket, (run.now(), action.clone()))))
+        let activate = |counter| {
+            self.change_faults(run, |faults| drop(faults.insert(fault_id, (run.now(), action.clone()))))
                 .map(|()| (counter, true))
         };
-        let (counter, has_bitten) = match action {
+        let (counter, took_effect) = match action {
             Action::Kill { .. } => ("kills", self.kill(run)?),
             Action::Stop { .. } => ("kills", self.stop(run)?),
             Action::Start { .. } | Action::PowerOn { .. } => return self.start(run),
-            Action::Pause { .. } => (lasting("pauses")?.0, self.runs()),
-            Action::Clock { .. } => lasting("clock_changes")?,
-            Action::Byz { .. } => lasting("hostile_acts")?,
-            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => lasting("limited")?,
-            Action::Subscriber { .. } | Action::Webhook { .. } => lasting("bad_readers")?,
+            Action::Pause { .. } => (activate("pauses")?.0, self.is_running()),
+            Action::Clock { .. } => activate("clock_changes")?,
+            Action::Byz { .. } => activate("hostile_acts")?,
+            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => activate("limited")?,
+            Action::Subscriber { .. } | Action::Webhook { .. } => activate("bad_readers")?,
             Action::Disk { fault, .. } => {
                 self.state().may_not_open |= *fault == DiskFault::Flip;
-                (lasting("lies")?.0, *fault == DiskFault::Lie)
+                (activate("lies")?.0, *fault == DiskFault::Lie)
             }
             Action::PowerLoss { keep, .. } => ("power_losses", self.cut_power(run, *keep)?),
             Action::Upgrade { version, .. } => {
@@ -78,32 +78,34 @@ impl Machine {
             }
             _ => return self.mount().and_then(|()| self.perform_on_files(run, action)),
         };
-        run.count(counter, has_bitten.into());
+        run.count(counter, took_effect.into());
         Ok(())
     }
 
     fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
-        let vatra = |words: String| run.federation.vatra(&format!("{words} --dir nodes/{}", self.name));
-        let kept = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
+        let vatra = |arguments: String| run.federation.vatra(&format!("{arguments} --dir nodes/{}", self.name));
+        let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
         let (work, store) = (&run.federation.work, self.dir.join("store"));
         let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
         match action {
-            Action::SnapshotDisk { name, .. } => return self.copy(run, "store", &work.join(kept("snapshot", name))),
-            Action::Backup { name, .. } => {
-                return remove(&kept("backup", name))
-                    .and_then(|_| vatra(format!("node backup --to {}", kept("backup", name))));
+            Action::SnapshotDisk { name, .. } => {
+                return self.copy(run, "store", &work.join(artifact("snapshot", name)));
             }
-            Action::Bundle { name, .. } if self.runs() => {
+            Action::Backup { name, .. } => {
+                return remove(&artifact("backup", name))
+                    .and_then(|_| vatra(format!("node backup --to {}", artifact("backup", name))));
+            }
+            Action::Bundle { name, .. } if self.is_running() => {
                 let file = format!("bundle-{}", label(name));
                 return remove(&file).and_then(|_| vatra(format!("bundle export {file}")));
             }
-            Action::Import { damage, name, times, .. } if self.runs() => {
+            Action::Import { damage, name, times, .. } if self.is_running() => {
                 let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else { return Ok(()) };
                 return (0..times.map_or(1, |times| times.0))
                     .try_for_each(|_| self.import(run, bundle.clone(), *damage));
             }
             Action::Clone { .. } => {
-                let Some(copy) = self.twin(run).filter(|copy| !copy.runs()) else { return Ok(()) };
+                let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else { return Ok(()) };
                 self.copy(run, "store fence", &work.join(&copy.name))?;
                 copy.wipe(run)?;
                 execute(command("cp -a store fence").arg(&copy.dir).current_dir(work.join(&copy.name)))?;
@@ -111,15 +113,15 @@ impl Machine {
                 run.count("clones", 1);
                 return copy.start(run);
             }
-            Action::RestoreDisk { name, .. } if work.join(kept("snapshot", name)).exists() => {
+            Action::RestoreDisk { name, .. } if work.join(artifact("snapshot", name)).exists() => {
                 self.kill(run)?;
                 fs::remove_dir_all(&store)?;
-                execute(command("cp -a").args([&work.join(kept("snapshot", name)).join("store"), &store]))?;
+                execute(command("cp -a").args([&work.join(artifact("snapshot", name)).join("store"), &store]))?;
                 run.count("restored_disks", 1);
             }
-            Action::Restore { name, .. } if work.join(kept("backup", name)).exists() => {
+            Action::Restore { name, .. } if work.join(artifact("backup", name)).exists() => {
                 self.stop(run)?;
-                vatra(format!("node restore --from {}", kept("backup", name)))?;
+                vatra(format!("node restore --from {}", artifact("backup", name)))?;
                 run.count("restored_disks", 1);
             }
             Action::WipeDisk { .. } => {
@@ -153,7 +155,7 @@ impl Machine {
     }
 
     /// The machine for its copy.
-    pub(super) fn twin<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
+    pub(super) fn clone_machine<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
         run.machines.iter().find(|other| other.original == self.index && other.index != self.index)
     }
 
@@ -164,13 +166,13 @@ impl Machine {
     }
 
     fn cut_power(&self, run: &Run, keep: Option<Unsynced>) -> anyhow::Result<bool> {
-        let disk = self.disk.as_ref().context("a machine that loses power has a disk")?;
+        let disk = self.disk.as_ref().context("a machine that loses power must have an emulated disk")?;
         let share = match keep {
             Some(Unsynced::Nothing) => Share(0),
             Some(Unsynced::All) => Share::MAX,
             Some(Unsynced::Torn) => Share(500_000),
             Some(Unsynced::Random) | None => {
-                Share(run.chance(&format!("{} {}", self.name, self.state().starts)).below(Share::MAX.0))
+                Share(run.rng(&format!("{} {}", self.name, self.state().starts)).below(Share::MAX.0))
             }
         };
         // People go on writing until the power is gone, so that there is a flush to cut.
@@ -178,7 +180,7 @@ impl Machine {
         disk.cut_power(share)?;
         let ran = self.kill(run)?;
         self.state().is_losing_power = false;
-        if lock(&disk.device).faults.lies {
+        if lock(&disk.device).faults.ignores_flushes {
             self.state().may_not_open = true;
             run.record(Event::Destroyed { node: self.index });
         }
@@ -199,18 +201,18 @@ impl Machine {
         let (spaces, counter) =
             if rows == Some(Rows::Index) { (&INDEX[..], "index_flips") } else { (&[Space::Entries][..], "flips") };
         let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
-        let (mut all, mut batch, mut chance) =
-            (Vec::new(), Batch::new(), run.chance(&format!("rot {}", self.state().starts)));
+        let (mut all, mut batch, mut rng) =
+            (Vec::new(), Batch::new(), run.rng(&format!("rot {}", self.state().starts)));
         for space in spaces {
             store.engine().snapshot()?.scan(*space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
                 all.push((*space, key.to_vec(), value.to_vec()));
                 ControlFlow::Continue(())
             })?;
         }
-        chance.shuffle(&mut all);
+        rng.shuffle(&mut all);
         for (space, key, mut value) in all.into_iter().take(count) {
-            let byte = chance.below(value.len() as u64) as usize;
-            value[byte] ^= 1 << chance.below(8);
+            let byte = rng.below(value.len() as u64) as usize;
+            value[byte] ^= 1 << rng.below(8);
             batch.put(space, &key, &value);
         }
         run.count(counter, batch.len() as u64);
@@ -224,16 +226,16 @@ impl Machine {
             Some(Damage::Flipped) => bundle[middle] ^= 1,
             Some(Damage::None) | None => {}
         }
-        let answer = self.client.send(
+        let response = self.client.send(
             ureq::http::Method::POST,
             "/api/v1/bundle/import",
             "application/vnd.vatra.bundle",
             bundle,
         )?;
-        let last: serde_json::Value = serde_json::from_str(answer.text.lines().last().unwrap_or("null"))?;
+        let last: serde_json::Value = serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
         match last["result"]["new"].as_u64() {
             Some(new) => run.count(if new > 0 { "imports" } else { "imports_again" }, 1),
-            None => run.note(format!("{} refuses the bundle", self.name)),
+            None => run.note(format!("{} rejected the bundle", self.name)),
         }
         Ok(())
     }

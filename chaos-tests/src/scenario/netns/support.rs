@@ -17,18 +17,21 @@ use crate::sim::hostile::Act;
 /// The first thing that they cannot do.
 pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError> {
     if !scenario.backends.contains(&Backend::Netns) {
-        return Err(FileError::at("backends", "the list does not name \"netns\""));
+        return Err(FileError::at("backends", "the list does not include \"netns\""));
     }
     let plan = Plan::new(scenario, seed);
     for action in scenario.steps.iter().map(|step| &step.action).chain(plan.actions()) {
-        let why = match action {
+        let reason = match action {
             Action::Byz { act, .. } if *act != Act::WriteOn => {
-                "the real binary does not lie; the simulator's members do"
+                "the real binary has no malicious behaviour; use the simulator"
             }
-            _ if action.nodes() == Some(Nodes::Leader) => "the mesh elects no leader",
+            _ if action.nodes() == Some(Nodes::Leader) => "the mesh has no leader",
             _ => continue,
         };
-        return Err(FileError::at("step", format!("backend netns cannot do \"{}\": {why}", action.brief())));
+        return Err(FileError::at(
+            "step",
+            format!("the netns backend does not support \"{}\": {reason}", action.brief()),
+        ));
     }
     check_counters(scenario)?;
     let is_needed = |injector: &Injector| {
@@ -66,10 +69,10 @@ impl Injector {
     pub fn faults(self) -> &'static str {
         match self {
             Injector::Namespaces => {
-                "lines, processes, limits, full disks, rot, restores, clones, subscribers, webhooks"
+                "network, processes, limits, full disks, bit rot, restores, clones, subscribers, webhooks"
             }
             Injector::Clocks => "clocks: offset, jump, drift",
-            Injector::Disks => "ext4 on a disk that is slow, fails, flips bits, lies or loses power",
+            Injector::Disks => "ext4 disk faults: latency, I/O errors, bit flips, ignored flushes, power loss",
         }
     }
 
@@ -80,16 +83,18 @@ impl Injector {
     pub fn probe(self) -> anyhow::Result<()> {
         match self {
             Injector::Namespaces => {
-                let tried = execute(
+                let result = execute(
                     in_new_namespaces(30).args("nsenter -n -t 1 ip link add a0 type veth peer name b0".split(' ')),
                 );
-                tried.context("install iproute2 and util-linux; run as root where users may make no namespaces")?;
+                result.context(
+                    "install iproute2 and util-linux; run as root if unprivileged user namespaces are disabled",
+                )?;
             }
             Injector::Clocks => ensure!(faketime().exists(), "install libfaketime"),
             Injector::Disks => {
-                ensure!(rustix::process::geteuid().is_root(), "run as root: only root mounts ext4");
-                for words in ["nbdfuse --version", "mkfs.ext4 -V", "losetup --find", "test -w /dev/fuse"] {
-                    execute(&mut command(words))
+                ensure!(rustix::process::geteuid().is_root(), "run as root, which is required to mount ext4");
+                for command_line in ["nbdfuse --version", "mkfs.ext4 -V", "losetup --find", "test -w /dev/fuse"] {
+                    execute(&mut command(command_line))
                         .context("install libnbd-bin and e2fsprogs, on a kernel with FUSE and loop devices")?;
                 }
             }

@@ -20,7 +20,7 @@ pub(super) fn execute(command: &mut Command) -> anyhow::Result<String> {
     Ok(crate::lab::cli::run(command)?
         .expect_code(0)
         .with_context(|| format!("{:?}", Vec::from_iter(command.get_args())))?
-        .out)
+        .stdout)
 }
 
 /// What is added to this command runs as root of new namespaces, which end with it, with the calling thread, or after so
@@ -45,7 +45,12 @@ impl Namespace {
             .arg("echo; exec sleep infinity")
             .stdout(Stdio::piped())
             .spawn()?;
-        keeper.stdout.take().context("it is piped")?.read_exact(&mut [0]).context("make a namespace")?;
+        keeper
+            .stdout
+            .take()
+            .context("standard output is piped")?
+            .read_exact(&mut [0])
+            .context("failed to create a namespace")?;
         Ok(Namespace { kind, keeper })
     }
 
@@ -65,10 +70,10 @@ pub(super) fn faketime() -> PathBuf {
 }
 
 /// Waits until something is so; `false` if the time ran out.
-pub(super) fn within(time: Duration, mut is_so: impl FnMut() -> bool) -> bool {
+pub(super) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
-    while !is_so() {
-        if began.elapsed() >= time {
+    while !condition() {
+        if began.elapsed() >= timeout {
             return false;
         }
         std::thread::sleep((began.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)));

@@ -4,9 +4,9 @@ use std::fmt::Write;
 
 use anstream::adapter::strip_str;
 
-use super::{headline, pace, write_evidence, write_figures};
-use crate::scenario::timings::{Band, Sample};
-use crate::scenario::verdict::{INVARIANTS, Outcome, Standing, Verdict};
+use super::{duration_summary, headline, write_evidence, write_figures};
+use crate::scenario::timings::{Sample, StepInterval};
+use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 
 const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;max-width:62rem;margin:2rem auto;padding:0 1rem;color:#1c2430}\
 h2{font-size:1.05rem;margin:1.6rem 0 .4rem}pre{white-space:pre-wrap;margin:0;font-size:13px}\
@@ -33,21 +33,21 @@ fn reason(outcome: &Outcome, id: &str) -> String {
 }
 
 /// Pictures over one axis of time.
-struct Pictures<'a> {
-    bands: &'a [Band],
+struct Charts<'a> {
+    bands: &'a [StepInterval],
     end_ms: u64,
 }
 
-impl Pictures<'_> {
+impl Charts<'_> {
     fn x(&self, ms: u64) -> f64 {
         LEFT + WIDTH * ms.min(self.end_ms) as f64 / self.end_ms as f64
     }
 
-    fn band(&self, band: &Band, class: &str, y: usize, height: usize) -> String {
-        let (x, what) = (self.x(band.from_ms), escaped(&band.what));
+    fn band(&self, band: &StepInterval, class: &str, y: usize, height: usize) -> String {
+        let (x, description) = (self.x(band.from_ms), escaped(&band.description));
         let width = (self.x(band.to_ms.unwrap_or(self.end_ms)) - x).max(2.0);
         format!(
-            r#"<rect class="{class}" x="{x:.1}" y="{y}" width="{width:.1}" height="{height}"><title>{what}</title></rect>"#
+            r#"<rect class="{class}" x="{x:.1}" y="{y}" width="{width:.1}" height="{height}"><title>{description}</title></rect>"#
         )
     }
 
@@ -66,7 +66,7 @@ impl Pictures<'_> {
     fn steps(&self) -> String {
         let (mut verbs, mut inside) = (Vec::new(), String::new());
         for band in self.bands {
-            let verb = band.what.split(' ').next().unwrap_or_default();
+            let verb = band.description.split(' ').next().unwrap_or_default();
             if !verbs.contains(&verb) {
                 let _ = write!(inside, r#"<text y="{}">{}</text>"#, verbs.len() * 18 + 12, escaped(verb));
                 verbs.push(verb);
@@ -84,8 +84,8 @@ impl Pictures<'_> {
         let (top, width) = (bars.iter().copied().fold(1.0, f64::max), WIDTH / BARS as f64);
         let mut inside = format!(r#"<text y="12">{top:.0} {unit}</text><text y="100">0</text>"#);
         inside.extend(self.bands.iter().map(|band| self.band(band, "shade", 0, 100)));
-        for (place, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0.0) {
-            let (x, height) = (LEFT + width * place as f64, (100.0 * value / top).max(1.0));
+        for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0.0) {
+            let (x, height) = (LEFT + width * index as f64, (100.0 * value / top).max(1.0));
             let _ = write!(
                 inside,
                 r#"<rect class="bar" x="{x}" y="{:.1}" width="{width}" height="{height:.1}">"#,
@@ -100,17 +100,17 @@ impl Pictures<'_> {
         let mut bars = [0.0_f64; BARS];
         for sample in samples {
             let bar = &mut bars[self.bar_of(sample.at_us)];
-            *bar = bar.max(sample.took_us as f64 / 1e3);
+            *bar = bar.max(sample.latency_us as f64 / 1e3);
         }
         self.chart(title, "ms", &bars)
     }
 
     fn missing(&self, deliveries: &[Sample]) -> String {
         let mut bars = [0.0; BARS];
-        for Sample { at_us, took_us } in deliveries {
+        for Sample { at_us, latency_us: took_us } in deliveries {
             bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)].iter_mut().for_each(|bar| *bar += 1.0);
         }
-        self.chart("Convergence: deliveries that are still to come", "", &bars)
+        self.chart("Convergence: outstanding deliveries", "", &bars)
     }
 }
 
@@ -122,32 +122,37 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
     let _ = write!(
         page,
         r#"<style>{STYLE}</style><h1>{name}: <span class="{}">{verdict}</span></h1>"#,
-        outcome.verdict.word()
+        outcome.verdict.as_str()
     );
-    let _ = write!(page, "<p>{}. To reproduce: <code>{}</code></p>", pace(outcome), escaped(&outcome.reproduce));
+    let _ = write!(
+        page,
+        "<p>{}. To reproduce: <code>{}</code></p>",
+        duration_summary(outcome),
+        escaped(&outcome.reproduce)
+    );
 
-    let ends = timings.deliveries.iter().map(|sample| (sample.at_us + sample.took_us) / 1_000);
-    let end_ms = ends.chain(timings.bands.iter().filter_map(|band| band.to_ms)).max().unwrap_or(0) + 1_000;
-    let pictures = Pictures { bands: &timings.bands, end_ms };
-    page += &pictures.steps();
-    page += &pictures.missing(&timings.deliveries);
-    page += &pictures.slowest("Propagation: the slowest delivery, by when it was written", &timings.deliveries);
-    page += &pictures.slowest("The slowest answer to a write", &timings.writes);
+    let ends = timings.deliveries.iter().map(|sample| (sample.at_us + sample.latency_us) / 1_000);
+    let end_ms = ends.chain(timings.steps.iter().filter_map(|band| band.to_ms)).max().unwrap_or(0) + 1_000;
+    let charts = Charts { bands: &timings.steps, end_ms };
+    page += &charts.steps();
+    page += &charts.missing(&timings.deliveries);
+    page += &charts.slowest("Maximum propagation latency, by time of write", &timings.deliveries);
+    page += &charts.slowest("Maximum write latency", &timings.writes);
 
     page += "<h2>Invariants</h2><table>";
     for invariant in INVARIANTS {
-        let (id, standing, why) = (invariant.id, outcome.standing(invariant).word(), reason(outcome, invariant.id));
+        let (id, status, details) = (invariant.id, outcome.status(invariant).as_str(), reason(outcome, invariant.id));
         let _ = write!(
             page,
-            r#"<tr><td>{id}<td class="{standing}">{standing}<td>{}<td><pre>{why}</pre>"#,
-            invariant.promise
+            r#"<tr><td>{id}<td class="{status}">{status}<td>{}<td><pre>{details}</pre>"#,
+            invariant.statement
         );
     }
     let mut figures = String::new();
     write_figures(&mut figures, outcome);
     let _ = write!(page, r#"</table><pre class="fail">{}</pre>"#, reason(outcome, "expect"));
-    let _ = write!(page, "<h2>What bit, and what this run does not show</h2><pre>{}</pre>", escaped(&figures));
-    for (title, text) in [("What happened", outcome.timeline.join("\n").as_str()), ("The scenario", scenario)] {
+    let _ = write!(page, "<h2>Fault effects, measurements and limitations</h2><pre>{}</pre>", escaped(&figures));
+    for (title, text) in [("Timeline", outcome.timeline.join("\n").as_str()), ("Scenario", scenario)] {
         let _ = write!(page, "<details><summary>{title}</summary><pre>{}</pre></details>", escaped(text));
     }
     page + "</html>\n"
@@ -157,28 +162,30 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
 #[must_use]
 pub fn junit(outcome: &Outcome) -> String {
     let of_invariants =
-        INVARIANTS.iter().map(|it| (format!("{} {}", it.id, it.promise), outcome.standing(it), reason(outcome, it.id)));
-    let toothless = outcome.bites.iter().filter(|bite| !bite.holds);
-    let toothless = toothless
-        .map(|bite| format!("{}: {} {}, wanted {}\n", headline(Verdict::Void), bite.counter, bite.was, bite.wanted));
+        INVARIANTS.iter().map(|it| (format!("{} {}", it.id, it.statement), outcome.status(it), reason(outcome, it.id)));
+    let ineffective = outcome.effects.iter().filter(|effect| !effect.holds);
+    let ineffective = ineffective.map(|effect| {
+        format!("{}: {} {}, expected {}\n", headline(Verdict::Void), effect.counter, effect.was, effect.wanted)
+    });
     let others =
-        [("expectations", reason(outcome, "expect")), ("the faults bit", escaped(&String::from_iter(toothless)))];
-    let others =
-        others.map(|(name, why)| (name.to_owned(), if why.is_empty() { Standing::Pass } else { Standing::Fail }, why));
+        [("expectations", reason(outcome, "expect")), ("faults took effect", escaped(&String::from_iter(ineffective)))];
+    let others = others.map(|(name, details)| {
+        (name.to_owned(), if details.is_empty() { InvariantStatus::Pass } else { InvariantStatus::Fail }, details)
+    });
     let cases = Vec::from_iter(of_invariants.chain(others));
     let [failures, skipped] =
-        [Standing::Fail, Standing::NotTested].map(|is| cases.iter().filter(|case| case.1 == is).count());
+        [InvariantStatus::Fail, InvariantStatus::NotTested].map(|is| cases.iter().filter(|case| case.1 == is).count());
     let (suite, tests, time) = (escaped(&outcome.scenario), cases.len(), outcome.wall_s);
     let mut xml = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     let _ = writeln!(
         xml,
         r#"<testsuite name="{suite}" tests="{tests}" failures="{failures}" skipped="{skipped}" time="{time:.3}">"#
     );
-    for (name, standing, why) in cases {
-        let inside = match standing {
-            Standing::Pass => String::new(),
-            Standing::Fail => format!("<failure>{why}{}</failure>", escaped(&outcome.reproduce)),
-            Standing::NotTested => format!(r#"<skipped message="{why}"/>"#),
+    for (name, status, details) in cases {
+        let inside = match status {
+            InvariantStatus::Pass => String::new(),
+            InvariantStatus::Fail => format!("<failure>{details}{}</failure>", escaped(&outcome.reproduce)),
+            InvariantStatus::NotTested => format!(r#"<skipped message="{details}"/>"#),
         };
         let _ = writeln!(xml, r#"<testcase classname="{suite}" name="{name}">{inside}</testcase>"#);
     }

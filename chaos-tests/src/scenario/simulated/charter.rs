@@ -3,21 +3,21 @@
 use vatra_model::Seq;
 use vatra_model::charter::{CharterMember, MemberRole, Revocation};
 
-use crate::scenario::simulated::simulation::Stage;
+use crate::scenario::simulated::simulation::Simulation;
 use crate::sim::Federation;
 use crate::sim::disk::Keep;
 
-impl Stage {
+impl Simulation {
     /// Somebody who runs gets the newest charter from an operator; it spreads from there.
-    fn spread_charter(&mut self, but: usize) {
-        let node = self.operator(but);
+    fn spread_charter(&mut self, excluded: usize) {
+        let node = self.operator(excluded);
         self.world.install_charter(node);
     }
 
     /// Where the operator sits who brings a newer charter: at a node that runs and is honest, if there is one.
-    fn operator(&self, but: usize) -> usize {
-        let runs = |node: &usize| *node != but && self.runs(*node) && !self.is_hostile(*node);
-        (0..self.names.len()).find(runs).unwrap_or(but)
+    fn operator(&self, excluded: usize) -> usize {
+        let runs = |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
+        (0..self.names.len()).find(runs).unwrap_or(excluded)
     }
 
     /// The federation takes a member in, and its node starts with the charter that names it.
@@ -28,8 +28,8 @@ impl Stage {
         self.members[node] = true;
         self.count("joined", 1);
         let seed = self.world.setup.seed;
-        let whole = Federation::new("simulated", seed, self.names.len());
-        let member = whole.charter().current().members[node].clone();
+        let full = Federation::new("simulated", seed, self.names.len());
+        let member = full.charter().current().members[node].clone();
         self.world.federation.next_epoch(|epoch| {
             if !epoch.members.iter().any(|other| other.code == member.code) {
                 epoch.members.push(member);
@@ -50,7 +50,7 @@ impl Stage {
         let code = self.world.nodes[node].site.member;
         let is_full = |member: &CharterMember| member.role == MemberRole::Member;
         if !self.world.federation.charter().current().members.iter().any(|other| other.code != code && is_full(other)) {
-            return self.tell(&format!("{} stays: no other full member is left", self.names[node]));
+            return self.log(&format!("{} cannot leave: it is the last full member", self.names[node]));
         }
         self.members[node] = false;
         self.count("left", 1);
@@ -73,7 +73,7 @@ impl Stage {
         let seen = own.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
         let last_valid = seen.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect();
         if self.world.setup.seed % 2 == 1 {
-            self.world.federation.revoke_alone(node, last_valid);
+            self.world.federation.revoke_own_key(node, last_valid);
         } else {
             self.world.federation.next_epoch(|epoch| {
                 epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, last_valid });
@@ -84,6 +84,6 @@ impl Stage {
             self.world.crash(node, Keep::Unsynced);
         }
         self.spread_charter(node);
-        self.world.forget_what_is_nowhere();
+        self.world.drop_unrecoverable();
     }
 }

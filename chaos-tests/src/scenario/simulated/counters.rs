@@ -1,8 +1,8 @@
 //! What can be counted: for `[must_bite]`, `[expect.metric]` and `when`.
 
-use vatra_replica::Event as Note;
+use vatra_replica::Event as ReplicaEvent;
 
-use crate::scenario::simulated::simulation::Stage;
+use crate::scenario::simulated::simulation::Simulation;
 
 /// Something that is counted.
 pub struct Counter {
@@ -11,185 +11,205 @@ pub struct Counter {
     /// What it counts, in words.
     pub about: &'static str,
     /// Its value.
-    pub of: fn(&Stage) -> u64,
+    pub read: fn(&Simulation) -> u64,
 }
 
 /// Counters that the stage keeps itself, by name.
-fn own(name: &'static str) -> impl Fn(&Stage) -> u64 {
-    move |stage| stage.counted.get(name).copied().unwrap_or(0)
+fn own(name: &'static str) -> impl Fn(&Simulation) -> u64 {
+    move |simulation| simulation.counted.get(name).copied().unwrap_or(0)
 }
 
 macro_rules! own {
     ($name:literal, $about:literal) => {
-        Counter { name: $name, about: $about, of: |stage| own($name)(stage) }
+        Counter { name: $name, about: $about, read: |simulation| own($name)(simulation) }
     };
 }
 
 macro_rules! bites {
     ($name:literal, $about:literal) => {
-        Counter { name: $name, about: $about, of: |stage| stage.world.bites().get($name).copied().unwrap_or(0) }
+        Counter {
+            name: $name,
+            about: $about,
+            read: |simulation| simulation.world.fault_counts().get($name).copied().unwrap_or(0),
+        }
     };
 }
 
 /// All counters.
 pub const COUNTERS: &[Counter] = &[
-    bites!("dropped_by_cut", "frames that waited for a line that was cut, or were lost with the connection over it"),
-    bites!("dropped_by_kill", "frames that were lost with a process that ended"),
-    own!("cuts", "lines that were cut and were not before, each direction for itself"),
-    own!("kills", "processes that were killed or stopped while they ran"),
-    own!("power_losses", "nodes that lost power while they ran"),
+    bites!("dropped_by_cut", "frames that were blocked by a cut link or lost with its connection"),
+    bites!("dropped_by_kill", "frames that were lost because a process ended"),
+    own!("cuts", "link directions that were newly cut"),
+    own!("kills", "running processes that were killed or stopped"),
+    own!("power_losses", "running nodes that lost power"),
     own!("restarts", "starts of nodes that were down"),
-    own!("hostile_acts", "times that a member turned hostile and was able to act"),
-    own!("imports", "bundles that brought a running node something new"),
-    own!("imports_again", "bundles that a running node read and that brought it nothing new"),
-    bites!("torn_writes", "batches of which a power cut left a part on a disk"),
-    bites!("torn_writes_found", "such batches that a start found and dropped"),
-    bites!("full_disks", "writes that found a full disk"),
-    bites!("slow_syncs", "writes that took long"),
-    bites!("write_errors", "writes that failed with an error"),
-    bites!("lies", "disks that began to lie about what is written"),
-    bites!("lied_entries", "entries that lying disks lost"),
-    bites!("index_flips", "rows beside entries that were damaged"),
-    bites!("index_repairs", "stores that were made anew because of them"),
-    bites!("flips", "stored entries that were damaged"),
-    bites!("flips_found", "damaged entries that were found"),
-    bites!("flips_mended", "damaged entries that were put back"),
-    bites!("flips_met", "damaged entries that were to be sent"),
-    bites!("pauses", "processes that were frozen"),
-    bites!("clones", "nodes that were copied and ran twice"),
-    bites!("lost_packets", "packets that lines lost one by one"),
-    bites!("burst_losses", "packets that lines lost in bursts"),
-    bites!("corrupt_packets", "packets that were damaged and dropped"),
-    bites!("corrupt_frames", "frames that were damaged and reached the decoder"),
-    bites!("refused_damage", "damaged frames that the decoder refused"),
-    bites!("reordered", "frames that others overtook"),
-    bites!("black_holes", "times that large packets vanished"),
-    bites!("retracted", "stored entries that a revocation took back"),
-    bites!("equivocate", "times that a hostile member did this"),
-    bites!("fork_chain", "times that a hostile member did this"),
-    bites!("malformed", "times that a hostile member did this"),
-    bites!("oversized", "times that a hostile member did this"),
-    bites!("seq_jump", "times that a hostile member did this"),
-    bites!("never_filled_gap", "times that a hostile member did this"),
-    bites!("missing_deps", "times that a hostile member did this"),
-    bites!("clock_lies", "times that a hostile member did this"),
-    bites!("replay", "times that a hostile member did this"),
-    bites!("claim_nothing", "times that a hostile member did this"),
-    bites!("claim_everything", "times that a hostile member did this"),
-    bites!("huge_ranges", "times that a hostile member did this"),
-    bites!("invent_heads", "times that a hostile member did this"),
-    bites!("never_answer", "times that a hostile member did this"),
-    bites!("flood", "times that a hostile member did this"),
-    bites!("write_others", "times that a hostile member did this"),
-    bites!("withhold", "times that a hostile member did this"),
-    bites!("hollow_out", "others' entries that a hostile member passed on without their changes"),
-    bites!("stale_beacons", "times that a hostile member did this"),
-    bites!("wrong_certificates", "times that a hostile member did this"),
-    bites!("claim_nodes", "logs of others that a hostile member described as its own"),
-    bites!("write_on", "times that a hostile member did this"),
-    own!("restored_disks", "stores that were put back to an older copy"),
-    own!("wiped_disks", "stores that were emptied, if there was anything in them"),
-    own!("clock_changes", "wall clocks that came to show another time or to drift"),
-    own!("joined", "members that were taken in"),
+    own!("hostile_acts", "Byzantine acts that were activated on a member that was able to perform them"),
+    own!("imports", "bundle imports that added entries to a running node"),
+    own!("imports_again", "bundle imports that added no entries to a running node"),
+    bites!("torn_writes", "batches that a power loss left partially written"),
+    bites!("torn_writes_found", "partially written batches that were detected and discarded at startup"),
+    bites!("full_disks", "writes that failed because the disk was full"),
+    bites!("slow_syncs", "writes that were delayed by a slow disk"),
+    bites!("write_errors", "writes that failed with an I/O error"),
+    bites!("lies", "disks that started to report unsynced writes as durable"),
+    bites!("lied_entries", "entries lost by disks that had reported them as durable"),
+    bites!("index_flips", "index rows that were corrupted"),
+    bites!("index_repairs", "stores that were rebuilt because of corrupt index rows"),
+    bites!("flips", "stored entries that were corrupted"),
+    bites!("flips_found", "corrupt entries that were detected"),
+    bites!("flips_mended", "corrupt entries that were repaired"),
+    bites!("flips_met", "corrupt entries that a node tried to send"),
+    bites!("pauses", "processes that were suspended"),
+    bites!("clones", "nodes that were cloned and ran twice"),
+    bites!("lost_packets", "packets lost independently of others"),
+    bites!("burst_losses", "packets lost in bursts"),
+    bites!("corrupt_packets", "corrupt packets that were dropped"),
+    bites!("corrupt_frames", "corrupt frames that reached the decoder"),
+    bites!("refused_damage", "corrupt frames that the decoder rejected"),
+    bites!("reordered", "frames that were reordered"),
+    bites!("black_holes", "drops of packets that exceeded the MTU"),
+    bites!("retracted", "stored entries that a revocation retracted"),
+    bites!("equivocate", "occurrences of this Byzantine act"),
+    bites!("fork_chain", "occurrences of this Byzantine act"),
+    bites!("malformed", "occurrences of this Byzantine act"),
+    bites!("oversized", "occurrences of this Byzantine act"),
+    bites!("seq_jump", "occurrences of this Byzantine act"),
+    bites!("never_filled_gap", "occurrences of this Byzantine act"),
+    bites!("missing_deps", "occurrences of this Byzantine act"),
+    bites!("clock_lies", "occurrences of this Byzantine act"),
+    bites!("replay", "occurrences of this Byzantine act"),
+    bites!("claim_nothing", "occurrences of this Byzantine act"),
+    bites!("claim_everything", "occurrences of this Byzantine act"),
+    bites!("huge_ranges", "occurrences of this Byzantine act"),
+    bites!("invent_heads", "occurrences of this Byzantine act"),
+    bites!("never_answer", "occurrences of this Byzantine act"),
+    bites!("flood", "occurrences of this Byzantine act"),
+    bites!("write_others", "occurrences of this Byzantine act"),
+    bites!("withhold", "occurrences of this Byzantine act"),
+    bites!("hollow_out", "entries of other members that a Byzantine member relayed without their changes"),
+    bites!("stale_beacons", "occurrences of this Byzantine act"),
+    bites!("wrong_certificates", "occurrences of this Byzantine act"),
+    bites!("claim_nodes", "logs of other members that a Byzantine member claimed as its own"),
+    bites!("write_on", "occurrences of this Byzantine act"),
+    own!("restored_disks", "stores that were rolled back to a snapshot or backup"),
+    own!("wiped_disks", "non-empty stores that were erased"),
+    own!("clock_changes", "wall clocks that were skewed or started to drift"),
+    own!("joined", "members that joined"),
     own!("left", "members that left"),
     own!("revoked", "keys that were revoked"),
-    own!("writes", "writes that people tried"),
-    own!("sealed", "alerts that were written for one other member only"),
-    own!("replayed", "events of a trace that were written"),
-    own!("dropped_by_queue", "packets that found the queue of a line full (netns)"),
-    own!("lost_sectors", "sectors that were written, not flushed, and lost with the power (netns)"),
-    own!("upgrades", "nodes that came to run another version (netns)"),
+    own!("writes", "attempted writes"),
+    own!("sealed", "alerts that were sealed for one other member"),
+    own!("replayed", "trace events that were replayed"),
+    own!("dropped_by_queue", "packets dropped because a link queue was full (netns)"),
+    own!("lost_sectors", "unflushed sectors lost on power loss (netns)"),
+    own!("upgrades", "nodes that changed their software version (netns)"),
     own!("replaced_roots", "root keys that an epoch replaced (netns)"),
-    own!("limited", "processes that got less processor, memory or files (netns)"),
-    own!("bad_readers", "subscribers and webhooks that began to fail (netns)"),
-    own!("polls", "pages of TAXII that were read (netns)"),
-    own!("checks", "checks that steps asked for"),
+    own!("limited", "processes whose CPU, memory or open files were limited (netns)"),
+    own!("bad_readers", "subscribers and webhook receivers that started to fail (netns)"),
+    own!("polls", "TAXII pages that were read (netns)"),
+    own!("checks", "executed \"check\" steps"),
     Counter {
         name: "lost_batches",
-        about: "batches that were being written and did not survive a crash",
-        of: |stage| stage.world.tally.lost_batches,
+        about: "batches in progress that were lost in a crash",
+        read: |simulation| simulation.world.tally.lost_batches,
     },
-    Counter { name: "duplicates", about: "frames that came twice", of: |stage| stage.world.tally.twice },
-    Counter { name: "connections", about: "connections that came up", of: |stage| stage.world.tally.connections },
+    Counter {
+        name: "duplicates",
+        about: "frames that were duplicated",
+        read: |simulation| simulation.world.tally.duplicates,
+    },
+    Counter {
+        name: "connections",
+        about: "connections that were established",
+        read: |simulation| simulation.world.tally.connections,
+    },
     Counter {
         name: "acknowledged",
         about: "writes that were acknowledged",
-        of: |stage| stage.world.tally.acknowledged,
+        read: |simulation| simulation.world.tally.acknowledged,
     },
-    Counter { name: "refused_writes", about: "writes that were refused", of: |stage| stage.world.tally.refused },
+    Counter {
+        name: "refused_writes",
+        about: "writes that were rejected",
+        read: |simulation| simulation.world.tally.rejection,
+    },
     Counter {
         name: "rejected_frames",
-        about: "frames that were refused",
-        of: |stage| stage.world.tally.rejected.values().sum(),
+        about: "frames that were rejected",
+        read: |simulation| simulation.world.tally.rejected_frames.values().sum(),
     },
     Counter {
         name: "deliveries",
         about: "entries that reached another node",
-        of: |stage| stage.world.tally.deliveries,
+        read: |simulation| simulation.world.tally.deliveries,
     },
     Counter {
         name: "fetched",
-        about: "entries that came as answers, not as pushes",
-        of: |stage| stage.world.tally.fetched,
+        about: "entries that were received by catch-up rather than by push",
+        read: |simulation| simulation.world.tally.fetched,
     },
     Counter {
         name: "fruitless",
-        about: "requests that were answered with nothing",
-        of: |stage| stage.world.watch.asking.values().map(|asking| asking.fruitless_total).sum(),
+        about: "requests that received an empty response",
+        read: |simulation| simulation.world.monitor.requests.values().map(|stats| stats.empty_total).sum(),
     },
     Counter {
         name: "fruitless_peak",
-        about: "the most of them from one node to one peer in 5 s",
-        of: |stage| {
-            let peaks = stage.world.watch.asking.values().map(|asking| u64::from(asking.fruitless_peak));
+        about: "peak number of empty responses from one peer to one node in 5 s",
+        read: |simulation| {
+            let peaks = simulation.world.monitor.requests.values().map(|stats| u64::from(stats.empty_peak));
             peaks.max().unwrap_or(0)
         },
     },
-    Counter { name: "shed", about: "pushes that found their queue full", of: |stage| stage.world.tally.shed },
+    Counter {
+        name: "shed",
+        about: "pushes dropped because their queue was full",
+        read: |simulation| simulation.world.tally.shed,
+    },
     Counter {
         name: "forks",
-        about: "times that a node saw two entries in one place",
-        of: |stage| notes(stage, |note| matches!(note, Note::Forked { .. })),
+        about: "detections of two different entries with the same log and sequence number",
+        read: |simulation| count_events(simulation, |event| matches!(event, ReplicaEvent::Forked { .. })),
     },
     Counter {
         name: "fork_proofs",
-        about: "proofs of forked logs that all nodes hold",
-        of: |stage| stage.world.nodes.iter().map(|node| node.disk.durable().forks.len() as u64).sum(),
+        about: "fork proofs stored, summed over all nodes",
+        read: |simulation| simulation.world.nodes.iter().map(|node| node.disk.durable().forks.len() as u64).sum(),
     },
     Counter {
         name: "new_incarnations",
-        about: "stores that began a new incarnation while they ran",
-        of: |stage| notes(stage, |note| matches!(note, Note::NewIncarnation { .. })),
+        about: "running stores that started a new incarnation",
+        read: |simulation| count_events(simulation, |event| matches!(event, ReplicaEvent::NewIncarnation { .. })),
     },
     Counter {
         name: "vatra_panics_total",
-        about: "panics of the core; a run ends at the first",
+        about: "panics of the core; the first one ends the run",
         // A panic ends the run as a broken O4 before anybody counts.
-        of: |_| 0,
+        read: |_| 0,
     },
 ];
 
-fn notes(stage: &Stage, is: impl Fn(&Note) -> bool) -> u64 {
-    stage.world.notes.iter().filter(|(_, note)| is(note)).count() as u64
+fn count_events(simulation: &Simulation, predicate: impl Fn(&ReplicaEvent) -> bool) -> u64 {
+    simulation.world.replica_events.iter().filter(|(_, event)| predicate(event)).count() as u64
 }
 
 /// Counters of one node, for `when`.
 pub const NODE_COUNTERS: &[(&str, &str)] = &[
-    ("entries", "entries on its disk"),
-    ("acknowledged", "writes that it acknowledged"),
-    ("links", "links that it has"),
-    ("runs", "times that it was started"),
-    ("fork_proofs", "logs that it holds to be forked, each with its proof"),
+    ("entries", "entries on the node's disk"),
+    ("acknowledged", "writes that the node acknowledged"),
+    ("links", "links of the node that are up"),
+    ("runs", "starts of the node"),
+    ("fork_proofs", "fork proofs that the node has stored"),
 ];
 
 /// A counter of one node.
 #[must_use]
-pub(super) fn of_node(stage: &Stage, node: usize, counter: &str) -> u64 {
-    let state = &stage.world.nodes[node];
+pub(super) fn node_value(simulation: &Simulation, node: usize, counter: &str) -> u64 {
+    let state = &simulation.world.nodes[node];
     match counter {
         "entries" => state.disk.durable().entries.len() as u64,
         "acknowledged" => state.acknowledged.len() as u64,
-        "links" => (0..stage.world.nodes.len()).filter(|peer| stage.world.is_up(node, *peer)).count() as u64,
+        "links" => (0..simulation.world.nodes.len()).filter(|peer| simulation.world.is_up(node, *peer)).count() as u64,
         "runs" => state.run,
         "fork_proofs" => state.disk.durable().forks.len() as u64,
         _ => 0,
@@ -198,6 +218,6 @@ pub(super) fn of_node(stage: &Stage, node: usize, counter: &str) -> u64 {
 
 /// The value of a counter by name; names were checked when the file was read.
 #[must_use]
-pub(super) fn value(stage: &Stage, name: &str) -> u64 {
-    COUNTERS.iter().find(|counter| counter.name == name).map_or(0, |counter| (counter.of)(stage))
+pub(super) fn value(simulation: &Simulation, name: &str) -> u64 {
+    COUNTERS.iter().find(|counter| counter.name == name).map_or(0, |counter| (counter.read)(simulation))
 }

@@ -10,27 +10,27 @@ use vatra_replica::Input;
 use crate::scenario::format::quantity::{Between, Share, Span};
 use crate::scenario::format::selector::Label;
 use crate::scenario::format::verbs::{Damage, DiskFault};
-use crate::scenario::network::Ticket;
-use crate::scenario::simulated::simulation::Stage;
+use crate::scenario::network::FaultId;
+use crate::scenario::simulated::simulation::Simulation;
 use crate::sim::disk::{Image, Keep};
 use crate::sim::hostile::Act;
 
 /// Entries that are read of a bundle at once.
-const CARRIED_ENTRIES: usize = 256;
+const IMPORT_BATCH_ENTRIES: usize = 256;
 
 /// What a step makes a hostile member do.
 #[derive(Debug)]
-pub(super) struct Hostility {
-    ticket: Ticket,
+pub(super) struct ActiveAct {
+    fault_id: FaultId,
     node: usize,
     act: Act,
     /// The member was able to do it, and that was counted.
     is_counted: bool,
 }
 
-impl Stage {
+impl Simulation {
     /// A disk becomes a bad one.
-    pub(super) fn spoil_disk(
+    pub(super) fn start_disk_fault(
         &mut self,
         node: usize,
         fault: DiskFault,
@@ -50,7 +50,7 @@ impl Stage {
     }
 
     /// A disk is a good one again.
-    pub(super) fn mend_disk(&mut self, node: usize, fault: DiskFault) {
+    pub(super) fn end_disk_fault(&mut self, node: usize, fault: DiskFault) {
         match fault {
             DiskFault::Eio => self.world.fail_writes(node, 0),
             DiskFault::Slow | DiskFault::FsyncDelay => self.world.slow_disk(node, false),
@@ -60,32 +60,32 @@ impl Stage {
     }
 
     /// A copy of a node runs beside it, with the same key.
-    pub(super) fn run_twice(&mut self, ticket: Ticket, node: usize) {
+    pub(super) fn start_clone(&mut self, fault_id: FaultId, node: usize) {
         // A copy of a copy shows nothing new.
-        if !self.members[node] || self.twins.iter().any(|(_, twin, _)| *twin == node) {
+        if !self.members[node] || self.clones.iter().any(|(_, clone, _)| *clone == node) {
             return;
         }
-        let twin = self.world.clone_node(node);
+        let clone = self.world.clone_node(node);
         let name = format!("{}-copy", self.names[node]);
-        self.tell(&format!("{name} runs beside {}", self.names[node]));
+        self.log(&format!("{name} started as a clone of {}", self.names[node]));
         self.names.push(name);
         self.writers.push(self.writers[node]);
         self.members.push(true);
-        self.twins.push((ticket, twin, node));
+        self.clones.push((fault_id, clone, node));
     }
 
     /// Copies that a step started stop, and do not come back.
-    pub(super) fn stop_twins(&mut self, ticket: Ticket) {
+    pub(super) fn stop_clones(&mut self, fault_id: FaultId) {
         let own: Vec<usize> =
-            self.twins.iter().filter(|(other, _, _)| *other == ticket).map(|(_, twin, _)| *twin).collect();
-        for twin in own {
-            self.members[twin] = false;
-            self.world.crash(twin, Keep::Unsynced);
+            self.clones.iter().filter(|(other, _, _)| *other == fault_id).map(|(_, clone, _)| *clone).collect();
+        for clone in own {
+            self.members[clone] = false;
+            self.world.crash(clone, Keep::Unsynced);
         }
     }
 
     /// Writes what nodes hold to a file.
-    pub(super) fn pack_bundle(&mut self, nodes: &[usize], name: &Option<Label>) {
+    pub(super) fn export_bundle(&mut self, nodes: &[usize], name: &Option<Label>) {
         if let Some(node) = nodes.first() {
             let image = self.world.nodes[*node].disk.durable().clone();
             self.bundles.insert(name.clone(), image);
@@ -95,28 +95,28 @@ impl Stage {
     /// Reads the file of a bundle at a node.
     pub(super) fn import(&mut self, node: usize, name: &Option<Label>, damage: Option<Damage>, times: u64) {
         let Some(image) = self.bundles.get(name).cloned() else {
-            return self.tell("there is no such bundle yet");
+            return self.log("import skipped: the bundle does not exist yet");
         };
         if !self.world.nodes[node].is_running() {
-            return self.tell(&format!("{} does not run and reads nothing", self.names[node]));
+            return self.log(&format!("import skipped: {} is not running", self.names[node]));
         }
-        let is_whole = damage != Some(Damage::Truncated);
+        let is_complete = damage != Some(Damage::Truncated);
         let mut read = BTreeSet::new();
         for _ in 0..times {
             let before = read.len();
-            self.read_bundle(node, &image, is_whole, &mut read);
+            self.read_bundle(node, &image, is_complete, &mut read);
             self.count(if read.len() > before { "imports" } else { "imports_again" }, 1);
         }
     }
 
     /// Gives a node what is in a bundle, and notes what of it the node has neither held nor read before.
-    fn read_bundle(&mut self, node: usize, image: &Image, is_whole: bool, read: &mut BTreeSet<EntryHash>) {
-        let held = image.entries.values().chain(image.strays.values());
-        let mut entries: Vec<Arc<CheckedEntry>> = held.cloned().collect();
-        if !is_whole {
+    fn read_bundle(&mut self, node: usize, image: &Image, is_complete: bool, read: &mut BTreeSet<EntryHash>) {
+        let stored = image.entries.values().chain(image.strays.values());
+        let mut entries: Vec<Arc<CheckedEntry>> = stored.cloned().collect();
+        if !is_complete {
             entries.truncate(entries.len() / 2);
         }
-        for part in entries.chunks(CARRIED_ENTRIES) {
+        for part in entries.chunks(IMPORT_BATCH_ENTRIES) {
             let Some(replica) = self.world.nodes[node].replica() else { return };
             // A log that the reader does not believe is left out.
             let descriptors = image.logs.values().map(|row| row.descriptor.clone());
@@ -133,9 +133,9 @@ impl Stage {
     }
 
     /// A member turns hostile.
-    pub(super) fn turn_hostile(&mut self, ticket: Ticket, node: usize, act: Act) {
-        self.acts.push(Hostility { ticket, node, act, is_counted: false });
-        self.act_on(node);
+    pub(super) fn start_act(&mut self, fault_id: FaultId, node: usize, act: Act) {
+        self.acts.push(ActiveAct { fault_id, node, act, is_counted: false });
+        self.apply_acts(node);
         self.count_acts(node);
     }
 
@@ -143,24 +143,24 @@ impl Stage {
     /// does nothing.
     pub(super) fn count_acts(&mut self, node: usize) {
         let is_linked = |peer: usize| self.world.is_up(node, peer) || self.world.is_up(peer, node);
-        if !self.runs(node) || !(self.members[node] || (0..self.names.len()).any(is_linked)) {
+        if !self.is_started(node) || !(self.members[node] || (0..self.names.len()).any(is_linked)) {
             return;
         }
         let mut count = 0;
-        for doing in self.acts.iter_mut().filter(|doing| doing.node == node) {
-            count += u64::from(!std::mem::replace(&mut doing.is_counted, true));
+        for active in self.acts.iter_mut().filter(|active| active.node == node) {
+            count += u64::from(!std::mem::replace(&mut active.is_counted, true));
         }
         self.count("hostile_acts", count);
     }
 
     /// What a step made a member do ends; it is not believed to be honest again.
-    pub(super) fn stop_act(&mut self, ticket: Ticket, node: usize) {
-        self.acts.retain(|doing| doing.ticket != ticket);
-        self.act_on(node);
+    pub(super) fn stop_act(&mut self, fault_id: FaultId, node: usize) {
+        self.acts.retain(|active| active.fault_id != fault_id);
+        self.apply_acts(node);
     }
 
-    fn act_on(&mut self, node: usize) {
-        let acts: Vec<Act> = self.acts.iter().filter(|doing| doing.node == node).map(|doing| doing.act).collect();
+    fn apply_acts(&mut self, node: usize) {
+        let acts: Vec<Act> = self.acts.iter().filter(|active| active.node == node).map(|active| active.act).collect();
         self.world.make_hostile(node, &acts);
     }
 }

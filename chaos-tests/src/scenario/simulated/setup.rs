@@ -6,7 +6,7 @@ use vatra_replica::Cost;
 use crate::scenario::format::Scenario;
 use crate::scenario::format::line::{LineChange, LineCost, Rate};
 use crate::scenario::format::quantity::{Bytes, Share};
-use crate::scenario::network::{Direction, Network, line_between};
+use crate::scenario::network::{Direction, Network, configured_conditions};
 use crate::scenario::plan::{Plan, links_of};
 use crate::sim::checks::l4_recovery::Recovery;
 use crate::sim::disk::{Disk, Keep};
@@ -14,7 +14,7 @@ use crate::sim::network::{Burst, MTU_MIN};
 use crate::sim::{Federation, Setup, Shape, World};
 
 /// A world and who is who in it.
-pub(super) struct Cast {
+pub(super) struct InitialState {
     /// The world.
     pub world: World,
     /// Names of nodes, by index.
@@ -27,18 +27,18 @@ pub(super) struct Cast {
 
 /// The world of a scenario at its beginning. Everybody runs, but for those that join later.
 #[must_use]
-pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
-    let later = plan.nodes_of("join");
-    let everybody = || scenario.everybody().map(str::to_owned);
+pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> InitialState {
+    let joiners = plan.nodes_of("join");
+    let all_names = || scenario.node_names().map(str::to_owned);
     // The charter's founders come first.
-    let names: Vec<String> = everybody()
-        .filter(|name| !later.contains(name))
-        .chain(everybody().filter(|name| later.contains(name)))
+    let names: Vec<String> = all_names()
+        .filter(|name| !joiners.contains(name))
+        .chain(all_names().filter(|name| joiners.contains(name)))
         .collect();
-    let founders = names.iter().filter(|name| !later.contains(*name)).count();
+    let founders = names.iter().filter(|name| !joiners.contains(*name)).count();
     let is_observer: Vec<bool> = names.iter().map(|name| scenario.mesh.observers.contains(name)).collect();
 
-    let mut federation = Federation::founded("simulated", seed, names.len(), founders.max(1));
+    let mut federation = Federation::with_founders("simulated", seed, names.len(), founders.max(1));
     if is_observer.iter().take(founders).any(|is| *is) {
         federation.next_epoch(|epoch| {
             for (member, is_observer) in epoch.members.iter_mut().zip(&is_observer) {
@@ -48,15 +48,15 @@ pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
     }
     let mut sites = federation.sites().to_vec();
     // Who is in no charter yet cannot start with it; its node starts with the one that names it when it joins.
-    let whole = Federation::new("simulated", seed, names.len());
+    let full = Federation::new("simulated", seed, names.len());
     for (index, site) in sites.iter_mut().enumerate() {
-        let charter = if index < founders { federation.charter() } else { whole.charter() };
+        let charter = if index < founders { federation.charter() } else { full.charter() };
         site.charter = charter.clone();
     }
-    let cost = line_between(scenario, "", "").cost;
+    let cost = configured_conditions(scenario, "", "").cost;
     let setup = Setup { cost: cost_of(cost), ..Setup::new(seed, names.len()) };
     let mut world = World::with_sites(setup, federation, sites);
-    world.delays.start();
+    world.latencies.start();
     let linked = links_of(scenario);
     let index = |name: &str| names.iter().position(|other| other == name);
     let pairs: Vec<(usize, usize)> =
@@ -64,35 +64,35 @@ pub(super) fn cast(scenario: &Scenario, plan: &Plan, seed: u64) -> Cast {
     world.links.retain(|a, b| pairs.contains(&(a, b)));
     for (a, b) in pairs {
         for (from, to) in [(a, b), (b, a)] {
-            let line = line_between(scenario, &names[from], &names[to]);
-            world.set_line((from, to), line);
+            let line = configured_conditions(scenario, &names[from], &names[to]);
+            world.set_conditions((from, to), line);
         }
     }
     for (node, name) in names.iter().enumerate() {
-        if later.contains(name) {
+        if joiners.contains(name) {
             world.crash(node, Keep::Nothing);
             world.nodes[node].disk = Disk::default();
         }
     }
     // How the cast was made is nothing that a node recovers from.
-    for (node, recovery) in world.watch.recoveries.iter_mut().enumerate() {
-        *recovery = Recovery::of_new(world.nodes[node].core.is_some());
+    for (node, recovery) in world.monitor.recoveries.iter_mut().enumerate() {
+        *recovery = Recovery::initial(world.nodes[node].core.is_some());
     }
     let writers = is_observer.iter().map(|is| !is).collect();
-    let members = names.iter().map(|name| !later.contains(name)).collect();
-    Cast { world, names, writers, members }
+    let members = names.iter().map(|name| !joiners.contains(name)).collect();
+    InitialState { world, names, writers, members }
 }
 
 impl Network for World {
     fn directions(&self) -> Vec<Direction> {
-        self.lines()
+        self.directed_links()
     }
 
     fn set_cut(&mut self, (from, to): Direction, is_cut: bool) {
-        self.switch_line(from, to, is_cut);
+        self.set_cut(from, to, is_cut);
     }
 
-    fn set_line(&mut self, (from, to): Direction, line: LineChange) {
+    fn set_conditions(&mut self, (from, to): Direction, line: LineChange) {
         self.pipe(from, to).shape = shape_of(line);
         self.set_cost(from, to, line.cost.map(|cost| cost_of(Some(cost))));
     }
@@ -101,7 +101,7 @@ impl Network for World {
 /// A shape as the simulator knows it.
 #[must_use]
 pub(super) fn shape_of(line: LineChange) -> Shape {
-    let usual = Shape::NEAR;
+    let defaults = Shape::NEAR;
     let permille = |share: Option<Share>| share.map_or(0, Share::permille);
     let bytes = |size: Bytes| usize::try_from(size.0).unwrap_or(usize::MAX);
     let burst = line.burst.filter(|share| share.0 > 0).map(|share| Burst {
@@ -110,8 +110,8 @@ pub(super) fn shape_of(line: LineChange) -> Shape {
         loss_permille: LineChange::BURST_LOSS.permille(),
     });
     Shape {
-        delay_us: line.delay.map_or(usual.delay_us, |delay| delay.0),
-        jitter_us: line.jitter.map_or(usual.jitter_us, |jitter| jitter.0),
+        delay_us: line.delay.map_or(defaults.delay_us, |delay| delay.0),
+        jitter_us: line.jitter.map_or(defaults.jitter_us, |jitter| jitter.0),
         loss_permille: permille(line.loss),
         burst,
         reorder_permille: permille(line.reorder),
@@ -122,9 +122,9 @@ pub(super) fn shape_of(line: LineChange) -> Shape {
             Some(Rate::Limited(rate)) => Some((rate.0 / 8).max(1)),
             Some(Rate::Unlimited) | None => None,
         },
-        queue_bytes: line.queue.map_or(usual.queue_bytes, bytes),
-        mtu: line.mtu.map_or(usual.mtu, bytes).max(MTU_MIN),
-        twice_permille: permille(line.duplicate),
+        queue_bytes: line.queue.map_or(defaults.queue_bytes, bytes),
+        mtu: line.mtu.map_or(defaults.mtu, bytes).max(MTU_MIN),
+        duplicate_permille: permille(line.duplicate),
     }
 }
 

@@ -3,19 +3,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::simulated::phases::Agreed;
-use crate::scenario::simulated::simulation::Stage;
-use crate::sim::checks::r4_traffic::{self, Spread};
+use crate::scenario::simulated::phases::Convergence;
+use crate::scenario::simulated::simulation::Simulation;
+use crate::sim::checks::r4_traffic::{self, Amplification};
 
 /// A mesh is at rest when no entry came to anybody for so long: what lies beyond a gap is held back for 15 s.
-const REST_MS: u64 = 20_000;
+const QUIESCENCE_MS: u64 = 20_000;
 /// The same where links are metered: who is linked with whom is told over each of them every 30 s only, and until all
 /// know it two nodes may push the same entry to a third.
-const REST_METERED_MS: u64 = 120_000;
+const QUIESCENCE_METERED_MS: u64 = 120_000;
 /// Time until it is at rest, at most.
-const REST_MS_MAX: u64 = 300_000;
+const QUIESCENCE_WAIT_MS_MAX: u64 = 300_000;
 /// Time for what is still under way to arrive.
-const LULL_MS: u64 = 5_000;
+const DRAIN_MS: u64 = 5_000;
 /// Alerts that are written.
 const WRITES: usize = 24;
 /// Time between two of them.
@@ -23,7 +23,7 @@ const PAUSE_MS: u64 = 250;
 /// Time for all to hold what was written, at least.
 const SETTLE_MS_MIN: u64 = 30_000;
 /// Time until metered links are idle: what they tell is collected for half of this.
-const HUSH_MS: u64 = 60_000;
+const METERED_DRAIN_MS: u64 = 60_000;
 /// Time for which idle metered links are watched: four times what a node takes between two beacons over them.
 const IDLE_MS: u64 = 120_000;
 
@@ -31,65 +31,66 @@ const IDLE_MS: u64 = 120_000;
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Traffic {
     /// While people write.
-    pub spread: Spread,
+    pub spread: Amplification,
     /// Bits a second on the busiest metered link while nobody does; `None` without such links.
     pub idle_metered_bits: Option<f64>,
 }
 
-impl Stage {
+impl Simulation {
     /// Measures what the mesh sends, or says why that would show nothing.
     ///
     /// # Errors
     /// The run cannot be judged; the text says why.
-    pub(super) fn calm(&mut self, agreed: &Agreed) -> Result<Traffic, &'static str> {
-        if agreed.all_took.is_none() {
-            return Err("the mesh did not come together");
+    pub(super) fn measure_traffic(&mut self, convergence: &Convergence) -> Result<Traffic, &'static str> {
+        if convergence.all_time.is_none() {
+            return Err("the mesh did not converge");
         }
-        let everybody: Vec<usize> = (0..self.names.len()).filter(|node| self.members[*node]).collect();
-        if everybody.iter().any(|node| self.is_hostile(*node)) || !self.world.hostile_logs().is_empty() {
-            return Err("a member was hostile");
+        let members: Vec<usize> = (0..self.names.len()).filter(|node| self.members[*node]).collect();
+        if members.iter().any(|node| self.is_hostile(*node)) || !self.world.hostile_logs().is_empty() {
+            return Err("a member was Byzantine");
         }
-        let writers: Vec<usize> = everybody.iter().copied().filter(|node| self.can_write(*node)).collect();
-        if writers.is_empty() || everybody.len() < 2 {
-            return Err("nobody writes to anybody");
+        let writers: Vec<usize> = members.iter().copied().filter(|node| self.can_write(*node)).collect();
+        if writers.is_empty() || members.len() < 2 {
+            return Err("the mesh has no writer or no second node");
         }
-        if !self.comes_to_rest() {
-            let what = format!("entries still travel {} s after everybody agreed (R4)", REST_MS_MAX / 1_000);
-            self.world.violation(what);
-            return Err("the mesh did not come to rest");
+        if !self.await_quiescence() {
+            let message =
+                format!("entries are still being sent {} s after convergence (R4)", QUIESCENCE_WAIT_MS_MAX / 1_000);
+            self.world.violation(message);
+            return Err("the mesh did not become quiescent");
         }
         let before = self.world.tally.clone();
         for writer in writers.iter().cycle().take(WRITES) {
             self.write(*writer);
-            self.play_for(PAUSE_MS);
+            self.run_for(PAUSE_MS);
         }
         let (began, settle) = (self.world.now_ms(), self.scenario.settle.ms().max(SETTLE_MS_MIN));
-        if self.wait(&everybody, began, settle, "everybody, healthy,").is_none() {
-            return Err("the mesh did not come together again");
+        if self.await_convergence(&members, began, settle, "the healthy mesh").is_none() {
+            return Err("the mesh did not converge after the measurement writes");
         }
-        self.play_for(LULL_MS);
-        if self.world.tally.unasked > before.unasked {
-            return Err("entries lie beyond a gap that nobody can fill, and were given to all");
+        self.run_for(DRAIN_MS);
+        if self.world.tally.unsolicited > before.unsolicited {
+            return Err("entries beyond an unfillable gap were sent to all nodes");
         }
         let found = r4_traffic::check(&before, &self.world.tally);
-        let spread = r4_traffic::spread(&before, &self.world.tally).ok_or("too little was delivered")?;
-        found.into_iter().for_each(|what| self.world.violation(what));
-        let idle_metered_bits = self.idle();
+        let spread = r4_traffic::amplification(&before, &self.world.tally).ok_or("too few deliveries to measure")?;
+        found.into_iter().for_each(|message| self.world.violation(message));
+        let idle_metered_bits = self.measure_idle();
         Ok(Traffic { spread, idle_metered_bits })
     }
 
     /// Waits until no entries travel any more.
-    fn comes_to_rest(&mut self) -> bool {
+    fn await_quiescence(&mut self) -> bool {
         let began = self.world.now_ms();
         let is_metered = !r4_traffic::metered(&self.world).is_empty();
-        let rest = if is_metered { REST_METERED_MS } else { REST_MS };
+        let quiet_ms = if is_metered { QUIESCENCE_METERED_MS } else { QUIESCENCE_MS };
         let (mut copies, mut since) = (self.world.tally.copies, began);
-        while self.world.now_ms() - since < rest {
-            self.play_for(1_000);
+        while self.world.now_ms() - since < quiet_ms {
+            self.run_for(1_000);
             if self.world.tally.copies != copies {
                 (copies, since) = (self.world.tally.copies, self.world.now_ms());
             }
-            if self.world.now_ms() - began > REST_MS_MAX {
+            if self.world.now_ms() - began > QUIESCENCE_WAIT_MS_MAX {
                 return false;
             }
         }
@@ -97,19 +98,19 @@ impl Stage {
     }
 
     /// Watches metered links while nobody writes.
-    fn idle(&mut self) -> Option<f64> {
+    fn measure_idle(&mut self) -> Option<f64> {
         if r4_traffic::metered(&self.world).is_empty() {
             return None;
         }
-        self.play_for(HUSH_MS);
+        self.run_for(METERED_DRAIN_MS);
         let before = r4_traffic::metered(&self.world);
-        self.play_for(IDLE_MS);
-        let (most, found) = r4_traffic::check_idle(&self.world, &before, IDLE_MS as f64 / 1_000.0);
-        found.into_iter().for_each(|what| self.world.violation(what));
-        most
+        self.run_for(IDLE_MS);
+        let (peak, found) = r4_traffic::check_idle(&self.world, &before, IDLE_MS as f64 / 1_000.0);
+        found.into_iter().for_each(|message| self.world.violation(message));
+        peak
     }
 
-    fn play_for(&mut self, ms: u64) {
-        self.play_until(self.world.now_ms() + ms);
+    fn run_for(&mut self, ms: u64) {
+        self.run_until(self.world.now_ms() + ms);
     }
 }

@@ -3,75 +3,77 @@
 use crate::scenario::format::quantity::{Between, Offset, Span};
 use crate::scenario::format::selector::{Label, Links};
 use crate::scenario::format::verbs::{Action, Rows, Unsynced};
-use crate::scenario::network::{Switch, Ticket, switches};
+use crate::scenario::network::{FaultId, Switch, switches};
 use crate::scenario::plan::{Occurrence, offset_ms};
-use crate::scenario::simulated::simulation::{Stage, Todo};
-use crate::scenario::timings::Band;
+use crate::scenario::simulated::simulation::{Simulation, Task};
+use crate::scenario::timings::StepInterval;
 use crate::sim::checks;
 use crate::sim::disk::Keep;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 
-impl Stage {
+impl Simulation {
     /// A step begins.
     pub(super) fn begin(&mut self, occurrence: Occurrence) {
-        let ticket = self.ticket();
-        self.tell(&occurrence.brief());
-        self.bands.push(Band::of(&occurrence, self.world.now_ms()));
-        if let Some(lasts) = occurrence.lasts {
-            let at = self.world.now_ms() + lasts.ms();
-            self.later(at, Todo::End(ticket));
+        let fault_id = self.next_fault_id();
+        self.log(&occurrence.brief());
+        self.bands.push(StepInterval::of(&occurrence, self.world.now_ms()));
+        if let Some(duration) = occurrence.duration {
+            let at = self.world.now_ms() + duration.ms();
+            self.schedule(at, Task::End(fault_id));
         }
         let action = occurrence.action.clone();
-        let cuts = switches(&occurrence, &self.nodes_of(&action), &self.names, &self.world, self.own_chance(&action));
-        self.under_way.insert(ticket, occurrence);
-        let Some(cuts) = cuts else { return self.perform(ticket, &action) };
+        let cuts = switches(&occurrence, &self.nodes_of(&action), &self.names, &self.world, self.step_rng(&action));
+        self.active_steps.insert(fault_id, occurrence);
+        let Some(cuts) = cuts else { return self.perform(fault_id, &action) };
         for switch in cuts {
             match switch.after_ms {
-                0 => self.switch(ticket, &switch),
-                after => self.later(self.world.now_ms() + after, Todo::Switch(ticket, switch)),
+                0 => self.switch(fault_id, &switch),
+                after => self.schedule(self.world.now_ms() + after, Task::Switch(fault_id, switch)),
             }
         }
     }
 
     /// Every other verb that the simulator knows; `able.rs` refuses the others when a file is read.
-    fn perform(&mut self, ticket: Ticket, action: &Action) {
+    fn perform(&mut self, fault_id: FaultId, action: &Action) {
         let nodes = self.nodes_of(action);
         match action {
             Action::Set { link, line } => {
-                self.lines.change(&self.world, ticket, &self.names, link, *line);
-                self.lines.reshape(&mut self.world, &self.scenario, &self.names);
+                self.network_faults.change(&self.world, fault_id, &self.names, link, *line);
+                self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
             }
             Action::Pause { .. } => nodes.iter().for_each(|node| self.world.pause(*node)),
             Action::Disk { delay, fault, share, .. } => {
-                nodes.iter().for_each(|node| self.spoil_disk(*node, *fault, *delay, *share));
+                nodes.iter().for_each(|node| self.start_disk_fault(*node, *fault, *delay, *share));
             }
-            Action::Clone { .. } => nodes.iter().for_each(|node| self.run_twice(ticket, *node)),
-            Action::Clock { drift, jump, offset, .. } => self.change_clocks(ticket, &nodes, [*offset, *jump, *drift]),
-            Action::Byz { act, .. } => nodes.iter().for_each(|node| self.turn_hostile(ticket, *node, *act)),
-            _ => self.perform_at_once(&nodes, action),
+            Action::Clone { .. } => nodes.iter().for_each(|node| self.start_clone(fault_id, *node)),
+            Action::Clock { drift, jump, offset, .. } => self.change_clocks(fault_id, &nodes, [*offset, *jump, *drift]),
+            Action::Byz { act, .. } => nodes.iter().for_each(|node| self.start_act(fault_id, *node, *act)),
+            _ => self.perform_instant(&nodes, action),
         }
     }
 
     /// Verbs that leave nothing to undo.
-    fn perform_at_once(&mut self, nodes: &[usize], action: &Action) {
+    fn perform_instant(&mut self, nodes: &[usize], action: &Action) {
         match action {
-            Action::Kill { restart_after, .. } => self.each_down(nodes, *restart_after, |stage, node| {
-                stage.count("kills", 1);
-                stage.world.crash_by_chance(node);
+            Action::Kill { restart_after, .. } => self.take_down(nodes, *restart_after, |simulation, node| {
+                simulation.count("kills", 1);
+                simulation.world.crash_randomly(node);
             }),
-            Action::Stop { restart_after, .. } => self.each_down(nodes, *restart_after, |stage, node| {
-                stage.count("kills", 1);
-                stage.world.crash(node, Keep::Unsynced);
+            Action::Stop { restart_after, .. } => self.take_down(nodes, *restart_after, |simulation, node| {
+                simulation.count("kills", 1);
+                simulation.world.crash(node, Keep::Unsynced);
             }),
-            Action::PowerLoss { keep, restart_after, .. } => self.each_down(nodes, *restart_after, |stage, node| {
-                stage.count("power_losses", 1);
-                match keep {
-                    Some(Unsynced::Nothing) => stage.world.crash(node, Keep::Nothing),
-                    Some(Unsynced::All) => stage.world.crash(node, Keep::Unsynced),
-                    Some(Unsynced::Torn) => stage.world.tear(node),
-                    Some(Unsynced::Random) | None => stage.world.crash_by_chance(node),
-                }
-            }),
+            Action::PowerLoss { keep, restart_after, .. } => {
+                self.take_down(nodes, *restart_after, |simulation, node| {
+                    simulation.count("power_losses", 1);
+                    match keep {
+                        Some(Unsynced::Nothing) => simulation.world.crash(node, Keep::Nothing),
+                        Some(Unsynced::All) => simulation.world.crash(node, Keep::Unsynced),
+                        Some(Unsynced::Torn) => simulation.world.crash_with_torn_write(node),
+                        Some(Unsynced::Random) | None => simulation.world.crash_randomly(node),
+                    }
+                })
+            }
             Action::Start { .. } | Action::PowerOn { .. } => nodes.iter().for_each(|node| self.start(*node)),
             Action::Bitflip { count, rows, .. } => {
                 let count = count.map_or(1, |count| usize::try_from(count.0).unwrap_or(1));
@@ -80,7 +82,7 @@ impl Stage {
                     Some(Rows::Entries) | None => self.world.flip_bits(*node, count),
                 });
             }
-            Action::Bundle { name, .. } => self.pack_bundle(nodes, name),
+            Action::Bundle { name, .. } => self.export_bundle(nodes, name),
             Action::Import { damage, name, times, .. } => {
                 let times = times.map_or(1, |times| times.0);
                 nodes.iter().for_each(|node| self.import(*node, name, *damage, times));
@@ -89,14 +91,14 @@ impl Stage {
             Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
                 for &node in nodes {
                     let image = self.world.nodes[node].disk.backup();
-                    self.copies.insert((node, name.clone()), image);
+                    self.backups.insert((node, name.clone()), image);
                 }
             }
             Action::RestoreDisk { name, restart_after, .. } | Action::Restore { name, restart_after, .. } => {
                 self.restore(nodes, name, *restart_after)
             }
             Action::WipeDisk { restart_after, .. } => {
-                self.each_down(nodes, *restart_after, |_, _| {});
+                self.take_down(nodes, *restart_after, |_, _| {});
                 for &node in nodes {
                     let is_used = self.world.nodes[node].disk.durable().incarnation.is_some();
                     self.count("wiped_disks", u64::from(is_used));
@@ -108,31 +110,31 @@ impl Stage {
             Action::Revoke { .. } => nodes.iter().for_each(|node| self.revoke(*node)),
             Action::Heal { link, node } => self.heal(link.as_ref(), node.is_none(), nodes),
             Action::Check { within, .. } => self.check(nodes, *within),
-            _ => unreachable!("refused when the file was read"),
+            _ => unreachable!("unsupported verbs are rejected when the scenario is loaded"),
         }
     }
 
     /// A step ends: what it did is undone.
-    pub(super) fn end(&mut self, ticket: Ticket) {
-        let Some(occurrence) = self.under_way.remove(&ticket) else { return };
-        self.tell(&format!("end of {}", occurrence.action.brief()));
+    pub(super) fn end(&mut self, fault_id: FaultId) {
+        let Some(occurrence) = self.active_steps.remove(&fault_id) else { return };
+        self.log(&format!("end of {}", occurrence.action.brief()));
         let nodes = self.nodes_of(&occurrence.action);
         match occurrence.action {
             Action::Set { .. } => {
-                self.lines.end(&mut self.world, ticket);
-                self.lines.reshape(&mut self.world, &self.scenario, &self.names);
+                self.network_faults.end(&mut self.world, fault_id);
+                self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
             }
-            Action::Disk { fault, .. } => nodes.iter().for_each(|node| self.mend_disk(*node, fault)),
+            Action::Disk { fault, .. } => nodes.iter().for_each(|node| self.end_disk_fault(*node, fault)),
             Action::Pause { .. } => nodes.iter().for_each(|node| self.world.resume(*node)),
-            Action::Clone { .. } => self.stop_twins(ticket),
-            Action::Byz { .. } => nodes.iter().for_each(|node| self.stop_act(ticket, *node)),
+            Action::Clone { .. } => self.stop_clones(fault_id),
+            Action::Byz { .. } => nodes.iter().for_each(|node| self.stop_act(fault_id, *node)),
             Action::Clock { .. } => {
-                self.drifting.remove(&ticket);
-                for (node, skew_ms) in self.clocks.remove(&ticket).unwrap_or_default() {
+                self.drifting.remove(&fault_id);
+                for (node, skew_ms) in self.clocks.remove(&fault_id).unwrap_or_default() {
                     self.world.nodes[node].skew_ms = skew_ms;
                 }
             }
-            _ => self.lines.end(&mut self.world, ticket),
+            _ => self.network_faults.end(&mut self.world, fault_id),
         }
     }
 
@@ -140,39 +142,44 @@ impl Stage {
     fn nodes_of(&self, action: &Action) -> Vec<usize> {
         match action.nodes() {
             Some(nodes) => nodes.names().iter().filter_map(|name| self.index(name)).collect(),
-            None => self.scenario.everybody().filter_map(|name| self.index(name)).collect(),
+            None => self.scenario.node_names().filter_map(|name| self.index(name)).collect(),
         }
     }
 
     /// Chance of one step, apart from all others.
-    pub(super) fn own_chance(&self, action: &Action) -> Chance {
-        Chance::new(self.world.setup.seed, &format!("{} at {}", action.brief(), self.world.now_ms()))
+    pub(super) fn step_rng(&self, action: &Action) -> SimRng {
+        SimRng::new(self.world.setup.seed, &format!("{} at {}", action.brief(), self.world.now_ms()))
     }
 
-    pub(super) fn switch(&mut self, ticket: Ticket, switch: &Switch) {
-        let count = self.lines.switch(&mut self.world, ticket, switch);
+    pub(super) fn switch(&mut self, fault_id: FaultId, switch: &Switch) {
+        let count = self.network_faults.switch(&mut self.world, fault_id, switch);
         self.count("cuts", count);
     }
 
     /// Takes running nodes down, and starts them again when the step says so.
-    fn each_down(&mut self, nodes: &[usize], restart_after: Option<Between<Span>>, down: impl Fn(&mut Stage, usize)) {
+    fn take_down(
+        &mut self,
+        nodes: &[usize],
+        restart_after: Option<Between<Span>>,
+        down: impl Fn(&mut Simulation, usize),
+    ) {
         for &node in nodes {
-            if self.runs(node) {
+            if self.is_started(node) {
                 down(self, node);
             }
             if let Some(after) = restart_after {
                 let run = self.world.nodes[node].run;
                 let at = self.world.now_ms() + after.low.ms().max(1);
-                self.later(at, Todo::Restart { node, run });
+                self.schedule(at, Task::Restart { node, run });
             }
         }
     }
 
     /// Starts a node that is down and of the federation.
     pub(super) fn start(&mut self, node: usize) {
-        if !self.runs(node) && self.members[node] {
+        if !self.is_started(node) && self.members[node] {
             self.count("restarts", 1);
-            self.tell(&format!("{} starts", self.names[node]));
+            self.log(&format!("{} started", self.names[node]));
             self.world.start(node);
             self.count_acts(node);
         }
@@ -181,19 +188,19 @@ impl Stage {
     fn restore(&mut self, nodes: &[usize], name: &Option<Label>, restart_after: Option<Between<Span>>) {
         for &node in nodes {
             // Without a copy from before there is nothing to put back.
-            let Some(image) = self.copies.get(&(node, name.clone())).cloned() else {
-                self.tell(&format!("{} has no copy of its store", self.names[node]));
+            let Some(image) = self.backups.get(&(node, name.clone())).cloned() else {
+                self.log(&format!("restore skipped: {} has no snapshot or backup", self.names[node]));
                 continue;
             };
-            self.each_down(&[node], restart_after, |stage, node| stage.world.crash_by_chance(node));
+            self.take_down(&[node], restart_after, |simulation, node| simulation.world.crash_randomly(node));
             self.count("restored_disks", 1);
-            self.world.put_back(node, image);
+            self.world.restore(node, image);
         }
     }
 
-    fn change_clocks(&mut self, ticket: Ticket, nodes: &[usize], [offset, jump, drift]: [Option<Offset>; 3]) {
+    fn change_clocks(&mut self, fault_id: FaultId, nodes: &[usize], [offset, jump, drift]: [Option<Offset>; 3]) {
         let before: Vec<(usize, i64)> = nodes.iter().map(|node| (*node, self.world.nodes[*node].skew_ms)).collect();
-        self.clocks.insert(ticket, before.clone());
+        self.clocks.insert(fault_id, before.clone());
         for (node, skew_before) in before {
             let mut gain_us = 0;
             let skew = &mut self.world.nodes[node].skew_ms;
@@ -205,44 +212,44 @@ impl Stage {
             }
             if let Some(drift) = drift {
                 gain_us = drift.0 / 3_600;
-                self.drifting.insert(ticket);
-                self.drift(ticket, node, gain_us, 0);
+                self.drifting.insert(fault_id);
+                self.drift(fault_id, node, gain_us, 0);
             }
-            let is_wrong = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
+            let is_skewed = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
             // Nobody reads the clock of who is out of the federation for good.
-            self.count("clock_changes", u64::from(is_wrong && (self.members[node] || self.runs(node))));
+            self.count("clock_changes", u64::from(is_skewed && (self.members[node] || self.is_started(node))));
         }
     }
 
     /// A drifting clock gains its share of a second.
-    pub(super) fn drift(&mut self, ticket: Ticket, node: usize, gain_us: i64, owed_us: i64) {
-        if !self.drifting.contains(&ticket) {
+    pub(super) fn drift(&mut self, fault_id: FaultId, node: usize, gain_us: i64, remainder_us: i64) {
+        if !self.drifting.contains(&fault_id) {
             return;
         }
-        let owed_us = owed_us + gain_us;
-        self.world.nodes[node].skew_ms += owed_us / 1_000;
+        let remainder_us = remainder_us + gain_us;
+        self.world.nodes[node].skew_ms += remainder_us / 1_000;
         let at = self.world.now_ms() + 1_000;
-        self.later(at, Todo::Drift { ticket, node, gain_us, owed_us: owed_us % 1_000 });
+        self.schedule(at, Task::Drift { fault_id, node, gain_us, remainder_us: remainder_us % 1_000 });
     }
 
     /// Undoes what is broken: lines, clocks, disks, and starts what is down.
     fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) {
         if let Some(links) = link {
-            self.lines.forget(&mut self.world, |from, to| links.matches(&self.names[from], &self.names[to]));
-            self.lines.reshape(&mut self.world, &self.scenario, &self.names);
+            self.network_faults.clear(&mut self.world, |from, to| links.matches(&self.names[from], &self.names[to]));
+            self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
             return;
         }
         self.repair(nodes, |from, to| is_all || nodes.contains(&from) || nodes.contains(&to));
     }
 
     /// Heals lines that are meant, and disks and clocks of nodes, and starts them.
-    pub(super) fn repair(&mut self, nodes: &[usize], is_meant: impl FnMut(usize, usize) -> bool) {
-        self.lines.forget(&mut self.world, is_meant);
-        self.lines.reshape(&mut self.world, &self.scenario, &self.names);
+    pub(super) fn repair(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
+        self.network_faults.clear(&mut self.world, is_selected);
+        self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
         for &node in nodes {
             self.world.nodes[node].skew_ms = 0;
             if self.members[node] {
-                self.count("restarts", u64::from(!self.runs(node)));
+                self.count("restarts", u64::from(!self.is_started(node)));
                 self.world.end_node_faults(node, nodes);
                 self.count_acts(node);
             }
@@ -254,7 +261,7 @@ impl Stage {
         let found = checks::all(&self.world);
         self.world.violations.extend(found);
         if let Some(within) = within {
-            self.must_agree(nodes, within.low);
+            self.expect_convergence(nodes, within.low);
         }
     }
 }

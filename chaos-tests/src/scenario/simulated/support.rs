@@ -3,7 +3,7 @@
 use vatra_model::schema::BODY_BYTES_MAX;
 
 use crate::scenario::format::error::FileError;
-use crate::scenario::format::mesh::SizeLaw;
+use crate::scenario::format::mesh::SizeDistribution;
 use crate::scenario::format::quantity::Bytes;
 use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::step::When;
@@ -12,48 +12,49 @@ use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::simulated::counters::{COUNTERS, NODE_COUNTERS};
 
 /// Backends that run processes.
-pub const PROCESSES: &[&str] = &["netns"];
+pub const PROCESS_BACKENDS: &[&str] = &["netns"];
 
 /// A verb that the simulator refuses, or one word of it.
 #[derive(Clone, Copy, Debug)]
-pub struct Refused {
+pub struct Unsupported {
     /// The verb.
     pub verb: &'static str,
     /// The key and its value, if only these are refused.
     pub only: Option<(&'static str, &'static str)>,
     /// Why, in words.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
-const fn refused(verb: &'static str, why: &'static str) -> Refused {
-    Refused { verb, only: None, why }
+const fn unsupported(verb: &'static str, reason: &'static str) -> Unsupported {
+    Unsupported { verb, only: None, reason }
 }
 
 /// Everything of the verbs that the simulator refuses; processes can do it.
-pub const REFUSED: &[Refused] = &[
-    refused("cpu", "it has no processes"),
-    refused("memory", "it has no processes"),
-    refused("fds", "it has no processes"),
-    refused("truncate", "its stores are no files"),
-    refused("subscriber", "it has no streams"),
-    refused("webhook", "it has no streams"),
-    refused("replace_root", "it has no command line"),
-    refused("upgrade", "its nodes run the code that it was built from"),
-    Refused { verb: "disk", only: Some(("fault", "flip")), why: "the verb \"bitflip\" damages what is stored" },
-    Refused { verb: "import", only: Some(("damage", "flipped")), why: "its bundles are no files" },
+pub const UNSUPPORTED: &[Unsupported] = &[
+    unsupported("cpu", "simulated nodes are not processes"),
+    unsupported("memory", "simulated nodes are not processes"),
+    unsupported("fds", "simulated nodes are not processes"),
+    unsupported("truncate", "simulated stores are not files"),
+    unsupported("subscriber", "simulated nodes have no streams"),
+    unsupported("webhook", "simulated nodes have no streams"),
+    unsupported("replace_root", "simulated nodes have no CLI"),
+    unsupported("upgrade", "simulated nodes run only the current version"),
+    Unsupported { verb: "disk", only: Some(("fault", "flip")), reason: "use \"bitflip\" to corrupt stored data" },
+    Unsupported { verb: "import", only: Some(("damage", "flipped")), reason: "simulated bundles are not files" },
 ];
 
-impl Refused {
+impl Unsupported {
     /// Whether a step asks for it.
-    fn is(&self, action: &Action) -> bool {
+    fn matches(&self, action: &Action) -> bool {
         let only = self.only.map(|(key, word)| format!("{key}={word}"));
         action.row().name == self.verb && only.is_none_or(|only| action.brief().split(' ').any(|part| part == only))
     }
 }
 
-fn refuse(key: &str, what: &str, can: &[&str]) -> FileError {
-    let instead = if can.is_empty() { String::new() } else { format!("; backends that can: {}", can.join(", ")) };
-    FileError::at(key, format!("backend sim cannot do this: {what}{instead}"))
+fn unsupported_error(key: &str, feature: &str, backends: &[&str]) -> FileError {
+    let hint =
+        if backends.is_empty() { String::new() } else { format!("; supported backends: {}", backends.join(", ")) };
+    FileError::at(key, format!("the sim backend does not support {feature}{hint}"))
 }
 
 /// Whether the simulator can run a scenario.
@@ -62,47 +63,60 @@ fn refuse(key: &str, what: &str, can: &[&str]) -> FileError {
 /// The first thing that it cannot do, with the backends that can.
 pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     if !scenario.backends.contains(&Backend::Sim) {
-        let why = "the list does not name \"sim\", so that the simulator must not run this file";
-        return Err(FileError::at("backends", why));
+        let message = "the list does not include \"sim\"";
+        return Err(FileError::at("backends", message));
     }
     if !scenario.mesh.version.is_empty() {
-        return Err(refuse("mesh.version", "its nodes run the code that it was built from", PROCESSES));
+        return Err(unsupported_error(
+            "mesh.version",
+            "mixed versions: simulated nodes run only the current version",
+            PROCESS_BACKENDS,
+        ));
     }
-    workload(scenario)?;
+    check_workload(scenario)?;
     for (index, step) in scenario.steps.iter().enumerate() {
         let key = format!("step[{}]", index + 1);
-        if everybody_leaves(scenario, &step.action) {
-            let why = "all full members would leave, and a federation needs one; name those that leave";
-            return Err(FileError::at(format!("{key}.node"), why));
+        if removes_all_members(scenario, &step.action) {
+            let message =
+                "all full members would leave, but a federation needs at least one; name the members that leave";
+            return Err(FileError::at(format!("{key}.node"), message));
         }
-        action(&key, &step.action)?;
+        check_action(&key, &step.action)?;
     }
     counters(scenario)
 }
 
-fn workload(scenario: &Scenario) -> Result<(), FileError> {
+fn check_workload(scenario: &Scenario) -> Result<(), FileError> {
     let work = &scenario.workload;
-    let count = scenario.everybody().count() as u64;
+    let count = scenario.node_names().count() as u64;
     if work.subscribers.0 > count {
-        let what = format!("more subscribers than nodes ({count}): it has one at each node in any case");
-        return Err(refuse("workload.subscribers", &what, PROCESSES));
+        let feature = format!("more subscribers than nodes ({count}): it simulates exactly one per node");
+        return Err(unsupported_error("workload.subscribers", &feature, PROCESS_BACKENDS));
     }
     if work.readers.count > 0 {
-        return Err(refuse("workload.readers", "readers: it has no API", PROCESSES));
+        return Err(unsupported_error(
+            "workload.readers",
+            "TAXII readers: simulated nodes have no API",
+            PROCESS_BACKENDS,
+        ));
     }
-    let (SizeLaw::Uniform(size) | SizeLaw::Zipf(size)) = work.size;
-    fits("workload.size", size.high)
+    let (SizeDistribution::Uniform(size) | SizeDistribution::Zipf(size)) = work.size;
+    check_size("workload.size", size.high)
 }
 
 /// Whether an alert may have so much text.
-fn fits(key: &str, text: Bytes) -> Result<(), FileError> {
+fn check_size(key: &str, text: Bytes) -> Result<(), FileError> {
     // Room for everything else in a change.
-    let most = BODY_BYTES_MAX as u64 - 4_096;
-    if text.0 > most { Err(refuse(key, &format!("alerts of more than {most}B"), &[])) } else { Ok(()) }
+    let max_bytes = BODY_BYTES_MAX as u64 - 4_096;
+    if text.0 > max_bytes {
+        Err(unsupported_error(key, &format!("alerts larger than {max_bytes}B"), &[]))
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether a step takes all full members out of the federation at once.
-fn everybody_leaves(scenario: &Scenario, action: &Action) -> bool {
+fn removes_all_members(scenario: &Scenario, action: &Action) -> bool {
     let Action::Leave { node } = action else { return false };
     scenario.mesh.nodes.iter().all(|name| match node {
         Nodes::Named(names) => names.contains(name),
@@ -113,19 +127,21 @@ fn everybody_leaves(scenario: &Scenario, action: &Action) -> bool {
 }
 
 /// Whether the simulator can do a step: the other side of `Stage::perform`.
-fn action(key: &str, action: &Action) -> Result<(), FileError> {
+fn check_action(key: &str, action: &Action) -> Result<(), FileError> {
     if action.nodes() == Some(Nodes::Leader) {
-        return Err(refuse(key, "\"leader\": the mesh elects none", &[]));
+        return Err(unsupported_error(key, "\"leader\": the mesh has no leader", &[]));
     }
     if let Action::Write { size: Some(size), .. } = action {
-        fits(&format!("{key}.size"), *size)?;
+        check_size(&format!("{key}.size"), *size)?;
     }
-    let Some(Refused { verb, only, why }) = REFUSED.iter().find(|refused| refused.is(action)) else { return Ok(()) };
-    let what = match only {
-        None => format!("the verb \"{verb}\": {why}"),
-        Some((key, word)) => format!("\"{verb}\" with {key} = \"{word}\": {why}"),
+    let Some(Unsupported { verb, only, reason }) = UNSUPPORTED.iter().find(|entry| entry.matches(action)) else {
+        return Ok(());
     };
-    Err(refuse(key, &what, PROCESSES))
+    let feature = match only {
+        None => format!("the verb \"{verb}\": {reason}"),
+        Some((key, word)) => format!("\"{verb}\" with {key} = \"{word}\": {reason}"),
+    };
+    Err(unsupported_error(key, &feature, PROCESS_BACKENDS))
 }
 
 /// Whether all counters that a scenario names exist.

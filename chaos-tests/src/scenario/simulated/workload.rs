@@ -8,24 +8,24 @@ use vatra_model::{Class, Create, RecordId, record_id};
 use vatra_node::core::local::LocalOp;
 
 use crate::scenario::format::verbs::Action;
-use crate::scenario::simulated::simulation::{Stage, Todo};
+use crate::scenario::simulated::simulation::{Simulation, Task};
 use crate::scenario::timings::Sample;
 use crate::scenario::trace;
-use crate::sim::rng::Chance;
+use crate::sim::rng::SimRng;
 use crate::sim::workload;
 
 /// What is written, and what waits for its answer.
-pub struct Work {
-    chance: Chance,
+pub struct WorkloadState {
+    rng: SimRng,
     number: u64,
     pending: Vec<Pending>,
     is_over: bool,
     /// Times from writes to their answers.
-    pub answered: Vec<Sample>,
+    pub latencies: Vec<Sample>,
     /// The alerts of a trace, by their numbers.
     replayed: BTreeMap<usize, RecordId>,
     /// Writes whose node went down before it answered.
-    pub unanswered: u64,
+    pub interrupted: u64,
 }
 
 struct Pending {
@@ -35,60 +35,60 @@ struct Pending {
     at_us: u64,
 }
 
-impl Work {
+impl WorkloadState {
     /// Nothing is done yet.
     #[must_use]
-    pub fn new(seed: u64) -> Work {
-        Work {
-            chance: Chance::new(seed, "people"),
+    pub fn new(seed: u64) -> WorkloadState {
+        WorkloadState {
+            rng: SimRng::new(seed, "people"),
             number: 0,
             pending: Vec::new(),
             is_over: false,
-            answered: Vec::new(),
+            latencies: Vec::new(),
             replayed: BTreeMap::new(),
-            unanswered: 0,
+            interrupted: 0,
         }
     }
 }
 
-impl Stage {
+impl Simulation {
     /// People begin to write.
-    pub fn begin_work(&mut self) {
-        self.write_later();
+    pub fn start_workload(&mut self) {
+        self.schedule_write();
         for event in trace::events(&self.scenario).unwrap_or_default() {
-            self.later(event.at_ms, Todo::Replay(event));
+            self.schedule(event.at_ms, Task::Replay(event));
         }
     }
 
     /// Somebody does what a trace says, as soon as the node runs and shows the alert.
     pub(super) fn replay(&mut self, event: trace::Event) {
         let node = self.index(&self.scenario.mesh.nodes[event.node]).unwrap_or_default();
-        let deed = match self.work.replayed.get(&event.alert) {
+        let op = match self.work.replayed.get(&event.alert) {
             _ if !self.can_write(node) => None,
             None if event.is_issue => {
-                let (body, nonce) = (self.work.chance.digits(event.bytes), self.work.chance.nonce());
+                let (body, nonce) = (self.work.rng.hex_digits(event.bytes), self.work.rng.nonce());
                 let create = Box::new(self.create(node, Class::Priority, body, nonce, None));
                 self.work.replayed.insert(event.alert, record_id(self.world.nodes[node].site.member, &create));
                 Some(LocalOp::Create { create, parts: Vec::new(), class: Class::Priority })
             }
             alert => alert.copied().and_then(|alert| self.edit_of(node, alert, false)),
         };
-        let Some(deed) = deed else { return self.later(self.world.now_ms() + 100, Todo::Replay(event)) };
+        let Some(op) = op else { return self.schedule(self.world.now_ms() + 100, Task::Replay(event)) };
         self.work.number += 1;
         self.count("replayed", 1);
-        self.submit(node, deed);
+        self.submit(node, op);
     }
 
     /// People stop.
-    pub fn end_work(&mut self) {
+    pub fn stop_workload(&mut self) {
         self.work.is_over = true;
     }
 
-    fn write_later(&mut self) {
+    fn schedule_write(&mut self) {
         if let Some(interval) = self.scenario.workload.alerts.interval() {
-            let wait = self.work.chance.below(2 * interval.ms().max(1) + 1);
+            let wait = self.work.rng.below(2 * interval.ms().max(1) + 1);
             let at = self.world.now_ms() + wait;
-            self.later(at, Todo::Write);
+            self.schedule(at, Task::Write);
         }
     }
 
@@ -97,11 +97,11 @@ impl Stage {
         if self.work.is_over {
             return;
         }
-        let able: Vec<usize> = (0..self.names.len()).filter(|node| self.can_write(*node)).collect();
-        if let Some(node) = self.work.chance.pick(&able).copied() {
+        let writable: Vec<usize> = (0..self.names.len()).filter(|node| self.can_write(*node)).collect();
+        if let Some(node) = self.work.rng.pick(&writable).copied() {
             self.write(node);
         }
-        self.write_later();
+        self.schedule_write();
     }
 
     /// Whether people at a node can write.
@@ -113,53 +113,53 @@ impl Stage {
     /// Somebody at a node writes.
     pub fn write(&mut self, node: usize) {
         self.work.number += 1;
-        let deed = self.deed(node);
-        self.submit(node, deed);
+        let op = self.next_op(node);
+        self.submit(node, op);
     }
 
-    fn submit(&mut self, node: usize, deed: LocalOp) {
+    fn submit(&mut self, node: usize, op: LocalOp) {
         self.count("writes", 1);
         let (token, run) = (self.world.nodes[node].next_token, self.world.nodes[node].run);
         let at_us = self.world.now_ms() * 1_000;
-        self.world.publish_op(node, deed);
+        self.world.publish_op(node, op);
         self.work.pending.push(Pending { node, run, token, at_us });
         if self.work.pending.len() == 1 {
             let at = self.world.now_ms() + 1;
-            self.later(at, Todo::Answers);
+            self.schedule(at, Task::PollWrites);
         }
     }
 
     /// Looks which writes have been answered: the longer one waits, the less often.
-    pub(super) fn look_for_answers(&mut self) {
+    pub(super) fn poll_writes(&mut self) {
         let now_us = self.world.now_ms() * 1_000;
-        let mut waits = Vec::new();
+        let mut still_pending = Vec::new();
         for pending in std::mem::take(&mut self.work.pending) {
             let node = &self.world.nodes[pending.node];
             if node.run != pending.run || node.core.is_none() {
-                self.work.unanswered += 1;
+                self.work.interrupted += 1;
                 continue;
             }
             if !node.pending.contains(&pending.token) {
-                self.work.answered.push(Sample { at_us: pending.at_us, took_us: now_us - pending.at_us });
+                self.work.latencies.push(Sample { at_us: pending.at_us, latency_us: now_us - pending.at_us });
                 continue;
             }
-            waits.push(pending);
+            still_pending.push(pending);
         }
-        self.work.pending = waits;
+        self.work.pending = still_pending;
         if let Some(youngest) = self.work.pending.iter().map(|pending| pending.at_us).max() {
             let wait_ms = ((now_us - youngest) / 8_000).max(1);
             let at = self.world.now_ms() + wait_ms;
-            self.later(at, Todo::Answers);
+            self.schedule(at, Task::PollWrites);
         }
     }
 
     /// What somebody at a node does next.
-    fn deed(&mut self, node: usize) -> LocalOp {
+    fn next_op(&mut self, node: usize) -> LocalOp {
         let (updates, retracts) = (self.scenario.workload.updates, self.scenario.workload.retracts);
-        let draw = self.work.chance.below(1_000_000);
-        let edited = if draw < updates.0 {
+        let roll = self.work.rng.below(1_000_000);
+        let edited = if roll < updates.0 {
             self.edit(node, false)
-        } else if draw < updates.0 + retracts.0 {
+        } else if roll < updates.0 + retracts.0 {
             self.edit(node, true)
         } else {
             None
@@ -168,12 +168,12 @@ impl Stage {
     }
 
     fn alert(&mut self, node: usize) -> LocalOp {
-        let size = self.scenario.workload.size.draw(&mut self.work.chance);
-        let class = workload::class(&mut self.work.chance);
-        let nonce = self.work.chance.nonce();
-        let is_sealed = self.work.chance.hits(self.scenario.workload.sealed);
+        let size = self.scenario.workload.size.sample(&mut self.work.rng);
+        let class = workload::class(&mut self.work.rng);
+        let nonce = self.work.rng.nonce();
+        let is_sealed = self.work.rng.hits(self.scenario.workload.sealed);
         let reader = is_sealed
-            .then(|| self.work.chance.below(self.names.len() as u64) as usize)
+            .then(|| self.work.rng.below(self.names.len() as u64) as usize)
             .filter(|reader| self.members[*reader]);
         self.count("sealed", u64::from(reader.is_some()));
         let create = self.create(node, class, "x".repeat(size), nonce, reader);
@@ -195,7 +195,9 @@ impl Stage {
             (draft.tlp, draft.audience) =
                 (Tlp::Amber, Some([node, reader].map(|node| self.world.nodes[node].site.member.to_string()).into()));
         }
-        draft.into_create(self.world.nodes[node].site.member, nonce).expect("sizes were checked with the file")
+        draft
+            .into_create(self.world.nodes[node].site.member, nonce)
+            .expect("sizes are validated when the scenario is loaded")
     }
 
     /// Somebody at a node writes what a step says; their texts do not compress to nothing.
@@ -204,7 +206,7 @@ impl Stage {
         if !self.can_write(node) {
             return;
         }
-        let mut chance = self.own_chance(action);
+        let mut rng = self.step_rng(action);
         let class = class.unwrap_or(Class::Routine);
         let size = usize::try_from(size.map_or(300, |size| size.0)).unwrap_or(0);
         let owner = self.world.nodes[node].site.member;
@@ -212,23 +214,23 @@ impl Stage {
         for _ in 0..alerts.map_or(1, |count| count.0) {
             self.work.number += 1;
             self.count("writes", 1);
-            let create = self.create(node, class, chance.digits(size), chance.nonce(), None);
+            let create = self.create(node, class, rng.hex_digits(size), rng.nonce(), None);
             written.push(record_id(owner, &create));
             self.world.publish_op(node, LocalOp::Create { create: Box::new(create), parts: Vec::new(), class });
         }
         if let Some(within) = within {
-            self.must_show(written, within.low);
+            self.expect_visible(written, within.low);
         }
     }
 
     /// An edit of an alert that is shown here: of its core by its owner, an answer by anybody else.
     fn edit(&mut self, node: usize, retracts: bool) -> Option<LocalOp> {
-        let chosen = self.work.chance.pick(&self.world.nodes[node].views.ids()).copied()?;
+        let chosen = self.work.rng.pick(&self.world.nodes[node].oracle.ids()).copied()?;
         self.edit_of(node, chosen, retracts)
     }
 
     fn edit_of(&mut self, node: usize, chosen: RecordId, retracts: bool) -> Option<LocalOp> {
         let (state, number) = (&self.world.nodes[node], self.work.number);
-        workload::edit(&mut self.work.chance, state.site.member, &state.views, chosen, number, Some(retracts))
+        workload::edit(&mut self.work.rng, state.site.member, &state.oracle, chosen, number, Some(retracts))
     }
 }

@@ -9,18 +9,18 @@ use vatra_replica::Input;
 #[must_use]
 pub fn describe(node: usize, at: &str, panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a message");
-    format!("node {node} panicked at {at}: {text} (O4)")
+    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
+    format!("node {node} panicked while processing {at}: {text} (O4)")
 }
 
 /// The name of an input, for the report of a panic.
 #[must_use]
 pub fn name(input: &CoreInput) -> &'static str {
-    let CoreInput::Replica(input) = input else { return "a call" };
+    let CoreInput::Replica(input) = input else { return "a local call" };
     match input {
-        Input::LinkUp { .. } => "a link that came up",
-        Input::LinkDown { .. } => "a link that went down",
-        Input::RoundTrip { .. } => "a measured round trip",
+        Input::LinkUp { .. } => "a link-up event",
+        Input::LinkDown { .. } => "a link-down event",
+        Input::RoundTrip { .. } => "a round-trip measurement",
         Input::Message { .. } => "a message",
         Input::Beacon { .. } => "a beacon",
         Input::Entries { .. } => "entries",

@@ -14,20 +14,20 @@ const SHORTENED_LOGS_MAX: usize = 6;
 #[derive(Default)]
 pub(crate) struct BeforeHello {
     durable: Frontier,
-    told: Frontier,
+    advertised: Frontier,
 }
 
 impl BeforeHello {
     pub(crate) fn of(node: &Node) -> BeforeHello {
-        let told = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
-        BeforeHello { durable: node.disk.durable().frontier(), told }
+        let advertised = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
+        BeforeHello { durable: node.disk.durable().frontier(), advertised }
     }
 }
 
 /// What a hello may have meant by its hash. It is made in the middle of a round: before the batch, but perhaps after a fork or
 /// a revocation has shortened a log.
 fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
-    let before = &node.before_hello.told;
+    let before = &node.before_hello.advertised;
     let after = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
     let shortened = before.0.iter().filter(|(log, head)| {
         node.disk.durable().forks.contains_key(log) || after.0.get(log).is_none_or(|now| now.height < head.height)
@@ -50,12 +50,13 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
 pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     let disk = node.disk.durable();
     let early = |log: &LogId, height: u64| {
-        (!disk.reaches(log, height)).then(|| format!("{log} to {height}, durable are {}", disk.height(log)))
+        (!disk.reaches(log, height))
+            .then(|| format!("{log} up to height {height}, durable height is {}", disk.height(log)))
     };
     // Over a metered link beacons and pulses wait after they were signed. A fork that was proved since then ended a log
     // sooner, but took nothing from the disk.
-    let is_held = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_place(log, seq));
-    let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_held(log, height));
+    let is_stored = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_seq(log, seq));
+    let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_stored(log, height));
     match message {
         // A fork may also be proved later in the round that made a frontier.
         Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| {
@@ -76,26 +77,26 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
             let durable = disk.frontier();
             // Of a log whose fork was just proved nothing is told until the proof is durable, and of one whose last valid
             // entry cannot be read what lies before that: less than there is.
-            let is_held = |log: &LogId, head: &Head| {
+            let is_stored = |log: &LogId, head: &Head| {
                 let last = head.height.checked_sub(1);
                 // So it is with strays: the hash is that of the others then.
-                let is_fork = disk.forks.get(log).is_some_and(|fork| fork.place >= head.height);
+                let is_fork = disk.forks.get(log).is_some_and(|fork| fork.seq >= head.height);
                 let lower = last.map_or(Some(EntryHash::ZERO), |seq| disk.hash(*log, seq));
                 let lower = lower.and_then(|hash| disk.forked_head(log, Head { height: head.height, head: hash }));
-                let lacks_strays = || node.disk.damaged.iter().any(|(of, seq)| of == log && disk.is_stray(log, *seq));
+                let has_corrupt_strays =
+                    || node.disk.corrupt.iter().any(|(of, seq)| of == log && disk.is_stray(log, *seq));
                 durable.0.get(log) == Some(head)
                     || last.is_some_and(|seq| disk.hash(*log, seq) == Some(head.head))
-                    || (is_fork && (lower == Some(*head) || lacks_strays()))
+                    || (is_fork && (lower == Some(*head) || has_corrupt_strays()))
             };
             let is_durable = hello.frontier_hash == durable.hash()
                 || frontiers_within_round(node).iter().any(|told| {
                     hello.frontier_hash == told.hash()
-                        && told
-                            .0
-                            .iter()
-                            .all(|(log, head)| is_held(log, head) || node.before_hello.durable.0.get(log) == Some(head))
+                        && told.0.iter().all(|(log, head)| {
+                            is_stored(log, head) || node.before_hello.durable.0.get(log) == Some(head)
+                        })
                 });
-            (!is_durable).then(|| "a frontier that is not the disk's".to_owned())
+            (!is_durable).then(|| "the frontier does not match the disk".to_owned())
         }
         _ => None,
     }
@@ -104,8 +105,8 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
 /// The first entry that the sender's disk does not hold.
 #[must_use]
 pub fn in_entries(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<String> {
-    let held = |entry: &Arc<CheckedEntry>| {
+    let is_stored = |entry: &Arc<CheckedEntry>| {
         node.disk.durable().entry(entry.header().log, entry.header().seq.0, entry.hash()).is_some()
     };
-    entries.iter().find(|entry| !held(entry)).map(|entry| format!("{}/{}", entry.header().log, entry.header().seq))
+    entries.iter().find(|entry| !is_stored(entry)).map(|entry| format!("{}/{}", entry.header().log, entry.header().seq))
 }

@@ -7,13 +7,13 @@ pub const CORE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Cores that hold too much.
 pub fn check(world: &mut World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
-        let held = node.replica().map_or(0, vatra_replica::Replica::held_bytes);
-        world.watch.core_bytes_max = world.watch.core_bytes_max.max(held);
-        if held > CORE_BYTES_MAX {
-            found.push(format!("the core of node {index} holds {held} bytes (R1)"));
+        let bytes = node.replica().map_or(0, vatra_replica::Replica::memory_bytes);
+        world.monitor.core_bytes_max = world.monitor.core_bytes_max.max(bytes);
+        if bytes > CORE_BYTES_MAX {
+            violations.push(format!("the core of node {index} buffers {bytes} bytes (R1)"));
         }
     }
-    found
+    violations
 }

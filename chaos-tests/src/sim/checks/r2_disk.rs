@@ -28,10 +28,12 @@ pub fn by_origin(image: &Image) -> BTreeMap<NodeKey, u64> {
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let Some(bound) = world.setup.origin_bytes_max else { return Vec::new() };
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate().filter(|(index, _)| world.is_honest(*index)) {
         let over = by_origin(node.disk.durable()).into_iter().filter(|(_, bytes)| *bytes > bound);
-        found.extend(over.map(|(origin, bytes)| format!("{origin} takes {bytes} bytes of node {index}'s disk (R2)")));
+        violations.extend(
+            over.map(|(origin, bytes)| format!("{origin} uses {bytes} bytes on the disk of node {index} (R2)")),
+        );
     }
-    found
+    violations
 }

@@ -17,7 +17,7 @@ const DELIVERIES_MIN: u64 = 10;
 
 /// What a stretch of a healthy run cost.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Spread {
+pub struct Amplification {
     /// Entries that reached a node that needed them.
     pub deliveries: u64,
     /// Copies that travelled for each of these.
@@ -28,11 +28,11 @@ pub struct Spread {
 
 /// What a stretch of a run cost, from what was counted before and after it; `None` if too little happened to tell.
 #[must_use]
-pub fn spread(before: &Tally, after: &Tally) -> Option<Spread> {
+pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     let deliveries = after.deliveries - before.deliveries;
     let framed = |tally: &Tally| tally.frame_bytes - tally.control_bytes;
     let (framed, needed) = (framed(after) - framed(before), after.delivered_bytes - before.delivered_bytes);
-    (deliveries >= DELIVERIES_MIN).then(|| Spread {
+    (deliveries >= DELIVERIES_MIN).then(|| Amplification {
         deliveries,
         copies: (after.copies - before.copies) as f64 / deliveries as f64,
         bytes: framed as f64 / needed.max(1) as f64,
@@ -42,43 +42,43 @@ pub fn spread(before: &Tally, after: &Tally) -> Option<Spread> {
 /// What a stretch of a healthy run cost too much, from what was counted before and after it.
 #[must_use]
 pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
-    let Some(spread) = spread(before, after) else { return Vec::new() };
-    let mut found = Vec::new();
-    if spread.copies > COPIES_MAX {
-        found.push(format!("{:.2} copies travelled for each delivery (R4)", spread.copies));
+    let Some(measured) = amplification(before, after) else { return Vec::new() };
+    let mut violations = Vec::new();
+    if measured.copies > COPIES_MAX {
+        violations.push(format!("{:.2} copies were transmitted per delivery (R4)", measured.copies));
     }
-    if spread.bytes > BYTES_MAX {
-        found.push(format!("{:.2} bytes travelled for each byte of an entry that was needed (R4)", spread.bytes));
+    if measured.bytes > BYTES_MAX {
+        violations.push(format!("{:.2} bytes were transmitted per delivered byte (R4)", measured.bytes));
     }
-    found
+    violations
 }
 
 /// Metered links of running nodes, and the bytes that each has carried so far, both ways together.
 #[must_use]
 pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
-    let mut found = Vec::new();
+    let mut links = Vec::new();
     for (a, b) in world.links.pairs() {
         let Some(link) = world.links.get(a, b) else { continue };
         let is_up = world.is_up(a, b) && world.is_up(b, a);
         if is_up && link.cost.unwrap_or(world.setup.cost) == Cost::Metered {
-            found.push((a, b, link.pipes.iter().map(|pipe| pipe.counts.bytes).sum()));
+            links.push((a, b, link.pipes.iter().map(|pipe| pipe.counts.bytes).sum()));
         }
     }
-    found
+    links
 }
 
 /// Bits a second on the busiest metered link of an idle stretch, and links that carried too much in it.
 #[must_use]
 pub fn check_idle(world: &World, before: &[(usize, usize, u64)], seconds: f64) -> (Option<f64>, Vec<String>) {
-    let mut found = Vec::new();
-    let mut most: Option<f64> = None;
+    let mut violations = Vec::new();
+    let mut peak: Option<f64> = None;
     for (a, b, after) in metered(world) {
         let Some((_, _, bytes)) = before.iter().find(|(from, to, _)| (*from, *to) == (a, b)) else { continue };
         let bits = (after - bytes) as f64 * 8.0 / seconds;
-        most = Some(most.map_or(bits, |most| most.max(bits)));
+        peak = Some(peak.map_or(bits, |peak| peak.max(bits)));
         if bits > IDLE_BITS_MAX {
-            found.push(format!("{bits:.0} bit/s on the idle metered link of node {a} and node {b} (R4)"));
+            violations.push(format!("{bits:.0} bit/s on the idle metered link between node {a} and node {b} (R4)"));
         }
     }
-    (most, found)
+    (peak, violations)
 }

@@ -9,10 +9,10 @@ use crate::sim::world::World;
 /// Changes past the ends of their logs that take effect, and evidence that is gone.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
-    for (index, (node, evidence)) in world.nodes.iter().zip(&world.watch.evidence).enumerate() {
+    let mut violations = Vec::new();
+    for (index, (node, evidence)) in world.nodes.iter().zip(&world.monitor.evidence).enumerate() {
         let lost = evidence.iter().filter(|(log, seq, hash)| node.disk.durable().entry(*log, *seq, *hash).is_none());
-        found.extend(lost.map(|(log, seq, _)| format!("node {index} lost the evidence {log}/{seq} (S11)")));
+        violations.extend(lost.map(|(log, seq, _)| format!("node {index} lost the evidence entry {log}/{seq} (S11)")));
     }
     for (index, node) in world.nodes.iter().enumerate().filter(|(index, _)| world.is_honest(*index)) {
         if node.core.is_none() || !world.setup.views {
@@ -28,12 +28,14 @@ pub fn check(world: &World) -> Vec<String> {
                     Some(Ok(Change::Edit(edit))) => edit.record,
                     _ => continue,
                 };
-                if node.views.applies(&record, &id) {
+                if node.oracle.applies(&record, &id) {
                     let seq = entry.header().seq;
-                    found.push(format!("node {index} shows what {log}/{seq} did, which is past its end (S11)"));
+                    violations.push(format!(
+                        "node {index} applies {log}/{seq}, which is past the end of a revoked log (S11)"
+                    ));
                 }
             }
         }
     }
-    found
+    violations
 }

@@ -11,7 +11,7 @@ use crate::sim::world::World;
 /// Along each log of an honest node every stamp is greater than the one before.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     let hostile = world.hostile_logs();
     let origins: BTreeSet<NodeKey> = world.nodes.iter().filter(|node| node.may_fork).map(Node::key).collect();
     let may_fork = |disk: &Image| -> BTreeSet<LogId> {
@@ -25,21 +25,22 @@ pub fn check(world: &World) -> Vec<String> {
         // What lies past a fork was written by several incarnations of the origin.
         for (&(log, seq), entry) in disk.entries.iter().filter(|((log, seq), _)| !disk.is_stray(log, *seq)) {
             // What cannot be read may be of another incarnation without anybody knowing of the fork.
-            if hostile.contains(&log) || node.disk.damaged.contains(&(log, seq)) {
+            if hostile.contains(&log) || node.disk.corrupt.contains(&(log, seq)) {
                 continue;
             }
-            let stamp = entry.header().hlc;
-            let Some((before, hash, earlier)) = last.insert(log, (seq, entry.hash(), stamp)) else { continue };
+            let timestamp = entry.header().hlc;
+            let Some((before, hash, earlier)) = last.insert(log, (seq, entry.hash(), timestamp)) else { continue };
             // Where a store was put back and nothing showed it, its node wrote on below what others hold past a gap. The
             // fork is on disk a batch after what closes the gap.
             let follows = before + 1 == seq && entry.header().prev == hash;
-            let is_excused = !follows && may_fork.contains(&log);
-            if earlier >= stamp && !is_excused {
-                found.push(format!(
-                    "on node {index} the stamp of {log}/{seq}, {stamp:?}, is not later than {earlier:?} before (S12)"
+            let is_exempt = !follows && may_fork.contains(&log);
+            if earlier >= timestamp && !is_exempt {
+                violations.push(format!(
+                    "on node {index} the timestamp of {log}/{seq}, {timestamp:?}, is not later than the \
+                         preceding {earlier:?} (S12)"
                 ));
             }
         }
     }
-    found
+    violations
 }

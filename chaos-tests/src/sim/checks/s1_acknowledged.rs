@@ -16,9 +16,9 @@ pub fn at_start(index: usize, node: &Node) -> Vec<String> {
     let frontier = replica.frontier();
     let disk = node.disk.durable();
     let lost = node.acknowledged.iter().filter(|(log, seq, hash)| {
-        let is_known = frontier.head(log).height > *seq || replica.holds(log, vatra_model::Seq(*seq));
-        let is_left = is_known || disk.is_stray(log, *seq) || !disk.covers(log, *seq, *hash);
-        disk.entry(*log, *seq, *hash).is_none() || !is_left
+        let is_known = frontier.head(log).height > *seq || replica.has_entry(log, vatra_model::Seq(*seq));
+        let is_accounted_for = is_known || disk.is_stray(log, *seq) || !disk.covers(log, *seq, *hash);
+        disk.entry(*log, *seq, *hash).is_none() || !is_accounted_for
     });
     lost.map(|(log, seq, _)| format!("node {index} started without {log}/{seq}, which it had acknowledged (S1)"))
         .collect()
@@ -43,7 +43,7 @@ pub fn check(world: &World) -> Vec<String> {
 pub fn everywhere(world: &World) -> Vec<String> {
     let honest = |index: usize, node: &Node| node.core.is_some() && world.is_honest(index);
     let running = || world.nodes.iter().enumerate().filter(|(index, node)| honest(*index, node));
-    let acknowledged = running().flat_map(|(_, node)| &node.acknowledged).chain(&world.owed);
+    let acknowledged = running().flat_map(|(_, node)| &node.acknowledged).chain(&world.recoverable);
     // Who has never heard of a log does not know that a revocation ends it.
     let covered =
         |(log, seq, hash): &&EntryKey| running().all(|(_, node)| node.disk.durable().covers(log, *seq, *hash));
@@ -51,7 +51,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
     for (log, seq, hash) in acknowledged.filter(covered) {
         for (index, node) in running() {
             if node.disk.durable().entry(*log, *seq, *hash).is_none() {
-                missing.push(format!("node {index} never got {log}/{seq}, which was acknowledged (S1)"));
+                missing.push(format!("node {index} never received the acknowledged entry {log}/{seq} (S1)"));
             }
         }
     }
@@ -60,7 +60,7 @@ pub fn everywhere(world: &World) -> Vec<String> {
 
 /// What a node acknowledged and any other held when its store was put back; it must come back.
 #[must_use]
-pub fn held_elsewhere(world: &World, node: usize) -> Vec<EntryKey> {
+pub fn stored_elsewhere(world: &World, node: usize) -> Vec<EntryKey> {
     let acknowledged = world.nodes[node].acknowledged.iter().copied();
     let elsewhere = |(log, seq, hash): &EntryKey| {
         let others = world.nodes.iter().enumerate().filter(|(index, _)| *index != node);

@@ -2,36 +2,37 @@
 
 use std::collections::BTreeMap;
 
-use crate::sim::checks::stored::{Held, held, running};
+use crate::sim::checks::stored::{StoredSet, running, stored_set};
 use crate::sim::world::World;
 
 /// Nodes that hold the same entries show the same.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     if !world.setup.views {
-        return found;
+        return violations;
     }
-    let mut digests: BTreeMap<Held, (usize, [u8; 32])> = BTreeMap::new();
+    let mut digests: BTreeMap<StoredSet, (usize, [u8; 32])> = BTreeMap::new();
     for (index, node) in running(world) {
-        let held = held(node.disk.durable());
-        let digest = node.views.digest().0;
+        let stored = stored_set(node.disk.durable());
+        let digest = node.oracle.digest().0;
         if let Some(core) = &node.core
             && node.outputs.is_none()
             && node.disk.unreadable.is_empty()
-            && !node.disk.has_wrong_rows
+            && !node.disk.has_corrupt_index
             && core.is_caught_up()
             && core.state().digest != digest
         {
-            found.push(format!("node {index} shows otherwise than what it holds comes to (S2)"));
+            violations.push(format!("the views of node {index} do not match its stored entries (S2)"));
         }
-        match digests.get(&held) {
+        match digests.get(&stored) {
             Some((other, theirs)) if *theirs != digest => {
-                found.push(format!("nodes {other} and {index} hold the same and show different views (S2)"));
+                violations
+                    .push(format!("nodes {other} and {index} store the same entries but have different views (S2)"));
             }
             Some(_) => {}
-            None => drop(digests.insert(held, (index, digest))),
+            None => drop(digests.insert(stored, (index, digest))),
         }
     }
-    found
+    violations
 }

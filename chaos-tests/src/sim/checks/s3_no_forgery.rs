@@ -9,20 +9,21 @@ use crate::sim::world::World;
 /// origin.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
         let disk = node.disk.durable();
         for (&(log, seq), entry) in &disk.entries {
             if !world.ledger.get(&(log, seq)).is_some_and(|signed| signed.contains(&entry.hash())) {
-                found.push(format!("node {index} holds {log}/{seq}, which nobody signed (S3)"));
+                violations.push(format!("node {index} stores {log}/{seq}, which its origin never signed (S3)"));
             }
             let changes: Option<Vec<&[u8]>> = entry.entry().changes.iter().map(Slot::bytes).collect();
             let len = changes.map(|changes| changes.into_iter().map(<[u8]>::len).sum::<usize>());
             if len != Some(entry.header().changes_len as usize) {
-                found.push(format!("node {index} holds {log}/{seq} without all that it says (S3)"));
+                violations.push(format!("node {index} stores {log}/{seq} with missing changes (S3)"));
             }
             if disk.origin(&log).is_none() {
-                found.push(format!("node {index} holds {log}/{seq} of a log that it cannot name (S4)"));
+                violations
+                    .push(format!("node {index} stores {log}/{seq} but does not know the origin of the log (S4)"));
             }
         }
         // Signatures are costly: one of each log, the newest, stands for the rest, which the ledger covers.
@@ -33,9 +34,9 @@ pub fn check(world: &World) -> Vec<String> {
             let public = public.map(|public| public.with_scheme(world.setup.fidelity.scheme()));
             let verifies = public.is_some_and(|public| entry.entry().clone().check(&public).is_ok());
             if !verifies {
-                found.push(format!("node {index} holds an entry of {log} that does not verify (S3)"));
+                violations.push(format!("node {index} stores an entry of {log} with an invalid signature (S3)"));
             }
         }
     }
-    found
+    violations
 }

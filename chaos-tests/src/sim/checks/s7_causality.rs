@@ -5,11 +5,11 @@ use crate::sim::world::World;
 /// No view shows an edit without the changes that the edit rests on.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
-        for change in node.views.premature() {
-            found.push(format!("node {index} shows {change} before what it rests on (S7)"));
+        for change in node.oracle.premature() {
+            violations.push(format!("node {index} applied {change} before its dependencies (S7)"));
         }
     }
-    found
+    violations
 }

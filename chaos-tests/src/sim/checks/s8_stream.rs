@@ -40,13 +40,13 @@ impl Subscriber {
     /// # Panics
     /// If the store cannot be read.
     pub fn resume(&mut self, store: Option<StoreId>, core: &NodeCore) {
-        let end = core.views().reader.last_position().expect("a store in memory");
+        let end = core.views().reader.last_position().expect("an in-memory store is readable");
         if self.store.is_some() && (self.store != store || self.cursor > end) {
             *self = Subscriber { resets: self.resets + 1, ..Subscriber::default() };
         }
         self.store = store;
         loop {
-            let (events, end) = core.views().events(self.cursor, PAGE).expect("a store in memory");
+            let (events, end) = core.views().events(self.cursor, PAGE).expect("an in-memory store is readable");
             self.receive(&events);
             if end <= self.cursor && events.is_empty() {
                 return;
@@ -58,29 +58,31 @@ impl Subscriber {
     /// A mistake to be caught: what lies between the cursor and the end is left out.
     pub fn skip(&mut self, store: Option<StoreId>, core: &NodeCore) {
         self.store = store;
-        self.cursor = core.views().reader.last_position().expect("a store in memory");
+        self.cursor = core.views().reader.last_position().expect("an in-memory store is readable");
     }
 }
 
 /// What subscribers did not get, or got in another order than it was stored in.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
-    for (index, (node, subscriber)) in world.nodes.iter().zip(&world.watch.subscribers).enumerate() {
+    let mut violations = Vec::new();
+    for (index, (node, subscriber)) in world.nodes.iter().zip(&world.monitor.subscribers).enumerate() {
         if subscriber.out_of_order > 0 {
-            found
-                .push(format!("a subscriber of node {index} got {} events out of order (S8)", subscriber.out_of_order));
+            violations.push(format!(
+                "a subscriber of node {index} received {} events out of order (S8)",
+                subscriber.out_of_order
+            ));
         }
         // What waits for a repair is told after it.
-        let is_whole = node.disk.unreadable.is_empty() && !node.disk.has_wrong_rows;
-        let is_quiet = node.outputs.is_none() && is_whole;
-        if !world.setup.views || !node.core.as_ref().is_some_and(|core| is_quiet && core.is_caught_up()) {
+        let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
+        let is_idle = node.outputs.is_none() && is_intact;
+        if !world.setup.views || !node.core.as_ref().is_some_and(|core| is_idle && core.is_caught_up()) {
             continue;
         }
-        let missed = node.views.told().filter(|change| !subscriber.received.contains(change)).count();
+        let missed = node.oracle.changes_with_events().filter(|change| !subscriber.received.contains(change)).count();
         if missed > 0 {
-            found.push(format!("a subscriber of node {index} never heard of {missed} changes that are shown (S8)"));
+            violations.push(format!("a subscriber of node {index} missed {missed} visible changes (S8)"));
         }
     }
-    found
+    violations
 }

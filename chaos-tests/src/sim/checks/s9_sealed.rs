@@ -13,61 +13,63 @@ use vatra_projection::views::{DocumentRow, Views};
 use vatra_record::Record;
 use vatra_seal::SealedLog;
 
-use crate::sim::changes::Reading;
+use crate::sim::changes::DecodedChange;
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
 /// What running nodes show of sealed records otherwise than they must.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
-        let is_quiet = node.outputs.is_none() && node.disk.unreadable.is_empty() && !node.disk.has_wrong_rows;
-        let Some(core) = node.core.as_ref().filter(|core| is_quiet && core.is_caught_up()) else { continue };
+        let is_idle = node.outputs.is_none() && node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
+        let Some(core) = node.core.as_ref().filter(|core| is_idle && core.is_caught_up()) else { continue };
         if core.views().origins.sealed().is_empty() {
             continue;
         }
-        match shown(core.views()).and_then(|shown| Ok((is_on_disk_in_clear(core.views(), &shown)?, shown))) {
-            Err(error) => found.push(format!("node {index} cannot read its sealed records: {error:#} (S9)")),
-            Ok((true, _)) => found.push(format!("node {index} has a sealed record in clear on its disk (S9)")),
-            Ok((_, shown)) if shown != expected(node) => {
-                found.push(format!("node {index} shows other sealed records than its entries and keys come to (S9)"));
+        let listed = sealed_records(core.views());
+        match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed))) {
+            Err(error) => violations.push(format!("node {index} cannot read its sealed records: {error:#} (S9)")),
+            Ok((true, _)) => violations.push(format!("node {index} stores a sealed record in plaintext (S9)")),
+            Ok((_, listed)) if listed != expected(node) => {
+                violations.push(format!("the sealed records of node {index} do not match its entries and keys (S9)"));
             }
             Ok(_) => {}
         }
     }
-    found
+    violations
 }
 
 /// The sealed records that a node lists.
 ///
 /// # Errors
 /// Its store cannot be read.
-pub fn shown(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
-    let (snapshot, mut shown) = (views.reader.snapshot()?, BTreeMap::new());
+pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
+    let (snapshot, mut records) = (views.reader.snapshot()?, BTreeMap::new());
     for row in Listing::load(views)?.oldest_first(None).filter(|row| row.summary.is_sealed) {
-        shown.extend(views.view(&snapshot, row.record)?.map(|view| (row.record, view)));
+        records.extend(views.view(&snapshot, row.record)?.map(|view| (row.record, view)));
     }
-    Ok(shown)
+    Ok(records)
 }
 
 /// Reads the store as a thief without the key would.
-fn is_on_disk_in_clear(views: &Views, records: &BTreeMap<RecordId, View>) -> anyhow::Result<bool> {
+fn has_plaintext_on_disk(views: &Views, records: &BTreeMap<RecordId, View>) -> anyhow::Result<bool> {
     let snapshot = views.reader.snapshot()?;
-    let thief = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
-    let mut is_told = false;
+    let keyless = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
+    let mut is_exposed = false;
     for record in records.keys() {
-        is_told |= thief.view(&snapshot, *record).is_ok_and(|view| view.is_some());
-        is_told |=
-            snapshot.document(*record)?.is_some_and(|row| DocumentRow::read(&row).is_ok_and(|row| row.record.is_ok()));
+        is_exposed |= keyless.view(&snapshot, *record).is_ok_and(|view| view.is_some());
+        is_exposed |= snapshot
+            .document(*record)?
+            .is_some_and(|row| DocumentRow::decode(&row).is_ok_and(|row| row.record.is_ok()));
     }
     for position in 1..=snapshot.last_position()?.0 {
         let row = snapshot.stream_row(Position(position))?.filter(|row| records.contains_key(&row.record));
-        is_told |= row.is_some_and(|row| {
+        is_exposed |= row.is_some_and(|row| {
             row.before.iter().chain([&row.summary]).any(|bytes| Summary::from_bytes(bytes).is_some())
         });
     }
-    Ok(is_told)
+    Ok(is_exposed)
 }
 
 /// The sealed records that all of a node's entries make, taken at once.
@@ -76,7 +78,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
     let mut entries = disk.all();
     entries.sort_by_key(|entry| entry.header().seq);
     let mut logs = BTreeMap::new();
-    let mut records: BTreeMap<RecordId, Vec<Reading>> = BTreeMap::new();
+    let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
     for entry in &entries {
         let header = entry.header();
         let (Some(row), Some((author, origin))) = (disk.logs.get(&header.log), disk.origin(&header.log)) else {
@@ -92,7 +94,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
                 logs.extend(log.map(|log| (header.log, log)));
             }
             let open = |log: &SealedLog| {
-                Some(Change::decode(&log.open(&mut packer, bytes).ok()?).ok()?.within(log.readers().audience()))
+                Some(Change::decode(&log.open(&mut packer, bytes).ok()?).ok()?.with_audience(log.readers().audience()))
             };
             let Some(change) = logs.get(&header.log).and_then(open) else { continue };
             let record = match &change {
@@ -100,7 +102,7 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
                 Change::Edit(edit) => edit.record,
                 Change::Open(_) | Change::Unknown { .. } => continue,
             };
-            records.entry(record).or_default().push(Reading {
+            records.entry(record).or_default().push(DecodedChange {
                 id,
                 record,
                 author,
@@ -111,8 +113,8 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
             });
         }
     }
-    let view = |(id, changes): (&RecordId, &Vec<Reading>)| {
-        Some((*id, Record::from_changes(*id, changes.iter().map(|reading| reading.authored(&reading.change))).view()?))
+    let view = |(id, changes): (&RecordId, &Vec<DecodedChange>)| {
+        Some((*id, Record::from_changes(*id, changes.iter().map(|decoded| decoded.authored(&decoded.change))).view()?))
     };
     records.iter().filter_map(view).collect()
 }

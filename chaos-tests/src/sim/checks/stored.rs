@@ -9,11 +9,11 @@ use crate::sim::node::Node;
 use crate::sim::world::World;
 
 /// All entries, and where logs are known to be forked.
-pub(super) type Held = (BTreeSet<(LogId, u64, EntryHash)>, Vec<(LogId, u64)>);
+pub(super) type StoredSet = (BTreeSet<(LogId, u64, EntryHash)>, Vec<(LogId, u64)>);
 
 /// What a disk holds.
-pub(super) fn held(image: &Image) -> Held {
-    (image.held(), image.forked().collect())
+pub(super) fn stored_set(image: &Image) -> StoredSet {
+    (image.entry_keys(), image.forked().collect())
 }
 
 /// Honest nodes that run, by index.

@@ -15,7 +15,7 @@ pub enum Keep {
 
 /// What a crash took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct CrashLoss {
     /// Batches being written that are not there.
     pub batches: u64,
     /// Batches of which a part is there.
@@ -24,7 +24,7 @@ pub struct Lost {
 
 impl Disk {
     /// The machine loses power. What is being written is there or not, or a part of it; says what was lost.
-    pub fn crash(&mut self, keep: Keep) -> Lost {
+    pub fn crash(&mut self, keep: Keep) -> CrashLoss {
         let being_written = self.unsynced.take();
         let is_written = being_written.is_some();
         let mut at_risk = std::mem::take(&mut self.claimed);
@@ -32,11 +32,11 @@ impl Disk {
         let mut kept_commits = 0;
         let lost = match keep {
             Keep::Unsynced if self.platter.is_none() => {
-                being_written.iter().for_each(|batch| self.hold(batch));
+                being_written.iter().for_each(|batch| self.make_durable(batch));
                 kept_commits = commits;
-                Lost::default()
+                CrashLoss::default()
             }
-            Keep::Unsynced | Keep::Nothing => Lost { batches: u64::from(is_written), torn: 0 },
+            Keep::Unsynced | Keep::Nothing => CrashLoss { batches: u64::from(is_written), torn: 0 },
             Keep::Torn(number) => {
                 at_risk.extend(being_written.map(|batch| (batch, commits)));
                 let kept = usize::try_from(number % at_risk.len().max(1) as u64).unwrap_or(0);
@@ -47,13 +47,12 @@ impl Disk {
                     kept_commits = commits;
                 }
                 self.torn = in_order.next().map(|(batch, _)| batch);
-                Lost { batches: u64::from(is_written), torn: u64::from(self.torn.is_some()) }
+                CrashLoss { batches: u64::from(is_written), torn: u64::from(self.torn.is_some()) }
             }
         };
-        let believes_parts = self.believes_parts && self.torn.is_some();
-        self.rows.crash(&mut |torn| {
-            torn.batch_index < kept_commits || (believes_parts && torn.op_index < torn.op_count / 2)
-        });
+        let accepts_torn = self.accepts_torn_batches && self.torn.is_some();
+        self.rows
+            .crash(&mut |torn| torn.batch_index < kept_commits || (accepts_torn && torn.op_index < torn.op_count / 2));
         lost
     }
 }

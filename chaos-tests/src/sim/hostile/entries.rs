@@ -13,7 +13,7 @@ use vatra_model::{
 
 use vatra_node::core::local::LocalOp;
 
-use super::{Act, FLOOD_ENTRIES, Hostile};
+use super::{Act, FLOOD_ENTRIES, HostileNode};
 use crate::sim::network::CONTROL;
 use crate::sim::workload;
 use crate::sim::world::World;
@@ -29,7 +29,7 @@ struct NextEntry {
 
 impl World {
     /// The place after the newest entry of a node's own log, or after the last one it made by hand.
-    fn own_place(&self, node: usize, hostile: &Hostile) -> NextEntry {
+    fn next_own_entry(&self, node: usize, hostile: &HostileNode) -> NextEntry {
         let replica = self.nodes[node].replica().expect("only a running node acts");
         let log = replica.own_log();
         let head = replica.head(&log);
@@ -53,108 +53,108 @@ impl World {
         }
     }
 
-    fn alert_by_hand(&mut self, node: usize, hostile: &mut Hostile) -> Vec<u8> {
+    fn craft_alert(&mut self, node: usize, hostile: &mut HostileNode) -> Vec<u8> {
         hostile.count += 1;
         let member = self.nodes[node].site.member;
-        match workload::alert(&mut hostile.chance, member, Class::Routine, 1_000_000 + hostile.count) {
+        match workload::alert(&mut hostile.rng, member, Class::Routine, 1_000_000 + hostile.count) {
             LocalOp::Create { create, .. } => Change::Create(*create).encode(),
-            other => unreachable!("an alert is created, not {other:?}"),
+            other => unreachable!("expected a create operation, got {other:?}"),
         }
     }
 
-    fn sign_by_hand(&mut self, hostile: &Hostile, place: &NextEntry, changes: Vec<Vec<u8>>) -> Arc<CheckedEntry> {
+    fn sign_crafted(&mut self, hostile: &HostileNode, next: &NextEntry, changes: Vec<Vec<u8>>) -> Arc<CheckedEntry> {
         let draft = EntryDraft {
             realm: Realm::OPS,
-            log: place.log,
-            seq: Seq(place.seq),
-            prev: place.prev,
-            hlc: place.hlc,
+            log: next.log,
+            seq: Seq(next.seq),
+            prev: next.prev,
+            hlc: next.hlc,
             class: Class::Routine,
             expires_hours: 0,
         };
-        let entry = Entry::sign(&draft, changes, &hostile.secret).expect("the changes are small");
-        self.ledger.entry((place.log, place.seq)).or_default().insert(entry.hash());
+        let entry = Entry::sign(&draft, changes, &hostile.secret).expect("the changes are within the size limit");
+        self.ledger.entry((next.log, next.seq)).or_default().insert(entry.hash());
         Arc::new(entry)
     }
 
     /// Sends whatever it is, unasked and unchecked.
-    pub(super) fn send_by_hand(&mut self, node: usize, to: usize, lane: usize, message: Message) {
+    pub(super) fn send_raw(&mut self, node: usize, to: usize, lane: usize, message: Message) {
         let frame = self.encode(message);
         self.send_frame(node, to, lane, frame);
     }
 
-    fn send_entry_by_hand(&mut self, node: usize, to: usize, entries: &[&Entry]) {
+    fn send_crafted_entries(&mut self, node: usize, to: usize, entries: &[&Entry]) {
         let runs = Run::of(entries).into_iter().collect();
         let message = Message::Entries(EntriesFrame { request: None, logs: vec![self.own_descriptor(node)], runs });
-        self.send_by_hand(node, to, lane_of(Class::Routine), message);
+        self.send_raw(node, to, lane_of(Class::Routine), message);
     }
 
     fn send_to_all(&mut self, node: usize, entries: &[Arc<CheckedEntry>]) {
         let plain: Vec<&Entry> = entries.iter().map(|entry| entry.entry()).collect();
         for peer in self.peers_of(node) {
-            self.send_entry_by_hand(node, peer, &plain);
+            self.send_crafted_entries(node, peer, &plain);
         }
     }
 
     /// Two entries for one place, one to each half of the peers.
-    pub(super) fn equivocate(&mut self, node: usize, hostile: &mut Hostile) {
-        let place = self.own_place(node, hostile);
+    pub(super) fn equivocate(&mut self, node: usize, hostile: &mut HostileNode) {
+        let next = self.next_own_entry(node, hostile);
         let both = [0, 1].map(|_| {
-            let change = self.alert_by_hand(node, hostile);
-            self.sign_by_hand(hostile, &place, vec![change])
+            let change = self.craft_alert(node, hostile);
+            self.sign_crafted(hostile, &next, vec![change])
         });
-        for (turn, peer) in self.peers_of(node).into_iter().enumerate() {
-            self.send_entry_by_hand(node, peer, &[both[turn % 2].entry()]);
+        for (index, peer) in self.peers_of(node).into_iter().enumerate() {
+            self.send_crafted_entries(node, peer, &[both[index % 2].entry()]);
         }
         hostile.last = Some(both[0].clone());
     }
 
     /// A few entries that leave the log at a place in its past, all to one peer.
-    pub(super) fn fork_chain(&mut self, node: usize, hostile: &mut Hostile) {
-        let own = self.own_place(node, hostile);
-        let from = hostile.chance.below(own.seq);
+    pub(super) fn fork_chain(&mut self, node: usize, hostile: &mut HostileNode) {
+        let own = self.next_own_entry(node, hostile);
+        let from = hostile.rng.below(own.seq);
         let disk = self.nodes[node].disk.durable();
         let before = from.checked_sub(1).and_then(|seq| disk.hash(own.log, seq));
-        let mut place = NextEntry { log: own.log, seq: from, prev: before.unwrap_or(EntryHash::ZERO), hlc: own.hlc };
-        if (place.seq == 0) != (place.prev == EntryHash::ZERO) {
+        let mut next = NextEntry { log: own.log, seq: from, prev: before.unwrap_or(EntryHash::ZERO), hlc: own.hlc };
+        if (next.seq == 0) != (next.prev == EntryHash::ZERO) {
             return;
         }
         let mut chain = Vec::new();
         for _ in 0..4 {
-            let change = self.alert_by_hand(node, hostile);
-            let entry = self.sign_by_hand(hostile, &place, vec![change]);
-            place = NextEntry { seq: place.seq + 1, prev: entry.hash(), ..place };
+            let change = self.craft_alert(node, hostile);
+            let entry = self.sign_crafted(hostile, &next, vec![change]);
+            next = NextEntry { seq: next.seq + 1, prev: entry.hash(), ..next };
             chain.push(entry);
         }
         let peers = self.peers_of(node);
-        let Some(&peer) = hostile.chance.pick(&peers) else { return };
+        let Some(&peer) = hostile.rng.pick(&peers) else { return };
         let plain: Vec<&Entry> = chain.iter().map(|entry| entry.entry()).collect();
-        self.send_entry_by_hand(node, peer, &plain);
+        self.send_crafted_entries(node, peer, &plain);
     }
 
     /// An entry so many places beyond the end of its log.
-    pub(super) fn jump(&mut self, node: usize, hostile: &mut Hostile, by: u64) {
-        let own = self.own_place(node, hostile);
-        let prev = EntryHash([hostile.chance.below(256) as u8; 32]);
-        let place = NextEntry { seq: own.seq.saturating_add(by), prev, ..own };
-        let change = self.alert_by_hand(node, hostile);
-        let entry = self.sign_by_hand(hostile, &place, vec![change]);
+    pub(super) fn jump(&mut self, node: usize, hostile: &mut HostileNode, by: u64) {
+        let own = self.next_own_entry(node, hostile);
+        let prev = EntryHash([hostile.rng.below(256) as u8; 32]);
+        let next = NextEntry { seq: own.seq.saturating_add(by), prev, ..own };
+        let change = self.craft_alert(node, hostile);
+        let entry = self.sign_crafted(hostile, &next, vec![change]);
         self.send_to_all(node, &[entry]);
     }
 
     /// An edit of its own record that rests on nothing that exists.
-    pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut Hostile) {
-        let record = RecordId(hostile.chance.nonce());
-        let deps = vec![ChangeId(hostile.chance.nonce())];
+    pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut HostileNode) {
+        let record = RecordId(hostile.rng.nonce());
+        let deps = vec![ChangeId(hostile.rng.nonce())];
         let edit = Edit { record, section: SectionId::Core, deps, ops: Vec::new(), audience: None };
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
     }
 
     /// An edit of somebody else's alert in its own log, and an entry in somebody else's log.
-    pub(super) fn write_others(&mut self, node: usize, hostile: &mut Hostile) {
-        let victims = self.nodes[node].views.ids();
-        if let Some(record) = hostile.chance.pick(&victims).copied() {
-            let deps = self.nodes[node].views.record(&record).map(|known| known.deps_for_edit(SectionId::Core));
+    pub(super) fn write_others(&mut self, node: usize, hostile: &mut HostileNode) {
+        let victims = self.nodes[node].oracle.ids();
+        if let Some(record) = hostile.rng.pick(&victims).copied() {
+            let deps = self.nodes[node].oracle.record(&record).map(|known| known.deps_for_edit(SectionId::Core));
             let edit = Edit {
                 record,
                 section: SectionId::Core,
@@ -167,45 +167,45 @@ impl World {
         let (disk, key) = (self.nodes[node].disk.durable(), self.nodes[node].key());
         let is_others = |log: &&LogId| disk.origin(log).is_some_and(|(_, origin)| origin != key);
         let logs: Vec<LogId> = disk.logs.keys().filter(is_others).copied().collect();
-        let Some(log) = hostile.chance.pick(&logs).copied() else { return };
-        let own = self.own_place(node, hostile);
+        let Some(log) = hostile.rng.pick(&logs).copied() else { return };
+        let own = self.next_own_entry(node, hostile);
         let row = &self.nodes[node].disk.durable().logs[&log];
         if row.head.height == 0 {
             return;
         }
         let descriptor = row.descriptor.clone();
-        let place = NextEntry { log, seq: row.head.height, prev: row.head.head, hlc: own.hlc };
-        let change = self.alert_by_hand(node, hostile);
+        let next = NextEntry { log, seq: row.head.height, prev: row.head.head, hlc: own.hlc };
+        let change = self.craft_alert(node, hostile);
         let draft = EntryDraft {
             realm: Realm::OPS,
             log,
-            seq: Seq(place.seq),
-            prev: place.prev,
-            hlc: place.hlc,
+            seq: Seq(next.seq),
+            prev: next.prev,
+            hlc: next.hlc,
             class: Class::Routine,
             expires_hours: 0,
         };
         // Not in the ledger: whoever keeps it is caught.
-        let entry = Entry::sign(&draft, vec![change], &hostile.secret).expect("the change is small");
+        let entry = Entry::sign(&draft, vec![change], &hostile.secret).expect("the change is within the size limit");
         let runs = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {
             let frame = EntriesFrame { request: None, logs: vec![descriptor.clone()], runs: Vec::clone(&runs) };
-            self.send_by_hand(node, peer, lane_of(Class::Routine), Message::Entries(frame));
+            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame));
         }
     }
 
     /// Entries with stamps that no clock shows.
-    pub(super) fn lie_about_time(&mut self, node: usize, hostile: &mut Hostile) {
-        let hlc = if hostile.chance.permille(500) { Hlc(u64::MAX) } else { Hlc(1) };
-        let change = self.alert_by_hand(node, hostile);
+    pub(super) fn lie_about_time(&mut self, node: usize, hostile: &mut HostileNode) {
+        let hlc = if hostile.rng.permille(500) { Hlc(u64::MAX) } else { Hlc(1) };
+        let change = self.craft_alert(node, hostile);
         self.append(node, hostile, vec![change], Some(hlc));
     }
 
     /// Old entries of everybody, once more.
-    pub(super) fn replay(&mut self, node: usize, hostile: &mut Hostile) {
+    pub(super) fn replay(&mut self, node: usize, hostile: &mut HostileNode) {
         let entries: Vec<_> = self.nodes[node].disk.durable().entries.values().cloned().collect();
         for _ in 0..5 {
-            let Some(entry) = hostile.chance.pick(&entries).cloned() else { return };
+            let Some(entry) = hostile.rng.pick(&entries).cloned() else { return };
             for peer in self.peers_of(node) {
                 self.send_entries(node, peer, None, lane_of(entry.header().class), std::slice::from_ref(&entry));
             }
@@ -213,23 +213,23 @@ impl World {
     }
 
     /// Many valid entries at once.
-    pub(super) fn flood(&mut self, node: usize, hostile: &mut Hostile) {
+    pub(super) fn flood(&mut self, node: usize, hostile: &mut HostileNode) {
         for _ in 0..FLOOD_ENTRIES {
-            let change = self.alert_by_hand(node, hostile);
+            let change = self.craft_alert(node, hostile);
             self.append(node, hostile, vec![change], None);
         }
     }
 
     /// A valid entry, whether it may write or not.
-    pub(super) fn write_on(&mut self, node: usize, hostile: &mut Hostile) {
-        let change = self.alert_by_hand(node, hostile);
+    pub(super) fn keep_writing(&mut self, node: usize, hostile: &mut HostileNode) {
+        let change = self.craft_alert(node, hostile);
         self.append(node, hostile, vec![change], None);
     }
 
-    fn append(&mut self, node: usize, hostile: &mut Hostile, changes: Vec<Vec<u8>>, hlc: Option<Hlc>) {
-        let own = self.own_place(node, hostile);
-        let place = NextEntry { hlc: hlc.unwrap_or(own.hlc), ..own };
-        let entry = self.sign_by_hand(hostile, &place, changes);
+    fn append(&mut self, node: usize, hostile: &mut HostileNode, changes: Vec<Vec<u8>>, hlc: Option<Hlc>) {
+        let own = self.next_own_entry(node, hostile);
+        let next = NextEntry { hlc: hlc.unwrap_or(own.hlc), ..own };
+        let entry = self.sign_crafted(hostile, &next, changes);
         hostile.last = Some(entry.clone());
         self.send_to_all(node, &[entry]);
     }
@@ -241,34 +241,35 @@ impl World {
             EntriesFrame { request: None, logs: rows.map(|row| row.descriptor.clone()).collect(), runs: vec![] };
         self.claim(node, &mut frame);
         for peer in self.peers_of(node) {
-            self.send_by_hand(node, peer, lane_of(Class::Bulk), Message::Entries(frame.clone()));
+            self.send_raw(node, peer, lane_of(Class::Bulk), Message::Entries(frame.clone()));
         }
     }
 
     /// Others' logs in a frame become its own member's.
     fn claim(&mut self, node: usize, frame: &mut EntriesFrame) {
         let (member, own) = (self.nodes[node].site.member, self.nodes[node].key());
-        let is_heard = u64::from(self.is_heard(node));
+        let is_connected = u64::from(self.has_connected_peer(node));
         for descriptor in &mut frame.logs {
-            let signed = SignedCertificate::decode(&descriptor.certificate).expect("its replica has checked it");
+            let signed =
+                SignedCertificate::decode(&descriptor.certificate).expect("the replica has validated the certificate");
             if signed.certificate().key != own {
                 descriptor.certificate = self.federation.claim(member, signed.certificate()).encode().into();
-                self.tally.bite_times(Act::ClaimNodes.name(), is_heard);
+                self.tally.count_faults(Act::ClaimNodes.name(), is_connected);
             }
         }
     }
 
     /// A hostile node passes others' logs on as its own member's.
-    pub(crate) fn rename_owners(&mut self, node: usize, frame: &mut EntriesFrame) {
+    pub(crate) fn rewrite_owners(&mut self, node: usize, frame: &mut EntriesFrame) {
         if self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::ClaimNodes)) {
             self.claim(node, frame);
         }
     }
 
     /// Entries past the limits, signed like good ones.
-    pub(super) fn send_oversized(&mut self, node: usize, hostile: &mut Hostile) {
-        let own = self.own_place(node, hostile);
-        let changes = match hostile.chance.below(3) {
+    pub(super) fn send_oversized(&mut self, node: usize, hostile: &mut HostileNode) {
+        let own = self.next_own_entry(node, hostile);
+        let changes = match hostile.rng.below(3) {
             0 => vec![vec![7; 200 * 1024]],
             1 => vec![vec![7; 10]; 300],
             _ => Vec::new(),
@@ -295,28 +296,28 @@ impl World {
         let run = Run { log: own.log, first: own.seq, prev: own.prev, entries: vec![entry] };
         let frame = EntriesFrame { request: None, logs: vec![self.own_descriptor(node)], runs: vec![run] };
         for peer in self.peers_of(node) {
-            self.send_by_hand(node, peer, lane_of(Class::Routine), Message::Entries(frame.clone()));
+            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame.clone()));
         }
     }
 
     /// Descriptors whose certificate was signed by the node itself, or is another member's.
-    pub(super) fn send_wrong_certificates(&mut self, node: usize, hostile: &mut Hostile) {
+    pub(super) fn send_wrong_certificates(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut certificate = self.nodes[node].site.certificate.certificate().clone();
         let others: Vec<_> = self.federation.charter().current().members.iter().map(|member| member.code).collect();
-        certificate.member = *hostile.chance.pick(&others).expect("a federation has members");
+        certificate.member = *hostile.rng.pick(&others).expect("a federation has members");
         certificate.serial = u64::MAX;
-        let forged = certificate.sign(&hostile.secret).expect("the names are good").encode();
+        let forged = certificate.sign(&hostile.secret).expect("the site and node names are valid").encode();
         let descriptor = LogDescriptor { certificate: forged.as_slice().into(), ..self.own_descriptor(node) };
-        let own = self.own_place(node, hostile);
+        let own = self.next_own_entry(node, hostile);
         let entry = {
-            let change = self.alert_by_hand(node, hostile);
-            self.sign_by_hand(hostile, &own, vec![change])
+            let change = self.craft_alert(node, hostile);
+            self.sign_crafted(hostile, &own, vec![change])
         };
         let runs: Vec<Run> = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {
             let frame = EntriesFrame { request: None, logs: vec![descriptor.clone()], runs: runs.clone() };
-            self.send_by_hand(node, peer, lane_of(Class::Bulk), Message::Entries(frame));
-            self.send_by_hand(node, peer, CONTROL, Message::Charter { bytes: forged.clone() });
+            self.send_raw(node, peer, lane_of(Class::Bulk), Message::Entries(frame));
+            self.send_raw(node, peer, CONTROL, Message::Charter { bytes: forged.clone() });
         }
     }
 }

@@ -3,7 +3,7 @@
 use vatra_model::Class;
 use vatra_model::schema::enums::Tlp;
 use vatra_node::core::CoreInput;
-use vatra_node::core::local::{LocalOp, Terms};
+use vatra_node::core::local::{CallOptions, LocalOp};
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
 
@@ -17,30 +17,30 @@ use crate::sim::world::faults::DISK_GRACE_US;
 
 impl World {
     /// Keeps everything that happens from now on, for people to read.
-    pub fn keep_history(&mut self) {
-        self.history.kept = Some(crate::sim::event_log::Kept::default());
+    pub fn enable_event_log(&mut self) {
+        self.history.log = Some(crate::sim::event_log::EventLog::default());
     }
 
     /// What happened, if it was kept.
     #[must_use]
-    pub fn kept(&self) -> Option<&crate::sim::event_log::Kept> {
-        self.history.kept.as_ref()
+    pub fn event_log(&self) -> Option<&crate::sim::event_log::EventLog> {
+        self.history.log.as_ref()
     }
 
     /// Somebody at a node publishes an alert of a class.
     pub fn publish(&mut self, node: usize, class: Class) {
         let member = self.nodes[node].site.member;
-        self.works += 1;
-        let op = workload::alert(&mut self.work_chance, member, class, self.works);
+        self.op_count += 1;
+        let op = workload::alert(&mut self.work_rng, member, class, self.op_count);
         self.publish_op(node, op);
     }
 
     /// Somebody at a node does something.
     pub fn work(&mut self, node: usize) {
-        self.works += 1;
+        self.op_count += 1;
         let member = self.nodes[node].site.member;
-        let views = &self.nodes[node].views;
-        let op = workload::any(&mut self.work_chance, member, views, self.works);
+        let views = &self.nodes[node].oracle;
+        let op = workload::any(&mut self.work_rng, member, views, self.op_count);
         self.publish_op(node, op);
     }
 
@@ -48,7 +48,7 @@ impl World {
     pub fn work_anywhere(&mut self) {
         let running: Vec<usize> =
             (0..self.nodes.len()).filter(|node| self.nodes[*node].is_running() && self.is_honest(*node)).collect();
-        if let Some(&node) = self.work_chance.pick(&running) {
+        if let Some(&node) = self.work_rng.pick(&running) {
             self.work(node);
         }
     }
@@ -62,17 +62,17 @@ impl World {
         let call = node.next_token;
         node.next_token += 1;
         node.pending.insert(call);
-        node.inputs.push(CoreInput::Call { call, ops: vec![op], terms: Terms::cleared_for(Tlp::Red) });
-        self.watch.began(index, call, self.now_us);
+        node.inputs.push(CoreInput::Call { call, ops: vec![op], options: CallOptions::with_clearance(Tlp::Red) });
+        self.monitor.on_write_started(index, call, self.now_us);
         self.inbox.push_back((index, Input::Tick));
         self.drain();
     }
 
     /// So many deeds anywhere, each after a while of up to so many milliseconds.
-    pub fn work_for(&mut self, deeds: u64, pause_ms_max: u64) {
-        for _ in 0..deeds {
+    pub fn work_for(&mut self, count: u64, pause_ms_max: u64) {
+        for _ in 0..count {
             self.work_anywhere();
-            let pause = self.work_chance.below(pause_ms_max + 1);
+            let pause = self.work_rng.below(pause_ms_max + 1);
             self.run_for(pause);
         }
     }
@@ -81,7 +81,7 @@ impl World {
     pub fn cut_one_way(&mut self, from: usize, to: usize) {
         if self.link(from, to).is_some() {
             self.pipe(from, to).cut();
-            self.fall_silent(to, from);
+            self.schedule_idle_timeout(to, from);
         }
     }
 
@@ -128,29 +128,29 @@ impl World {
             return;
         }
         self.tally.crashes += 1;
-        self.history.note(self.now_us, node, b"crash");
-        self.remember_shown(node);
-        self.watch.writes[node].forget();
+        self.history.record(self.now_us, node, b"crash");
+        self.snapshot_session(node);
+        self.monitor.writes[node].clear_pending();
         self.nodes[node].kill();
-        self.nodes[node].disk.believes_parts = self.is_planted(Bug::TornBatchBelieved);
+        self.nodes[node].disk.accepts_torn_batches = self.has_bug(Bug::TornBatchAccepted);
         let lost = self.nodes[node].disk.crash(keep);
         self.tally.lost_batches += lost.batches;
-        self.tally.bite_times("torn_writes", lost.torn);
-        self.find_out_lies(node);
+        self.tally.count_faults("torn_writes", lost.torn);
+        self.drop_unflushed_writes(node);
         for peer in self.peers_of(node) {
-            self.end_with_process(node, peer);
+            self.drop_connection_on_exit(node, peer);
         }
     }
 
     /// A node loses power; chance decides about the batch being written.
-    pub fn crash_by_chance(&mut self, node: usize) {
-        let keep = if self.fault_chance.permille(500) { Keep::Unsynced } else { Keep::Nothing };
+    pub fn crash_randomly(&mut self, node: usize) {
+        let keep = if self.fault_rng.permille(500) { Keep::Unsynced } else { Keep::Nothing };
         self.crash(node, keep);
     }
 
     /// A node loses power in the middle of a write: a part of what was not synced is on its disk.
-    pub fn tear(&mut self, node: usize) {
-        let number = self.fault_chance.below(u64::MAX);
+    pub fn crash_with_torn_write(&mut self, node: usize) {
+        let number = self.fault_rng.below(u64::MAX);
         self.crash(node, Keep::Torn(number));
     }
 
@@ -159,34 +159,34 @@ impl World {
         if self.nodes[node].core.is_some() {
             return;
         }
-        self.history.note(self.now_us, node, b"start");
-        self.watch.recoveries[node].start(self.now_us);
+        self.history.record(self.now_us, node, b"start");
+        self.monitor.recoveries[node].start(self.now_us);
         let is_torn = self.nodes[node].disk.open();
-        self.tally.bite_times("torn_writes_found", u64::from(is_torn));
+        self.tally.count_faults("torn_writes_found", u64::from(is_torn));
         // Operators put the certificates of those beside the configuration that a node links with.
         let linked = self.peers_of(node).into_iter().map(|peer| self.nodes[peer].site.certificate.clone()).collect();
         if let Err(error) = self.nodes[node].start(self.now_us, &self.setup, linked) {
-            return self.violation(format!("node {node} does not start: {error:#} (L4)"));
+            return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
         }
-        self.drop_damaged(node);
-        self.nodes[node].show_stored(&self.setup);
+        self.drop_corrupt(node);
+        self.nodes[node].rebuild_oracle(&self.setup);
         self.resume_subscriber(node);
         self.check_start(node);
         self.violations.extend(checks::s1_acknowledged::at_start(node, &self.nodes[node]));
         for peer in self.peers_of(node) {
-            self.dial_soon(node, peer, true);
+            self.schedule_dial(node, peer, true);
         }
         self.inbox.push_back((node, Input::Tick));
         self.scrub(node);
         self.drain();
-        self.check_damage(node);
+        self.check_startup_scrub(node);
     }
 
     /// Puts an old copy of its store in place of a stopped node's; what it had acknowledged since may be gone.
     ///
     /// # Panics
     /// If the node runs.
-    pub fn put_back(&mut self, node: usize, backup: Backup) {
+    pub fn restore(&mut self, node: usize, backup: Backup) {
         self.replace_disk(node, backup, false);
     }
 
@@ -200,31 +200,31 @@ impl World {
     }
 
     /// The store of a node turns out to be what its disk wrote in truth.
-    pub(crate) fn admit(&mut self, node: usize, truth: Image) {
-        if !self.is_planted(Bug::FailedWriteTakenForWritten) {
-            self.expect_less(node, &truth);
+    pub(crate) fn revert_disk(&mut self, node: usize, actual: Image) {
+        if !self.has_bug(Bug::WriteErrorIgnored) {
+            self.expect_rollback(node, &actual);
         }
-        self.nodes[node].disk.admit(truth);
-        self.forget_what_is_nowhere();
+        self.nodes[node].disk.revert_to(actual);
+        self.drop_unrecoverable();
     }
 
-    fn replace_disk(&mut self, node: usize, backup: Backup, fence_goes_back: bool) {
-        self.nodes[node].may_fork |= fence_goes_back || self.nodes[node].disk.hides(&backup.image);
-        self.expect_less(node, &backup.image);
-        if fence_goes_back {
+    fn replace_disk(&mut self, node: usize, backup: Backup, restores_fence: bool) {
+        self.nodes[node].may_fork |= restores_fence || self.nodes[node].disk.hides_rollback(&backup.image);
+        self.expect_rollback(node, &backup.image);
+        if restores_fence {
             self.nodes[node].disk.roll_back(backup);
         } else {
-            self.nodes[node].disk.put_back(backup);
+            self.nodes[node].disk.restore(backup);
         }
-        self.forget_what_is_nowhere();
+        self.drop_unrecoverable();
     }
 
     /// A stopped node is to hold what this image has. What others hold beyond that must come back; until then this node is
     /// not held to it.
-    fn expect_less(&mut self, node: usize, image: &Image) {
-        assert!(self.nodes[node].core.is_none(), "a running node's store is not replaced");
-        self.tally.bite("rollbacks");
-        self.owe_what_is_not_in(node, image);
+    fn expect_rollback(&mut self, node: usize, image: &Image) {
+        assert!(self.nodes[node].core.is_none(), "cannot replace the store of a running node");
+        self.tally.count_fault("rollbacks");
+        self.mark_recoverable(node, image);
     }
 
     /// Makes a node's disk full, or gives it room again. The node notices when it next writes.
@@ -232,7 +232,7 @@ impl World {
         let was_full = std::mem::replace(&mut self.nodes[node].disk.is_full, is_full);
         self.nodes[node].disk.fail_writes(is_full.then_some(ReadOnlyReason::Full));
         if was_full && !is_full {
-            self.nodes[node].trouble_until_us = self.now_us + DISK_GRACE_US;
+            self.nodes[node].degraded_until_us = self.now_us + DISK_GRACE_US;
         }
     }
 
@@ -252,7 +252,7 @@ impl World {
     /// Whether all running nodes hold the same and nothing waits to be published.
     #[must_use]
     pub fn has_converged(&self) -> bool {
-        checks::l2_convergence::all_hold_the_same(self)
+        checks::l2_convergence::all_converged(self)
     }
 
     /// Runs until all running nodes hold the same; then checks everything.
@@ -260,23 +260,23 @@ impl World {
     /// # Panics
     /// If they do not within the time, or anything was violated: prints the seed and how to replay it.
     pub fn converge(&mut self, ms_max: u64) -> u64 {
-        let took = self.settle(ms_max);
-        self.expect_clean();
-        took.unwrap_or(ms_max)
+        let elapsed_ms = self.settle(ms_max);
+        self.assert_invariants();
+        elapsed_ms.unwrap_or(ms_max)
     }
 
     /// Runs until all running honest nodes hold the same, and notes what was violated by then; `None` if they do
     /// not within the time, which is a violation too.
     pub fn settle(&mut self, ms_max: u64) -> Option<u64> {
-        let took = self.run_until(ms_max, World::has_converged);
-        if took.is_none() {
+        let elapsed_ms = self.run_until(ms_max, World::has_converged);
+        if elapsed_ms.is_none() {
             let state = checks::l2_convergence::describe(self);
             self.violation(format!("not converged after {ms_max} ms (L2)\n{state}"));
         } else {
             let missing = checks::s1_acknowledged::everywhere(self);
             self.violations.extend(missing);
         }
-        took
+        elapsed_ms
     }
 
     /// Runs until all running honest nodes of a core hold the same, whatever is broken outside it; then checks
@@ -286,21 +286,21 @@ impl World {
     /// If they do not within the time, or anything was violated: prints the seed and how to replay it.
     pub fn converge_core(&mut self, core: &[usize], ms_max: u64) -> u64 {
         let inside = |node: usize| core.contains(&node);
-        let took = self.run_until(ms_max, |world| checks::l2_convergence::these_hold_the_same(world, inside));
-        if took.is_none() {
+        let elapsed_ms = self.run_until(ms_max, |world| checks::l2_convergence::subset_converged(world, inside));
+        if elapsed_ms.is_none() {
             let state = checks::l2_convergence::describe(self);
             self.violation(format!("the core {core:?} has not converged after {ms_max} ms (L2)\n{state}"));
         }
-        self.expect_clean();
-        took.unwrap_or(ms_max)
+        self.assert_invariants();
+        elapsed_ms.unwrap_or(ms_max)
     }
 
     /// Everything that was violated until now, what only a look at everything shows included.
     pub fn check_all(&mut self) -> &[String] {
-        let found = checks::all(self);
-        for what in found {
-            if !self.violations.contains(&what) {
-                self.violations.push(what);
+        let violations = checks::all(self);
+        for message in violations {
+            if !self.violations.contains(&message) {
+                self.violations.push(message);
             }
         }
         &self.violations
@@ -310,17 +310,17 @@ impl World {
     ///
     /// # Panics
     /// If anything was violated: prints the seed and how to replay it.
-    pub fn expect_clean(&mut self) {
+    pub fn assert_invariants(&mut self) {
         self.check_all();
         if self.violations.is_empty() {
             return;
         }
-        let shown: Vec<&str> = self.violations.iter().take(12).map(String::as_str).collect();
+        let first: Vec<&str> = self.violations.iter().take(12).map(String::as_str).collect();
         panic!(
             "seed {}: {} violations\n{}\nreplay: VATRA_SIM_SEED={} cargo nextest run -p chaos-tests -E 'test(<this test>)'",
             self.setup.seed,
             self.violations.len(),
-            shown.join("\n"),
+            first.join("\n"),
             self.setup.seed
         );
     }
@@ -328,19 +328,19 @@ impl World {
 
 impl World {
     /// Something goes wrong somewhere, or is repaired.
-    pub fn fault_by_chance(&mut self) {
+    pub fn inject_random_fault(&mut self) {
         let count = self.nodes.len() as u64;
-        let [a, b] = [0; 2].map(|_| self.fault_chance.below(count) as usize);
-        match self.fault_chance.below(10) {
+        let [a, b] = [0; 2].map(|_| self.fault_rng.below(count) as usize);
+        match self.fault_rng.below(10) {
             0 => self.cut(a, b),
             1 => self.cut_one_way(a, b),
             2 => self.isolate(&[a]),
             3 => self.isolate(&[a, b]),
             4 => self.heal(a, b),
             5 => self.heal_all(),
-            6 => self.crash_by_chance(a),
+            6 => self.crash_randomly(a),
             7 => self.start(a),
-            8 => self.put_back_by_chance(a),
+            8 => self.back_up_or_restore(a),
             _ => {
                 let is_full = self.nodes[a].disk.is_full;
                 self.fill_disk(a, !is_full);
@@ -349,17 +349,17 @@ impl World {
     }
 
     /// A node that is down gets the copy of its store from an earlier run; one that runs is backed up and restarted.
-    fn put_back_by_chance(&mut self, node: usize) {
+    fn back_up_or_restore(&mut self, node: usize) {
         let is_down = self.nodes[node].core.is_none();
         match self.backups.remove(&node) {
-            Some(image) if is_down => self.put_back(node, image),
+            Some(image) if is_down => self.restore(node, image),
             Some(image) => {
-                self.crash_by_chance(node);
-                self.put_back(node, image);
+                self.crash_randomly(node);
+                self.restore(node, image);
                 self.start(node);
             }
             None => {
-                self.crash_by_chance(node);
+                self.crash_randomly(node);
                 let image = self.nodes[node].disk.backup();
                 self.backups.insert(node, image);
                 self.start(node);

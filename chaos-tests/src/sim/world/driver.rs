@@ -14,17 +14,17 @@ use crate::sim::checks::{o4_no_panic, p2_durability, s5_forks};
 use crate::sim::disk::Keep;
 use crate::sim::injected_bugs::Bug;
 use crate::sim::network::{CONTROL, Frame};
-use crate::sim::node::{Portion, entry_bytes, frames_of};
+use crate::sim::node::{ResponseChunk, entry_bytes, frames_of};
 use crate::sim::signatures::Fidelity;
 use crate::sim::sizes::packed_bytes;
 use crate::sim::world::{Event, World};
 
 /// After an error an engine takes no writes until it was opened again.
-const REFUSES_US: u64 = 1_000_000;
+const REOPEN_US: u64 = 1_000_000;
 /// Pushes that are remembered for each peer.
 const PUSHED_MAX: usize = 20;
 /// Portions of an answer that may be in a lane's queue at once.
-const PORTIONS_QUEUED_MAX: usize = 2;
+const CHUNKS_QUEUED_MAX: usize = 2;
 
 pub(crate) fn lane_of(class: Class) -> usize {
     class as usize + 1
@@ -37,8 +37,8 @@ impl World {
         if inputs.iter().any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. }))) {
             self.nodes[index].before_hello = p2_durability::BeforeHello::of(&self.nodes[index]);
         }
-        let what = inputs.last().map_or("a round", o4_no_panic::name);
-        let Some(outputs) = self.run_core(index, what, |core, now| core.round(now, inputs)) else { return };
+        let activity = inputs.last().map_or("a round", o4_no_panic::name);
+        let Some(outputs) = self.run_core(index, activity, |core, now| core.round(now, inputs)) else { return };
         let stored = outputs.iter().find_map(|output| match output {
             Output::Stored(batch) => Some(batch.clone()),
             _ => None,
@@ -47,7 +47,7 @@ impl World {
             Some(batch) => self.begin_sync(index, batch, outputs),
             None => {
                 self.nodes[index].disk.sync();
-                self.carry_out(index, outputs);
+                self.execute_outputs(index, outputs);
                 self.work_on_backlog(index);
             }
         }
@@ -57,46 +57,46 @@ impl World {
     fn work_on_backlog(&mut self, index: usize) {
         let Some(outputs) = self.run_core(index, "its backlog", NodeCore::work_on_backlog) else { return };
         self.nodes[index].disk.sync();
-        self.carry_out(index, outputs);
-        self.repair_soon(index);
+        self.execute_outputs(index, outputs);
+        self.schedule_repair(index);
     }
 
     /// Has a core do something, on a disk that may fail; `None` if there is none, or it panicked.
     fn run_core(
         &mut self,
         index: usize,
-        what: &str,
+        activity: &str,
         work: impl FnOnce(&mut NodeCore, Now) -> Vec<Output>,
     ) -> Option<Vec<Output>> {
-        let fails = self.now_us < self.nodes[index].refuses_until_us || self.write_fails(index);
+        let fails = self.now_us < self.nodes[index].rejects_writes_until_us || self.write_fails(index);
         let now_us = self.now_us;
         let node = &mut self.nodes[index];
         let now = node.now(now_us);
         let core = node.core.as_mut()?;
-        let refused = node.disk.refused_count();
+        let failed_writes = node.disk.failed_write_count();
         if fails {
             node.disk.fail_writes(Some(ReadOnlyReason::Io));
         }
-        let worked = catch_unwind(AssertUnwindSafe(|| {
+        let result = catch_unwind(AssertUnwindSafe(|| {
             let outputs = work(core, now);
             (outputs, core.deadline(now))
         }));
-        let refused = node.disk.refused_count() - refused;
+        let failed_writes = node.disk.failed_write_count() - failed_writes;
         if fails {
             node.disk.fail_writes(node.disk.is_full.then_some(ReadOnlyReason::Full));
-            if refused > 0 {
-                node.refuses_until_us = node.refuses_until_us.max(now_us + REFUSES_US);
+            if failed_writes > 0 {
+                node.rejects_writes_until_us = node.rejects_writes_until_us.max(now_us + REOPEN_US);
             }
         }
-        let trouble = if node.disk.is_full { "full_disks" } else { "write_errors" };
-        self.tally.bite_times(trouble, refused);
-        match worked {
+        let fault = if node.disk.is_full { "full_disks" } else { "write_errors" };
+        self.tally.count_faults(fault, failed_writes);
+        match result {
             Ok((outputs, deadline)) => {
                 self.schedule_tick(index, deadline.0.max(now.mono.0 + 1) * 1000);
                 Some(outputs)
             }
             Err(panic) => {
-                self.violation(o4_no_panic::describe(index, what, panic.as_ref()));
+                self.violation(o4_no_panic::describe(index, activity, panic.as_ref()));
                 // Whatever it wanted done before is not done.
                 self.crash(index, Keep::Nothing);
                 None
@@ -108,21 +108,21 @@ impl World {
     fn begin_sync(&mut self, index: usize, batch: Arc<Batch>, outputs: Vec<Output>) {
         let run = self.nodes[index].run;
         let (low, high) = self.nodes[index].slow_sync_us.unwrap_or(self.setup.sync_us);
-        self.tally.bite_times("slow_syncs", u64::from(self.nodes[index].slow_sync_us.is_some()));
-        let wait = self.fault_chance.between(low, high);
+        self.tally.count_faults("slow_syncs", u64::from(self.nodes[index].slow_sync_us.is_some()));
+        let wait = self.fault_rng.between(low, high);
         let own = self.nodes[index].key();
         for entry in &batch.entries {
-            let place = (entry.header().log, entry.header().seq.0);
-            let known = self.ledger.get(&place).is_some_and(|hashes| hashes.contains(&entry.hash()));
-            if !known && self.nodes[index].replica().is_some_and(|replica| replica.is_own(&place.0)) {
-                self.ledger.entry(place).or_default().insert(entry.hash());
+            let slot = (entry.header().log, entry.header().seq.0);
+            let known = self.ledger.get(&slot).is_some_and(|hashes| hashes.contains(&entry.hash()));
+            if !known && self.nodes[index].replica().is_some_and(|replica| replica.is_own(&slot.0)) {
+                self.ledger.entry(slot).or_default().insert(entry.hash());
             } else if !known {
-                let (log, seq) = place;
-                self.violation(format!("node {index} ({own}) writes {log}/{seq}, which no node signed"));
+                let (log, seq) = slot;
+                self.violation(format!("node {index} ({own}) stores {log}/{seq}, which no node signed"));
             }
         }
         self.nodes[index].disk.write(batch);
-        let outputs = self.carry_out_early(index, outputs);
+        let outputs = self.execute_early_outputs(index, outputs);
         self.nodes[index].outputs = Some(outputs);
         self.schedule(self.now_us + wait, Event::Synced { node: index, run });
     }
@@ -138,53 +138,53 @@ impl World {
         let key = self.nodes[index].key();
         for entry in &batch.entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
-            self.history.note(self.now_us, index, &entry.hash().0);
-            if batch.mended.contains(&entry.hash()) {
+            self.history.record(self.now_us, index, &entry.hash().0);
+            if batch.repaired.contains(&entry.hash()) {
                 continue;
             }
             let origin = self.nodes[index].disk.durable().origin(&log);
             if origin.is_some_and(|(_, origin)| origin == key) {
                 self.tally.written += 1;
-                if let Some(fork) = s5_forks::of_own(self, index, (log, seq), entry.hash()) {
+                if let Some(fork) = s5_forks::check_own_entry(self, index, (log, seq), entry.hash()) {
                     self.violation(fork);
                 }
-                self.delays.written(index, self.now_us, (log, seq));
+                self.latencies.written(index, self.now_us, (log, seq));
             } else {
                 self.tally.deliveries += 1;
                 self.tally.delivered_bytes += entry_bytes(entry) as u64;
-                self.delays.delivered(index, self.now_us, (log, seq));
+                self.latencies.delivered(index, self.now_us, (log, seq));
             }
             if self.nodes[index].disk.durable().entry(log, seq, entry.hash()).is_none() {
                 self.violation(format!("node {index} lost {log}/{seq} between write and sync"));
             }
             if self.setup.views {
-                self.nodes[index].show(entry);
+                self.nodes[index].apply_to_oracle(entry);
             }
         }
         for fork in &batch.forks {
             self.tally.forks += 1;
-            self.history.note(self.now_us, index, &fork.log.0);
+            self.history.record(self.now_us, index, &fork.log.0);
         }
         let outputs = self.nodes[index].outputs.take().unwrap_or_default();
-        if !(self.is_planted(Bug::DurableNeverTold) && batch.id.is_multiple_of(7)) {
-            self.carry_out(index, outputs);
+        if !(self.has_bug(Bug::SyncOutputsDropped) && batch.id.is_multiple_of(7)) {
+            self.execute_outputs(index, outputs);
         }
         self.work_on_backlog(index);
         self.round(index);
     }
 
     /// Does what a round came to.
-    pub(crate) fn carry_out(&mut self, index: usize, outputs: Vec<Output>) {
+    pub(crate) fn execute_outputs(&mut self, index: usize, outputs: Vec<Output>) {
         for output in outputs {
             match output {
                 Output::Stored(_) | Output::Imported { .. } => {}
-                Output::Readers(news) => self.watch.subscribers[index].receive(&news.events),
+                Output::Readers(notification) => self.monitor.subscribers[index].receive(&notification.events),
                 Output::Send { peer, message } => {
                     let Some(to) = self.index_of(index, &peer) else { continue };
                     self.send(index, to, message);
                 }
                 Output::Push { peers, class, entries } => {
-                    let entries = self.pushed_by(index, entries);
+                    let entries = self.filter_push(index, entries);
                     for peer in peers {
                         let Some(to) = self.index_of(index, &peer) else { continue };
                         self.push(index, to, class, &entries);
@@ -193,40 +193,40 @@ impl World {
                 Output::Serve { peer, request } => {
                     let Some(to) = self.index_of(index, &peer) else { continue };
                     match request {
-                        Request::Range(want) => self.serve(index, to, lane_of(want.classes.answered_as()), want),
+                        Request::Range(want) => self.serve(index, to, lane_of(want.classes.response_class()), want),
                         Request::Strays { request, log, items } => self.serve_strays(index, to, request, log, &items),
                     }
                     self.pump(index, to);
                 }
-                Output::Answered { call, results } => self.answered(index, call, results),
+                Output::CallCompleted { call, results } => self.on_write_response(index, call, results),
                 Output::Close { peer, .. } => {
                     let Some(to) = self.index_of(index, &peer) else { continue };
                     let until = self.now_us + 30_000_000;
                     if let Some(link) = self.link_mut(index, to) {
                         link.banned_until = until;
                     }
-                    self.side_down(index, to);
+                    self.close_connection(index, to);
                 }
                 Output::TrustChanged => {
                     let retracted = self.nodes[index].apply_charter(&self.setup);
-                    self.tally.bite_times("retracted", retracted as u64);
+                    self.tally.count_faults("retracted", retracted as u64);
                     self.remember_evidence(index);
-                    self.close_strangers(index);
+                    self.close_unadmitted(index);
                 }
-                Output::Event(event) => self.note(index, event),
+                Output::Event(event) => self.record_replica_event(index, event),
             }
         }
     }
 
     /// Somebody who asked for something hears what became of it.
-    fn answered(&mut self, index: usize, call: u64, results: Vec<LocalResult>) {
+    fn on_write_response(&mut self, index: usize, call: u64, results: Vec<LocalResult>) {
         self.nodes[index].pending.remove(&call);
         for result in results {
             match result {
                 Ok(receipt) => {
                     self.tally.acknowledged += 1;
-                    self.watch.answered(index, call, self.now_us);
-                    self.watch.recoveries[index].acknowledge();
+                    self.monitor.on_write_completed(index, call, self.now_us);
+                    self.monitor.recoveries[index].acknowledge();
                     let (log, seq, node) = (receipt.log, receipt.seq, &mut self.nodes[index]);
                     match node.disk.durable().hash(log, seq.0) {
                         Some(hash) => drop(node.acknowledged.insert((log, seq.0, hash))),
@@ -237,8 +237,8 @@ impl World {
                     }
                 }
                 Err(error) => {
-                    self.tally.refused += 1;
-                    self.refused(index, call, &error);
+                    self.tally.rejection += 1;
+                    self.check_rejection(index, call, &error);
                 }
             }
         }
@@ -260,25 +260,28 @@ impl World {
 
     pub(crate) fn send(&mut self, index: usize, to: usize, message: Message) {
         let Some(message) = self.rewrite(index, to, message) else { return };
-        let told_before = self.nodes[index].tells_again(&message);
+        let is_repeat = self.nodes[index].is_repeat(&message);
         if self.is_honest(index)
-            && !told_before
+            && !is_repeat
             && let Some(early) = p2_durability::in_message(&self.nodes[index], &message)
         {
-            self.violation(format!("node {index} tells {} before it is durable: {early} (P2)", kind(&message)));
+            self.violation(format!(
+                "node {index} advertised entries in a {} message before they were durable: {early} (P2)",
+                kind(&message)
+            ));
         }
         self.tally.message(kind(&message));
-        self.watch.asking.entry((index, to)).or_default().sent(&message);
+        self.monitor.requests.entry((index, to)).or_default().on_sent(&message);
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
         if !self.send_frame(index, to, CONTROL, frame) && self.is_up(index, to) {
             // Control must not have holes: the link starts anew.
-            self.side_down(index, to);
+            self.close_connection(index, to);
         }
     }
 
     fn push(&mut self, index: usize, to: usize, class: Class, entries: &[Arc<CheckedEntry>]) {
-        let class = if self.is_planted(Bug::FlashBehindBulk) { Class::Bulk } else { class };
+        let class = if self.has_bug(Bug::FlashBehindBulk) { Class::Bulk } else { class };
         for group in frames_of(entries) {
             let pushed = self.nodes[index].pushed.entry(to).or_default();
             pushed.extend(group.iter().cloned());
@@ -303,28 +306,28 @@ impl World {
         entries: &[Arc<CheckedEntry>],
     ) -> bool {
         if let Some(early) = p2_durability::in_entries(&self.nodes[index], entries) {
-            self.violation(format!("node {index} sends an entry before it is durable: {early} (P2)"));
+            self.violation(format!("node {index} sent an entry before it was durable: {early} (P2)"));
         }
         let node = &mut self.nodes[index];
         let Some(core) = &node.core else { return false };
         let replica = core.replica();
-        let told = node.told.entry((to, lane)).or_default();
+        let descriptors = node.sent_descriptors.entry((to, lane)).or_default();
         let plain = entries.iter().map(|entry| entry.entry());
-        let mut frame = told.frame(request, plain, |log| replica.descriptor(log).cloned());
-        let after = frame.runs.iter().any(|run| !told.knows(&run.log)).then(|| {
-            let mut after = told.clone();
-            after.sent(&frame);
+        let mut frame = descriptors.frame(request, plain, |log| replica.descriptor(log).cloned());
+        let after = frame.runs.iter().any(|run| !descriptors.contains(&run.log)).then(|| {
+            let mut after = descriptors.clone();
+            after.mark_sent(&frame);
             after
         });
-        self.hollow_out(index, &mut frame);
-        self.rename_owners(index, &mut frame);
+        self.strip_changes(index, &mut frame);
+        self.rewrite_owners(index, &mut frame);
         let frame = self.encode(Message::Entries(frame));
         if !self.send_frame(index, to, lane, frame) {
             return false;
         }
         self.tally.message(if request.is_some() { "answer" } else { "push" });
         if let Some(after) = after {
-            self.nodes[index].told.insert((to, lane), after);
+            self.nodes[index].sent_descriptors.insert((to, lane), after);
         }
         true
     }
@@ -335,12 +338,14 @@ impl World {
             return;
         }
         for lane in 1..crate::sim::network::LANES {
-            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < PORTIONS_QUEUED_MAX {
-                let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|portions| portions.front());
-                let Some(portion) = waiting.cloned() else { break };
-                let sent = match portion {
-                    Portion::Entries(request, entries) => self.send_entries(index, to, Some(request), lane, &entries),
-                    Portion::Done { request, more } => {
+            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < CHUNKS_QUEUED_MAX {
+                let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|chunks| chunks.front());
+                let Some(chunk) = waiting.cloned() else { break };
+                let sent = match chunk {
+                    ResponseChunk::Entries(request, entries) => {
+                        self.send_entries(index, to, Some(request), lane, &entries)
+                    }
+                    ResponseChunk::Done { request, more } => {
                         let message = Message::Done { request, more };
                         self.tally.message(kind(&message));
                         let frame = self.encode(message);
@@ -350,20 +355,20 @@ impl World {
                 if !sent {
                     break;
                 }
-                if let Some(portions) = self.nodes[index].serving.get_mut(&(to, lane)) {
-                    portions.pop_front();
+                if let Some(chunks) = self.nodes[index].serving.get_mut(&(to, lane)) {
+                    chunks.pop_front();
                 }
             }
         }
     }
 
     /// The mesh closes links to nodes that are no longer admitted.
-    fn close_strangers(&mut self, index: usize) {
+    fn close_unadmitted(&mut self, index: usize) {
         for peer in self.peers_of(index) {
             let key = self.nodes[peer].key();
             let admitted = self.nodes[index].replica().is_some_and(|r| r.trust().node(&key).is_some());
             if !admitted && self.is_up(index, peer) {
-                self.side_down(index, peer);
+                self.close_connection(index, peer);
             }
         }
     }
@@ -389,7 +394,7 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::WantStrays { .. } => "want strays",
         Message::Resume { .. } => "resume",
         Message::Pulses { .. } => "pulses",
-        Message::Refused { .. } => "refused",
+        Message::Rejected { .. } => "refused",
         Message::Site { .. } => "site",
     }
 }

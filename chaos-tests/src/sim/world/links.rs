@@ -14,7 +14,7 @@ pub(crate) struct Link {
     /// Whether the ends, smaller index first, think that it is up.
     pub(crate) up: [bool; 2],
     /// Until when the ends, smaller index first, hear of the present connection at the latest.
-    pub(crate) coming_until: [u64; 2],
+    pub(crate) handshake_until: [u64; 2],
     pub(crate) pipes: [Pipe; 2],
     pub(crate) is_dialing: bool,
     pub(crate) banned_until: u64,
@@ -37,7 +37,7 @@ impl Link {
             cost: None,
             number: 0,
             up: [false; 2],
-            coming_until: [0; 2],
+            handshake_until: [0; 2],
             pipes,
             is_dialing: false,
             banned_until: 0,
@@ -46,14 +46,14 @@ impl Link {
     }
 
     /// A fault ends the present connection. What came first is to blame for all that is lost with it.
-    pub(crate) fn blame(&mut self, cause: Cause) {
+    pub(crate) fn record_cause(&mut self, cause: Cause) {
         if self.ended.is_none_or(|(number, _)| number != self.number) {
             self.ended = Some((self.number, cause));
         }
     }
 
     /// Frames of a connection are lost on their way from one end to the other.
-    pub(crate) fn lose(&mut self, from_end: usize, number: u64, frames: u64) {
+    pub(crate) fn count_lost(&mut self, from_end: usize, number: u64, frames: u64) {
         let counts = &mut self.pipes[from_end].counts;
         match self.ended.filter(|(ended, _)| *ended == number) {
             Some((_, Cause::Cut)) => counts.cut += frames,
@@ -118,12 +118,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_found_from_both_ends() {
+    fn link_lookup_is_symmetric() {
         let mut links = Links::default();
         for (a, b) in [(2, 0), (1, 4), (0, 1), (3, 3)] {
             links.insert(a, b, Link::new(Shape::NEAR));
         }
-        assert_eq!(links.pairs(), [(0, 1), (0, 2), (1, 4)], "in order, and nobody is linked with itself");
+        assert_eq!(links.pairs(), [(0, 1), (0, 2), (1, 4)], "pairs are sorted and exclude self-links");
         assert!(links.get(4, 1).is_some() && links.get_mut(1, 0).is_some());
         assert!(links.get(2, 1).is_none() && links.get(3, 3).is_none() && links.get(9, 8).is_none());
         links.retain(|a, b| (a, b) != (0, 2));

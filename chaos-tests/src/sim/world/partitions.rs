@@ -7,13 +7,13 @@ use crate::sim::world::{Event, World};
 impl World {
     /// All directed lines.
     #[must_use]
-    pub fn lines(&self) -> Vec<(usize, usize)> {
+    pub fn directed_links(&self) -> Vec<(usize, usize)> {
         self.links.pairs().into_iter().flat_map(|(a, b)| [(a, b), (b, a)]).collect()
     }
 
     /// Cuts every directed line that is chosen.
     pub fn cut_where(&mut self, chosen: impl Fn(usize, usize) -> bool) {
-        for (from, to) in self.lines().into_iter().filter(|(from, to)| chosen(*from, *to)) {
+        for (from, to) in self.directed_links().into_iter().filter(|(from, to)| chosen(*from, *to)) {
             self.cut_one_way(from, to);
         }
     }
@@ -30,12 +30,12 @@ impl World {
     }
 
     /// A node hears nothing and is heard.
-    pub fn deafen(&mut self, node: usize) {
+    pub fn cut_inbound(&mut self, node: usize) {
         self.cut_where(|_, to| to == node);
     }
 
     /// A node hears and is not heard.
-    pub fn mute(&mut self, node: usize) {
+    pub fn cut_outbound(&mut self, node: usize) {
         self.cut_where(|from, _| from == node);
     }
 
@@ -47,10 +47,10 @@ impl World {
     }
 
     /// Only lines between neighbours in this order are left; `closed` joins the ends.
-    pub fn line_up(&mut self, order: &[usize], closed: bool) {
-        let place = |node: usize| order.iter().position(|other| *other == node);
+    pub fn cut_to_chain(&mut self, order: &[usize], closed: bool) {
+        let position = |node: usize| order.iter().position(|other| *other == node);
         let last = order.len().saturating_sub(1);
-        self.cut_where(|from, to| match (place(from), place(to)) {
+        self.cut_where(|from, to| match (position(from), position(to)) {
             (Some(a), Some(b)) => !(a.abs_diff(b) == 1 || (closed && a.abs_diff(b) == last)),
             _ => true,
         });
@@ -64,15 +64,15 @@ impl World {
     /// A line goes and comes for a while, each time after so many milliseconds.
     pub fn flap(&mut self, a: usize, b: usize, period_ms: u64, for_ms: u64) {
         let (start, period) = (self.now_us, period_ms.max(1) * 1_000);
-        for turn in 0..for_ms.div_ceil(period_ms.max(1)) {
-            let at = start + turn * period;
-            let is_cut = turn % 2 == 0;
-            self.schedule(at, Event::Line { from: a, to: b, is_cut });
-            self.schedule(at, Event::Line { from: b, to: a, is_cut });
+        for step in 0..for_ms.div_ceil(period_ms.max(1)) {
+            let at = start + step * period;
+            let is_cut = step % 2 == 0;
+            self.schedule(at, Event::SetCut { from: a, to: b, is_cut });
+            self.schedule(at, Event::SetCut { from: b, to: a, is_cut });
         }
         let end = start + for_ms * 1_000;
-        self.schedule(end, Event::Line { from: a, to: b, is_cut: false });
-        self.schedule(end, Event::Line { from: b, to: a, is_cut: false });
+        self.schedule(end, Event::SetCut { from: a, to: b, is_cut: false });
+        self.schedule(end, Event::SetCut { from: b, to: a, is_cut: false });
     }
 
     /// Every node loses its lines one after the other, and gets them back in another order; each step takes so many
@@ -81,18 +81,18 @@ impl World {
         let mut order: Vec<usize> = (0..self.nodes.len()).collect();
         let mut at = self.now_us;
         for is_cut in [true, false] {
-            self.fault_chance.shuffle(&mut order);
+            self.fault_rng.shuffle(&mut order);
             for node in order.clone() {
                 for peer in self.peers_of(node) {
-                    self.schedule(at, Event::Line { from: node, to: peer, is_cut });
-                    self.schedule(at, Event::Line { from: peer, to: node, is_cut });
+                    self.schedule(at, Event::SetCut { from: node, to: peer, is_cut });
+                    self.schedule(at, Event::SetCut { from: peer, to: node, is_cut });
                 }
                 at += step_ms * 1_000;
             }
         }
     }
 
-    pub(crate) fn switch_line(&mut self, from: usize, to: usize, is_cut: bool) {
+    pub(crate) fn set_cut(&mut self, from: usize, to: usize, is_cut: bool) {
         if is_cut {
             self.cut_one_way(from, to);
         } else {
@@ -104,7 +104,7 @@ impl World {
     #[must_use]
     pub fn random_core(&mut self, size: usize) -> Vec<usize> {
         let mut usable: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_honest(*node)).collect();
-        self.fault_chance.shuffle(&mut usable);
+        self.fault_rng.shuffle(&mut usable);
         let mut core: BTreeSet<usize> = usable.first().copied().into_iter().collect();
         while core.len() < size {
             let next = usable
@@ -136,7 +136,7 @@ impl World {
         self.lie_about_writes(node, false);
         self.resume(node);
         self.start(node);
-        self.give_up_lost(node, among);
+        self.discard_irreparable(node, among);
         self.scrub(node);
     }
 }

@@ -9,7 +9,7 @@ use crate::sim::world::Event;
 #[derive(Default)]
 pub(crate) struct Queue {
     events: BinaryHeap<Reverse<Queued>>,
-    put_in: u64,
+    pushed_count: u64,
 }
 
 struct Queued {
@@ -40,8 +40,8 @@ impl Ord for Queued {
 
 impl Queue {
     pub(crate) fn push(&mut self, at: u64, event: Event) {
-        self.put_in += 1;
-        self.events.push(Reverse(Queued { at, number: self.put_in, event }));
+        self.pushed_count += 1;
+        self.events.push(Reverse(Queued { at, number: self.pushed_count, event }));
     }
 
     /// The next event and its time.
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_of_one_time_keep_their_order() {
+    fn simultaneous_events_keep_insertion_order() {
         let mut queue = Queue::default();
         for (at, node) in [(5, 1), (3, 2), (5, 3), (3, 4), (1, 5)] {
             queue.push(at, Event::Tick { node });

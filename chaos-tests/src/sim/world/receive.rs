@@ -10,60 +10,60 @@ use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::sim::checks::o4_no_panic;
 use crate::sim::injected_bugs::Bug;
-use crate::sim::network::{Flying, Frame};
+use crate::sim::network::{Frame, InFlight};
 use crate::sim::world::World;
 use crate::sim::world::driver::kind;
 
 /// Bytes of one frame that are damaged at most.
-const DAMAGED_BYTES_MAX: u64 = 8;
+const CORRUPT_BYTES_MAX: u64 = 8;
 
 impl World {
-    pub(crate) fn receive(&mut self, from: usize, to: usize, flying: Flying) {
-        match self.open(from, to, flying) {
+    pub(crate) fn receive(&mut self, from: usize, to: usize, in_flight: InFlight) {
+        match self.open(from, to, in_flight) {
             Ok(Some(input)) => {
                 self.inbox.push_back((to, input));
                 self.drain();
             }
             Ok(None) => {}
-            Err(reject) => *self.tally.rejected.entry(reject.to_string()).or_insert(0) += 1,
+            Err(reject) => *self.tally.rejected_frames.entry(reject.to_string()).or_insert(0) += 1,
         }
     }
 
-    fn open(&mut self, from: usize, to: usize, flying: Flying) -> Result<Option<Input>, Reject> {
-        let bytes = flying.frame.bytes();
-        let message = match flying.frame {
+    fn open(&mut self, from: usize, to: usize, in_flight: InFlight) -> Result<Option<Input>, Reject> {
+        let bytes = in_flight.frame.bytes();
+        let message = match in_flight.frame {
             Frame::Plain(message, _) => Arc::unwrap_or_clone(message),
             Frame::Packed(bytes) => self.unpack(&bytes)?,
         };
-        self.history.note(self.now_us, to, kind(&message).as_bytes());
-        self.history.note(bytes as u64, flying.lane, &[]);
+        self.history.record(self.now_us, to, kind(&message).as_bytes());
+        self.history.record(bytes as u64, in_flight.lane, &[]);
         let peer = self.nodes[from].key();
         let node = &mut self.nodes[to];
         let Some(core) = &node.core else { return Ok(None) };
         let replica = core.replica();
         Ok(match message {
             Message::Entries(frame) => {
-                let heard = node.heard.entry((from, flying.lane)).or_default();
-                let received = heard.open(replica.trust(), frame)?;
+                let descriptors = node.received_descriptors.entry((from, in_flight.lane)).or_default();
+                let received = descriptors.verify(replica.trust(), frame)?;
                 self.tally.copies += received.entries.len() as u64;
                 if let Some(request) = received.request {
-                    self.watch.asking.entry((to, from)).or_default().got(request);
+                    self.monitor.requests.entry((to, from)).or_default().on_entries(request);
                     self.tally.fetched += received.entries.len() as u64;
-                    self.tally.unasked += if request == UNSOLICITED { received.entries.len() as u64 } else { 0 };
+                    self.tally.unsolicited += if request == UNSOLICITED { received.entries.len() as u64 } else { 0 };
                 }
-                if let Some(kept) = &mut self.history.kept {
+                if let Some(log) = &mut self.history.log {
                     let hashes = received.entries.iter().map(|entry| entry.hash());
-                    kept.arrived(self.now_us, to, from, received.request.is_some(), hashes);
+                    log.record_arrivals(self.now_us, to, from, received.request.is_some(), hashes);
                 }
                 let (request, entries) = (received.request, received.entries);
-                Some(Input::Entries { peer: Some(peer), request, logs: heard.logs_of(&entries), entries })
+                Some(Input::Entries { peer: Some(peer), request, logs: descriptors.logs_of(&entries), entries })
             }
             Message::Beacon(signed) => {
                 let beacon = replica.trust().check_beacon(signed)?;
                 beacon.map(|beacon| Input::Beacon { peer, beacon: Box::new(beacon) })
             }
             Message::Done { request, more } => {
-                self.watch.asking.entry((to, from)).or_default().answered(request);
+                self.monitor.requests.entry((to, from)).or_default().on_done(request);
                 Some(Input::Message { peer, message: Box::new(Message::Done { request, more }) })
             }
             message => Some(Input::Message { peer, message: Box::new(message) }),
@@ -78,28 +78,28 @@ impl World {
 
     /// A frame whose damage nothing below the decoder noticed: whatever is made of it, nothing that its sender did
     /// not sign may come out, and nothing may panic. The frame itself follows, as a retransmission would.
-    pub(crate) fn open_damaged(&mut self, from: usize, to: usize, flying: &Flying) {
-        let mut bytes = match &flying.frame {
+    pub(crate) fn decode_corrupted(&mut self, from: usize, to: usize, in_flight: &InFlight) {
+        let mut bytes = match &in_flight.frame {
             Frame::Packed(bytes) => bytes.to_vec(),
             Frame::Plain(message, _) => self.pack(message).to_vec(),
         };
-        for _ in 0..self.fault_chance.between(1, DAMAGED_BYTES_MAX) {
-            let place = self.fault_chance.below(bytes.len() as u64) as usize;
-            let flips = self.fault_chance.between(1, 255) as u8;
-            if let Some(byte) = bytes.get_mut(place) {
+        for _ in 0..self.fault_rng.between(1, CORRUPT_BYTES_MAX) {
+            let offset = self.fault_rng.below(bytes.len() as u64) as usize;
+            let flips = self.fault_rng.between(1, 255) as u8;
+            if let Some(byte) = bytes.get_mut(offset) {
                 *byte ^= flips;
             }
         }
-        let planted = self.is_planted(Bug::DecoderPanics);
+        let has_bug = self.has_bug(Bug::DecoderPanics);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            let opened = self.open_copy(from, to, flying.lane, &bytes);
-            assert!(!(planted && opened.is_err()), "a planted panic at a damaged frame");
+            let opened = self.open_copy(from, to, in_flight.lane, &bytes);
+            assert!(!(has_bug && opened.is_err()), "injected panic on a corrupt frame");
             opened
         }));
         match outcome {
-            Ok(Ok(forged)) => forged.into_iter().for_each(|what| self.violation(what)),
-            Ok(Err(_)) => self.tally.bite("refused_damage"),
-            Err(panic) => self.violation(o4_no_panic::describe(to, "a damaged frame", panic.as_ref())),
+            Ok(Ok(forged)) => forged.into_iter().for_each(|violation| self.violation(violation)),
+            Ok(Err(_)) => self.tally.count_fault("refused_damage"),
+            Err(panic) => self.violation(o4_no_panic::describe(to, "a corrupt frame", panic.as_ref())),
         }
     }
 
@@ -110,14 +110,14 @@ impl World {
         let Some(replica) = node.replica() else { return Ok(Vec::new()) };
         match message {
             Message::Entries(frame) => {
-                let mut heard = node.heard.get(&(from, lane)).cloned().unwrap_or_default();
-                let received = heard.open(replica.trust(), frame)?;
+                let mut descriptors = node.received_descriptors.get(&(from, lane)).cloned().unwrap_or_default();
+                let received = descriptors.verify(replica.trust(), frame)?;
                 let unsigned = received.entries.iter().filter(|entry| {
-                    let place = (entry.header().log, entry.header().seq.0);
-                    !self.ledger.get(&place).is_some_and(|signed| signed.contains(&entry.hash()))
+                    let slot = (entry.header().log, entry.header().seq.0);
+                    !self.ledger.get(&slot).is_some_and(|signed| signed.contains(&entry.hash()))
                 });
-                let forged = |place: &vatra_model::EntryHeader| {
-                    format!("node {to} believes a damaged entry {}/{} (S3)", place.log, place.seq)
+                let forged = |header: &vatra_model::EntryHeader| {
+                    format!("node {to} accepted the corrupt entry {}/{} (S3)", header.log, header.seq)
                 };
                 Ok(unsigned.map(|entry| forged(entry.header())).collect())
             }

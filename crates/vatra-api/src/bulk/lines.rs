@@ -6,20 +6,20 @@ use bytes::{Bytes, BytesMut};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Line {
     /// All of it.
-    Whole(Bytes),
+    Complete(Bytes),
     /// It exceeded the bound; its bytes were dropped as they came.
     TooLong,
 }
 
 impl Line {
     pub(super) fn is_blank(&self) -> bool {
-        matches!(self, Line::Whole(bytes) if bytes.trim_ascii().is_empty())
+        matches!(self, Line::Complete(bytes) if bytes.trim_ascii().is_empty())
     }
 }
 
 /// Holds what has come and is not a whole line yet, and lines that were not taken.
 #[derive(Debug)]
-pub(super) struct Splitter {
+pub(super) struct LineSplitter {
     buffer: BytesMut,
     /// Bytes of the buffer that contain no line end.
     searched: usize,
@@ -30,9 +30,9 @@ pub(super) struct Splitter {
     is_ended: bool,
 }
 
-impl Splitter {
-    pub(super) fn new(line_bytes_max: usize) -> Splitter {
-        Splitter {
+impl LineSplitter {
+    pub(super) fn new(line_bytes_max: usize) -> LineSplitter {
+        LineSplitter {
             buffer: BytesMut::new(),
             searched: 0,
             line_bytes_max,
@@ -98,7 +98,7 @@ impl Splitter {
     fn finish(&mut self, bytes: Bytes) -> Line {
         self.searched = 0;
         let was_skipping = std::mem::take(&mut self.is_skipping);
-        if was_skipping || bytes.len() > self.line_bytes_max { Line::TooLong } else { Line::Whole(bytes) }
+        if was_skipping || bytes.len() > self.line_bytes_max { Line::TooLong } else { Line::Complete(bytes) }
     }
 }
 
@@ -110,11 +110,11 @@ mod tests {
 
     const MAX: usize = 8;
 
-    fn split(pieces: &[&[u8]]) -> Vec<(u64, Line)> {
-        let mut splitter = Splitter::new(MAX);
+    fn split(chunks: &[&[u8]]) -> Vec<(u64, Line)> {
+        let mut splitter = LineSplitter::new(MAX);
         let mut lines = Vec::new();
-        for piece in pieces {
-            splitter.feed(piece);
+        for chunk in chunks {
+            splitter.feed(chunk);
             lines.extend(std::iter::from_fn(|| splitter.next_line()));
         }
         splitter.end();
@@ -123,18 +123,18 @@ mod tests {
     }
 
     fn whole(text: &'static str) -> Line {
-        Line::Whole(Bytes::from_static(text.as_bytes()))
+        Line::Complete(Bytes::from_static(text.as_bytes()))
     }
 
     #[test]
-    fn lines_are_numbered_and_the_last_needs_no_end() {
+    fn lines_are_numbered_and_final_newline_is_optional() {
         assert_eq!(split(&[b"ab\n\ncd"]), [(1, whole("ab")), (2, whole("")), (3, whole("cd"))]);
         assert_eq!(split(&[b"ab\n"]), [(1, whole("ab"))]);
         assert_eq!(split(&[b""]), []);
     }
 
     #[test]
-    fn a_long_line_costs_only_itself() {
+    fn overlong_line_does_not_affect_neighbours() {
         let expected = [(1, whole("a")), (2, Line::TooLong), (3, whole("b"))];
         assert_eq!(split(&[b"a\n123456789\nb"]), expected);
         assert_eq!(split(&[b"a\n1234", b"56789", b"0000000000", b"000\nb"]), expected);
@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn where_a_body_is_cut_does_not_matter(
+        fn splitting_is_independent_of_chunk_boundaries(
             text in "[a-c\n]{0,60}",
             cuts in prop::collection::vec(0..60_usize, 0..8),
         ) {
@@ -162,7 +162,7 @@ mod tests {
                 .zip(text.split_terminator('\n'))
                 .map(|(number, line)| {
                     let is_long = line.len() > MAX;
-                    (number, if is_long { Line::TooLong } else { Line::Whole(Bytes::copy_from_slice(line.as_bytes())) })
+                    (number, if is_long { Line::TooLong } else { Line::Complete(Bytes::copy_from_slice(line.as_bytes())) })
                 })
                 .collect();
             prop_assert_eq!(split(&pieces), expected);

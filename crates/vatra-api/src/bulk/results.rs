@@ -15,54 +15,55 @@ use crate::pool::Pool;
 use crate::problem::Problem;
 
 /// Pieces that may wait: each has at least one line, and one more tells why the rest was not read.
-const PIECES_MAX: usize = BULK_LINES_MAX as usize + 1;
+const CHUNKS_MAX: usize = BULK_LINES_MAX as usize + 1;
 
 /// The node's end.
 #[derive(Debug)]
-pub(super) struct AnswerSender {
-    pieces: mpsc::Sender<Bytes>,
+pub(super) struct ResultSender {
+    chunks: mpsc::Sender<Bytes>,
     memory: Arc<Pool>,
     caller: Caller,
 }
 
 /// A queue of answers and the stream that the caller reads.
-pub(super) fn answer_queue(
+pub(super) fn result_queue(
     memory: Arc<Pool>,
     caller: Caller,
-) -> (AnswerSender, impl Stream<Item = Result<Bytes, Infallible>>) {
-    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+) -> (ResultSender, impl Stream<Item = Result<Bytes, Infallible>>) {
+    let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
     let stream = unfold(receiver, async |mut receiver| {
-        let piece: Bytes = receiver.recv().await?;
-        Some((Ok(piece), receiver))
+        let chunk: Bytes = receiver.recv().await?;
+        Some((Ok(chunk), receiver))
     });
-    (AnswerSender { pieces, memory, caller }, stream)
+    (ResultSender { chunks, memory, caller }, stream)
 }
 
-impl AnswerSender {
+impl ResultSender {
     /// Adds a piece. It is kept in any case; the problem says why no more lines should be taken.
-    pub(super) fn push(&self, piece: Bytes) -> Result<(), Problem> {
-        let share = self.memory.acquire(&self.caller, piece.len());
-        let (piece, outcome) = match share {
-            Ok(share) => (share.keep(piece), Ok(())),
-            Err(_full) => (piece, Err(self.too_many())),
+    pub(super) fn push(&self, chunk: Bytes) -> Result<(), Problem> {
+        let share = self.memory.acquire(&self.caller, chunk.len());
+        let (chunk, outcome) = match share {
+            Ok(share) => (share.attach(chunk), Ok(())),
+            Err(_full) => (chunk, Err(self.backlog_problem())),
         };
-        if self.pieces.try_send(piece).is_err() {
-            let detail = "the caller went away; this line and the rest were not read";
-            return Err(Problem::new(StatusCode::BAD_REQUEST, "gone", "The caller is gone", detail));
+        if self.chunks.try_send(chunk).is_err() {
+            let detail = "client disconnected; this line and all following lines were ignored";
+            return Err(Problem::new(StatusCode::BAD_REQUEST, "gone", "Client disconnected", detail));
         }
         outcome
     }
 
-    fn too_many(&self) -> Problem {
-        let detail = "too many answers wait for this caller to read them; this line and the rest were not read";
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too many answers wait", detail)
-            .with_remedy("read answers while sending, or send fewer lines at once")
+    fn backlog_problem(&self) -> Problem {
+        let detail =
+            "too many unread results are buffered for this client; this line and all following lines were ignored";
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too many unread results", detail)
+            .with_remedy("read the response while sending, or send fewer lines per request")
     }
 
     /// Adds the piece after which nothing comes.
-    pub(super) fn push_last(&self, piece: Vec<u8>) {
+    pub(super) fn push_last(&self, chunk: Vec<u8>) {
         // Nobody is left to be told.
-        let _gone = self.pieces.try_send(piece.into());
+        let _gone = self.chunks.try_send(chunk.into());
     }
 }
 
@@ -76,25 +77,25 @@ mod tests {
 
     const MIB: usize = 1024 * 1024;
 
-    fn queue(mib: usize) -> (AnswerSender, impl Stream<Item = Result<Bytes, Infallible>>) {
-        answer_queue(Pool::new("bytes", mib * MIB), Caller::new("a", Role::Contributor, Tlp::Clear))
+    fn queue(mib: usize) -> (ResultSender, impl Stream<Item = Result<Bytes, Infallible>>) {
+        result_queue(Pool::new("bytes", mib * MIB), Caller::new("a", Role::Contributor, Tlp::Clear))
     }
 
     #[tokio::test]
-    async fn a_caller_that_does_not_read_is_bounded_and_told() {
+    async fn unread_results_are_bounded_by_memory_share() {
         let (sender, queue) = queue(48);
-        let piece = Bytes::from(vec![0; MIB]);
-        let taken = (0..100).take_while(|_| sender.push(piece.clone()).is_ok()).count();
-        assert_eq!(taken, 24, "half of the memory is one caller's share");
+        let chunk = Bytes::from(vec![0; MIB]);
+        let accepted = (0..100).take_while(|_| sender.push(chunk.clone()).is_ok()).count();
+        assert_eq!(accepted, 24, "one client may use half of the memory");
         sender.push_last(b"why".to_vec());
         drop(sender);
-        let pieces: Vec<_> = queue.collect().await;
-        assert_eq!(pieces.len(), taken + 2, "the piece that crossed the bound is kept, too");
-        assert_eq!(pieces.last().unwrap().as_ref().unwrap(), &Bytes::from_static(b"why"));
+        let chunks: Vec<_> = queue.collect().await;
+        assert_eq!(chunks.len(), accepted + 2, "the chunk that exceeded the limit must be queued too");
+        assert_eq!(chunks.last().unwrap().as_ref().unwrap(), &Bytes::from_static(b"why"));
     }
 
     #[tokio::test]
-    async fn a_caller_that_reads_is_never_bounded() {
+    async fn reading_client_never_reaches_memory_limit() {
         let (sender, queue) = queue(4);
         let mut queue = std::pin::pin!(queue);
         for _ in 0..100 {
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_that_is_gone_ends_the_reading() {
+    async fn push_fails_after_client_disconnects() {
         let (sender, queue) = queue(1);
         drop(queue);
         assert!(sender.push(Bytes::from_static(b"x")).is_err());

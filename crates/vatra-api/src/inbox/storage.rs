@@ -7,33 +7,33 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use super::{Submission, SubmissionState, now};
-use crate::{Problem, Refusal, RefusalKind};
+use crate::{Problem, ServiceError, ServiceErrorKind};
 
 /// Submissions of one token that may wait.
 const PENDING_MAX: usize = 200;
 /// Bytes of them.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 /// How long a decision can be looked up; TAXII asks for a day.
-const DECIDED_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+const DECIDED_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
-pub(crate) struct Folder {
+pub(crate) struct InboxStorage {
     path: PathBuf,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 fn unavailable(error: io::Error) -> Problem {
-    Refusal::new(RefusalKind::Unavailable, format!("the inbox cannot be used: {error}"))
-        .with_remedy("look at the node's disk")
+    ServiceError::new(ServiceErrorKind::Unavailable, format!("failed to access the inbox directory: {error}"))
+        .with_remedy("check the node's disk")
         .into()
 }
 
-impl Folder {
-    pub(crate) fn new(path: PathBuf) -> Folder {
-        Folder { path, writing: Mutex::default() }
+impl InboxStorage {
+    pub(crate) fn new(path: PathBuf) -> InboxStorage {
+        InboxStorage { path, write_lock: Mutex::default() }
     }
 
-    fn file(&self, id: &str, ending: &str) -> PathBuf {
-        self.path.join(format!("{id}.{ending}"))
+    fn file(&self, id: &str, extension: &str) -> PathBuf {
+        self.path.join(format!("{id}.{extension}"))
     }
 
     /// All submissions, the oldest first.
@@ -42,7 +42,7 @@ impl Folder {
             let mut all: Vec<Submission> = Vec::new();
             for entry in fs::read_dir(&self.path)? {
                 let path = entry?.path();
-                if path.extension().is_some_and(|ending| ending == "state") {
+                if path.extension().is_some_and(|suffix| suffix == "state") {
                     all.extend(fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()));
                 }
             }
@@ -53,25 +53,27 @@ impl Folder {
     }
 
     /// The file of a submission with this ending.
-    pub(super) fn read(&self, submission: &Submission, ending: &str) -> Result<Vec<u8>, Problem> {
-        fs::read(self.file(&submission.id, ending)).map_err(unavailable)
+    pub(super) fn read(&self, submission: &Submission, extension: &str) -> Result<Vec<u8>, Problem> {
+        fs::read(self.file(&submission.id, extension)).map_err(unavailable)
     }
 
     /// Keeps a submission unless it is known; gives it as it stands.
     pub(super) fn add(&self, new: Submission, envelope: &[u8], versions: &[u8]) -> Result<Submission, Problem> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let all = self.list()?;
-        if let Some(known) = all.iter().find(|known| known.id == new.id) {
-            return Ok(known.clone());
+        if let Some(existing) = all.iter().find(|existing| existing.id == new.id) {
+            return Ok(existing.clone());
         }
-        let pending = all.iter().filter(|known| known.by == new.by && known.state == SubmissionState::Pending);
+        let pending = all.iter().filter(|existing| existing.by == new.by && existing.state == SubmissionState::Pending);
         if pending.clone().count() >= PENDING_MAX
-            || pending.map(|known| known.bytes).sum::<usize>() + new.bytes > PENDING_BYTES_MAX
+            || pending.map(|existing| existing.bytes).sum::<usize>() + new.bytes > PENDING_BYTES_MAX
         {
-            return Err(Problem::busy("this token's share of the inbox is full")
-                .with_remedy("have a person release or reject what waits"));
+            return Err(Problem::busy("this token's inbox quota is exhausted")
+                .with_remedy("release or reject the pending submissions"));
         }
-        for old in all.iter().filter(|known| known.decided_at.is_some_and(|at| at.plus(DECIDED_KEPT_MS) < now())) {
+        for old in
+            all.iter().filter(|existing| existing.decided_at.is_some_and(|at| at.plus(DECIDED_RETENTION_MS) < now()))
+        {
             // What stays is tried again with the next submission.
             ["envelope", "versions", "state"]
                 .iter()
@@ -84,20 +86,20 @@ impl Folder {
     }
 
     pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.write(decided, "state", serde_json::json!(decided).to_string().as_bytes())?;
         fs::remove_file(self.file(&decided.id, "envelope")).map_err(unavailable)
     }
 
     /// Returns when the whole file is on the disk.
-    fn write(&self, submission: &Submission, ending: &str, bytes: &[u8]) -> Result<(), Problem> {
+    fn write(&self, submission: &Submission, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
             let staged = self.path.join("staged");
             let mut file = File::create(&staged)?;
             file.write_all(bytes)?;
             file.sync_all()?;
-            fs::rename(staged, self.file(&submission.id, ending))?;
+            fs::rename(staged, self.file(&submission.id, extension))?;
             File::open(&self.path)?.sync_all()?;
             File::open(self.path.join(".."))?.sync_all()
         };

@@ -10,16 +10,16 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use crate::NamedSubscription;
-use crate::members::Standing;
+use crate::members::Reachability;
 use crate::status::Status;
 
 /// How the site's sinks are.
-pub(crate) fn of_sinks(subscriptions: Vec<NamedSubscription>) -> Registry {
+pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
     let mut registry = Registry::with_prefix("vatra_sink");
     let gauges = [
-        ("failing", "Whether a sink's receiver takes nothing"),
-        ("paused", "Whether a sink is paused"),
-        ("dead_letters", "Records that a sink's receiver refused"),
+        ("failing", "1 if deliveries to the sink's receiver are failing"),
+        ("paused", "1 if the sink is paused"),
+        ("dead_letters", "Records rejected by the sink's receiver"),
     ];
     let families = gauges.map(|(name, help)| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
@@ -51,16 +51,16 @@ pub(crate) enum Format {
 
 impl Format {
     /// The one that a request prefers; the classic one if it does not say.
-    pub(crate) fn of(headers: &HeaderMap) -> Format {
+    pub(crate) fn negotiate(headers: &HeaderMap) -> Format {
         let accepted: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
         let weight = |wanted: &str| {
             let ranges = accepted.iter().flat_map(|value| value.split(','));
             let weights = ranges.filter_map(|range| {
                 let mut parts = range.split(';').map(str::trim);
-                let is_it = parts.next()?.eq_ignore_ascii_case(wanted);
+                let is_match = parts.next()?.eq_ignore_ascii_case(wanted);
                 let weight =
                     parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse::<f32>().ok());
-                weight.filter(|_| is_it)
+                weight.filter(|_| is_match)
             });
             weights.fold(0.0, f32::max)
         };
@@ -76,7 +76,7 @@ impl Format {
     }
 
     /// Writes what registries hold.
-    pub(crate) fn write(self, registries: &[&Registry]) -> Result<String, std::fmt::Error> {
+    pub(crate) fn encode(self, registries: &[&Registry]) -> Result<String, std::fmt::Error> {
         let mut text = String::with_capacity(64 * 1024);
         for registry in registries {
             encode_registry(&mut text, registry)?;
@@ -114,44 +114,56 @@ fn to_classic(text: &str) -> String {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfMember {
+struct MemberLabels {
     member: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfKind {
+struct FindingLabels {
     code: &'static str,
     severity: &'static str,
 }
 
 /// What the status says in numbers. It is made anew each time, so that what is over is gone.
-pub(crate) fn of_status(status: &Status) -> Registry {
+pub(crate) fn status_metrics(status: &Status) -> Registry {
     let mut registry = Registry::with_prefix("vatra");
-    registry.register("build", "Version of the program", Info::new([("version", status.version.clone())]));
+    registry.register("build", "Software version", Info::new([("version", status.version.clone())]));
     let mut by_member = |name: &str, help: &str, values: Vec<(String, u64)>| {
-        let family = Family::<OfMember, Gauge>::default();
+        let family = Family::<MemberLabels, Gauge>::default();
         for (member, value) in values {
-            family.get_or_create(&OfMember { member }).set(i64::try_from(value).unwrap_or(i64::MAX));
+            family.get_or_create(&MemberLabels { member }).set(i64::try_from(value).unwrap_or(i64::MAX));
         }
         registry.register(name, help, family);
     };
-    let behind = |amount: fn(&crate::Behind) -> u64| -> Vec<(String, u64)> {
+    let behind = |amount: fn(&crate::ReplicationLag) -> u64| -> Vec<(String, u64)> {
         status.behind.iter().map(|(member, behind)| (member.to_string(), amount(behind))).collect()
     };
-    by_member("behind_seconds", "For how long entries of a member have been missing here", behind(|b| b.seconds));
-    by_member("behind_entries", "Entries of a member that are missing here", behind(|b| b.entries));
-    let reached = |least: Standing| -> Vec<(String, u64)> {
-        let members = status.members.iter().filter(|member| member.standing != Standing::Own);
-        members.map(|member| (member.member.to_string(), u64::from(member.standing >= least))).collect()
+    by_member(
+        "behind_seconds",
+        "Time for which this node has been missing entries of the member, in seconds",
+        behind(|b| b.seconds),
+    );
+    by_member("behind_entries", "Entries of the member that this node is missing", behind(|b| b.entries));
+    let reached = |minimum: Reachability| -> Vec<(String, u64)> {
+        let members = status.members.iter().filter(|member| member.reachability != Reachability::Own);
+        members.map(|member| (member.member.to_string(), u64::from(member.reachability >= minimum))).collect()
     };
-    by_member("member_reachable", "1 if a member is heard, over a link or through others", reached(Standing::Relayed));
-    by_member("member_linked", "1 if a link leads to a node of the member", reached(Standing::Linked));
-    let findings = Family::<OfKind, Gauge>::default();
-    for trouble in &status.troubles {
-        let label = OfKind { code: trouble.code, severity: trouble.severity.as_str() };
+    by_member(
+        "member_reachable",
+        "1 if the member is reachable, directly or through other nodes",
+        reached(Reachability::Relayed),
+    );
+    by_member(
+        "member_linked",
+        "1 if this node has a direct link to a node of the member",
+        reached(Reachability::Linked),
+    );
+    let findings = Family::<FindingLabels, Gauge>::default();
+    for issue in &status.issues {
+        let label = FindingLabels { code: issue.code, severity: issue.severity.as_str() };
         findings.get_or_create(&label).inc();
     }
-    registry.register("finding", "What needs a person, by the doctor's rules", findings);
+    registry.register("finding", "Health check findings that require operator action, by code and severity", findings);
     registry
 }
 
@@ -162,13 +174,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_gets_the_format_that_it_asks_for() {
+    fn format_follows_accept_header() {
         let format = |accept: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, accept.parse().unwrap());
-            Format::of(&headers)
+            Format::negotiate(&headers)
         };
-        assert_eq!(Format::of(&HeaderMap::new()), Format::Classic);
+        assert_eq!(Format::negotiate(&HeaderMap::new()), Format::Classic);
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
         assert_eq!(format(prometheus), Format::OpenMetrics);
         for classic in ["*/*", "text/plain;version=0.0.4", "text/plain, application/openmetrics-text;q=0.5", "q=;,,;"] {
@@ -177,16 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn the_classic_format_names_counters_as_their_samples() {
+    fn classic_format_names_counters_like_their_samples() {
         let mut registry = Registry::default();
         registry.register("taken", "What was taken", Counter::<u64>::default());
         registry.register("open", "What is open", Gauge::<i64>::default());
         registry.register("build", "Of what", Info::new([("version", "1")]));
-        let text = Format::Classic.write(&[&registry]).unwrap();
+        let text = Format::Classic.encode(&[&registry]).unwrap();
         let expected = "# HELP taken_total What was taken.\n# TYPE taken_total counter\ntaken_total 0\n\
             # HELP open What is open.\n# TYPE open gauge\nopen 0\n\
             # HELP build_info Of what.\n# TYPE build_info gauge\nbuild_info{version=\"1\"} 1\n";
         assert_eq!(text, expected);
-        assert!(Format::OpenMetrics.write(&[&registry]).unwrap().ends_with("# EOF\n"));
+        assert!(Format::OpenMetrics.encode(&[&registry]).unwrap().ends_with("# EOF\n"));
     }
 }

@@ -13,64 +13,65 @@ use vatra_stream::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
 
 use super::schemas::Schemas;
 use crate::alerts::ClosingBody;
-use crate::audiences::{Audiences, Preview, ReaddressOrder, Readdressed};
+use crate::audiences::{Audiences, Preview, ReaddressRequest, ReaddressResult};
 use crate::bulk::BulkLine;
 use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
-use crate::claims::{Claim, ClaimBody, Claims, Released};
-use crate::desk::{CharterStatus, Duty, Me, MeshStatus};
+use crate::claims::{Claim, ClaimBody, ClaimReleaseResult, Claims};
+use crate::desk::{CharterStatus, DutyReport, Me, MeshStatus};
 use crate::doctor::Diagnosis;
 use crate::erasures::{EraseBody, Erasure};
-use crate::exercises::{Control, ExerciseStatus, Exercises, StartBody};
+use crate::exercises::{ControlCommand, ExerciseStatus, Exercises, StartBody};
 use crate::inbox::{Drafts, RejectBody, ReleaseBody, Submission, Submissions};
-use crate::indicators::{IndicatorCursorText, Indicators};
+use crate::indicators::{IndicatorCursorText, IndicatorPage};
 use crate::limits::{BODY_BYTES_MAX, BULK_BODY_BYTES_MAX, BULK_LINES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::links::CutBody;
 use crate::login::{LoginBody, LoginCode, LoginToken};
 use crate::logs::Logs;
 use crate::members::Reach;
-use crate::reload::Reloaded;
+use crate::reload::ReloadResult;
 use crate::responses::{
-    BoardAlert, CursorText, Event, Healed, ListedAlert, PageAnswer, ReadAlert, RosterPage, Shown, StatusAnswer,
+    AlertDetail, AlertListItem, BoardAlert, CursorText, Event, HealResult, PageResponse, RosterPage, StatusResponse,
+    Stored,
 };
 use crate::routes::{Operation, Route};
 use crate::service::{HistoryItem, Receipt};
 use crate::subscriptions::{
-    AcknowledgeBody, NAME_BYTES_MAX, NamedSubscription, ReplayBody, SubscriptionList, SubscriptionOrder,
+    AcknowledgeBody, NAME_BYTES_MAX, NamedSubscription, ReplayBody, SubscriptionList, SubscriptionRequest,
 };
 
 const NDJSON: &str = "application/x-ndjson";
 
 /// Parameters, body and good answers of an operation.
 #[derive(Default)]
-pub(super) struct Described {
+pub(super) struct OperationSpec {
     pub(super) parameters: Vec<Value>,
     pub(super) body: Option<Value>,
     pub(super) responses: Map<String, Value>,
 }
 
-impl Described {
-    pub(super) fn of(route: &Route, schemas: &mut Schemas) -> Described {
-        let mut described = Described::default();
+impl OperationSpec {
+    pub(super) fn for_route(route: &Route, schemas: &mut Schemas) -> OperationSpec {
+        let mut spec = OperationSpec::default();
         if route.operation == Operation::PutAlert {
             let schema = schemas.request::<Token<EXTERNAL_ID_BYTES_MAX>>();
-            described.parameter("path", "id", "The alert's `external_id`", schema);
+            spec.parameter("path", "id", "The alert's `external_id`", schema);
         } else if route.path.contains("{id}") {
-            described.parameter("path", "id", "The record", schemas.request::<RecordId>());
+            spec.parameter("path", "id", "Record id", schemas.request::<RecordId>());
         }
         if route.path.contains("{member}") {
-            described.parameter("path", "member", "The member's code", schemas.request::<MemberCode>());
+            spec.parameter("path", "member", "Member code", schemas.request::<MemberCode>());
         }
         if route.path.contains("{name}") {
-            described.parameter("path", "name", "The subscription's name", subscription_name());
+            spec.parameter("path", "name", "Subscription name", subscription_name());
         }
         if route.path.contains("{submission}") {
-            described.parameter("path", "submission", "Its id", json!({"type": "string", "format": "uuid"}));
+            spec.parameter("path", "submission", "Submission id", json!({"type": "string", "format": "uuid"}));
         }
         if route.path.contains("{exercise}") {
-            described.parameter("path", "exercise", "Its name", filter_value("exercise"));
+            spec.parameter("path", "exercise", "Exercise name", filter_value("exercise"));
         }
-        described.describe(route.operation, schemas);
-        described
+        spec.describe(route.operation, schemas);
+        spec
     }
 
     fn describe(&mut self, operation: Operation, schemas: &mut Schemas) {
@@ -79,26 +80,30 @@ impl Described {
                 self.idempotency_key();
                 self.json_body::<AlertDraft>(schemas, Some(alert_example()));
                 self.created(schemas);
-                let preview = "Write nothing, and answer who would be able to read it";
+                let preview = "Return the members that would be able to read the alert, without publishing it";
                 self.parameter("query", "preview", preview, json!({"type": "boolean", "default": false}));
-                let either = json!({"anyOf": [schemas.answer::<Receipt>(), schemas.answer::<Preview>()]});
-                self.ok("It was there already; or the preview", "application/json", either);
+                let either = json!({"anyOf": [schemas.response::<Receipt>(), schemas.response::<Preview>()]});
+                self.ok("The alert already existed, or the result of a preview", "application/json", either);
             }
             Operation::ReaddressAlert => {
                 self.if_match();
-                self.json_body::<ReaddressOrder>(schemas, Some(json!({"audience": ["@all"], "reason": "It spreads"})));
-                self.ok_json::<Readdressed>(schemas);
+                self.json_body::<ReaddressRequest>(
+                    schemas,
+                    Some(json!({"audience": ["@all"], "reason": "It spreads"})),
+                );
+                self.ok_json::<ReaddressResult>(schemas);
                 self.responses.insert("201".to_owned(), self.responses["200"].clone());
             }
             Operation::CreateAlerts => {
                 self.idempotency_key();
-                let update = "Bring alerts up to date whose external id is known";
+                let update = "Update existing alerts that have the same external id";
                 self.parameter("query", "update", update, json!({"type": "boolean", "default": false}));
                 let description =
                     format!("One alert per line; at most {BULK_LINES_MAX} lines and {BULK_BODY_BYTES_MAX} bytes.");
                 self.body(true, &description, NDJSON, schemas.request::<AlertDraft>());
-                let description = "One line for each line, in order; more lines may follow a line that was refused";
-                self.ok(description, NDJSON, schemas.answer::<BulkLine>());
+                let description =
+                    "One result per request line, in order. A rejected line does not necessarily end the response";
+                self.ok(description, NDJSON, schemas.response::<BulkLine>());
             }
             Operation::PutAlert => {
                 self.if_match();
@@ -107,10 +112,10 @@ impl Described {
             }
             Operation::ListAlerts => {
                 self.list_parameters(schemas);
-                self.ok_json::<PageAnswer<ListedAlert>>(schemas);
+                self.ok_json::<PageResponse<AlertListItem>>(schemas);
             }
             Operation::ReadAlert => {
-                self.ok_json::<ReadAlert>(schemas);
+                self.ok_json::<AlertDetail>(schemas);
                 self.responses["200"]["headers"] = etag();
             }
             Operation::UpdateAlert => {
@@ -136,34 +141,34 @@ impl Described {
                 self.ok_json::<Claim>(schemas);
             }
             Operation::ReleaseAlert => {
-                self.parameter("query", "token", "The claim that ends", whole_number());
+                self.parameter("query", "token", "The `token` of the claim to release", whole_number());
                 self.parameters.iter_mut().for_each(|parameter| parameter["required"] = json!(true));
-                self.ok_json::<Released>(schemas);
+                self.ok_json::<ClaimReleaseResult>(schemas);
             }
             Operation::ReadAlertIndicators => {
-                self.parameter("query", "limit", "Items of a page", page_limit());
+                self.parameter("query", "limit", "Maximum number of items per page", page_limit());
                 self.parameter(
                     "query",
                     "cursor",
-                    "`next` of the page before",
+                    "The `next` value of the previous page",
                     schemas.request::<IndicatorCursorText>(),
                 );
-                self.ok_json::<Indicators>(schemas);
+                self.ok_json::<IndicatorPage>(schemas);
             }
             Operation::ReadAlertHistory => {
                 self.paging(schemas);
-                self.ok_json::<PageAnswer<HistoryItem>>(schemas);
+                self.ok_json::<PageResponse<HistoryItem>>(schemas);
             }
             Operation::ReadAlertReach => self.ok_json::<Reach>(schemas),
             Operation::ReadBoard => {
                 self.list_parameters(schemas);
                 // It has no others.
                 self.parameters.retain(|parameter| parameter["name"] != "status");
-                self.ok_json::<PageAnswer<BoardAlert>>(schemas);
+                self.ok_json::<PageResponse<BoardAlert>>(schemas);
             }
             Operation::ListContacts => {
                 self.list_parameters(schemas);
-                self.ok_json::<PageAnswer<Shown<ContactView>>>(schemas);
+                self.ok_json::<PageResponse<Stored<ContactView>>>(schemas);
             }
             Operation::CreateContact => {
                 self.idempotency_key();
@@ -172,7 +177,7 @@ impl Described {
                 self.created(schemas);
             }
             Operation::ReadContact => {
-                self.ok_json::<Shown<ContactView>>(schemas);
+                self.ok_json::<Stored<ContactView>>(schemas);
                 self.responses["200"]["headers"] = etag();
             }
             Operation::UpdateContact => {
@@ -190,51 +195,51 @@ impl Described {
             }
             Operation::FollowStream => {
                 self.stream_parameters(schemas);
-                let description = "Events without end; `id` is the cursor, `data` an event";
-                self.ok(description, "text/event-stream", schemas.answer::<Event>());
+                let description = "An unbounded event stream. The SSE `id` field is the cursor and `data` is the event";
+                self.ok(description, "text/event-stream", schemas.response::<Event>());
             }
             Operation::FollowStreamLines => {
                 self.stream_parameters(schemas);
-                self.ok("Events without end, one per line", NDJSON, schemas.answer::<Event>());
+                self.ok("An unbounded event stream, with one event per line", NDJSON, schemas.response::<Event>());
             }
-            _ => self.describe_of_node(operation, schemas),
+            _ => self.describe_node_operation(operation, schemas),
         }
     }
 
     /// Operations that are about the node.
-    fn describe_of_node(&mut self, operation: Operation, schemas: &mut Schemas) {
+    fn describe_node_operation(&mut self, operation: Operation, schemas: &mut Schemas) {
         let text = json!({"type": "string"});
         match operation {
             Operation::ListSubscriptions => self.ok_json::<SubscriptionList>(schemas),
-            Operation::PutSubscription => self.exchange::<SubscriptionOrder, NamedSubscription>(schemas),
-            Operation::AcknowledgeStream => self.exchange::<AcknowledgeBody, NamedSubscription>(schemas),
-            Operation::ReplaySubscription => self.exchange::<ReplayBody, NamedSubscription>(schemas),
+            Operation::PutSubscription => self.request_and_response::<SubscriptionRequest, NamedSubscription>(schemas),
+            Operation::AcknowledgeStream => self.request_and_response::<AcknowledgeBody, NamedSubscription>(schemas),
+            Operation::ReplaySubscription => self.request_and_response::<ReplayBody, NamedSubscription>(schemas),
             Operation::PauseSubscription
             | Operation::ResumeSubscription
             | Operation::DiscardDeadLetters
             | Operation::RemoveSubscription => self.ok_json::<NamedSubscription>(schemas),
-            Operation::Erase => self.exchange::<EraseBody, Erasure>(schemas),
+            Operation::Erase => self.request_and_response::<EraseBody, Erasure>(schemas),
             Operation::ReadErasure => self.ok_json::<Erasure>(schemas),
             Operation::ListExercises => self.ok_json::<Exercises>(schemas),
-            Operation::StartExercise => self.exchange::<StartBody, ExerciseStatus>(schemas),
-            Operation::ControlExercise => self.exchange::<Control, ExerciseStatus>(schemas),
+            Operation::StartExercise => self.request_and_response::<StartBody, ExerciseStatus>(schemas),
+            Operation::ControlExercise => self.request_and_response::<ControlCommand, ExerciseStatus>(schemas),
             Operation::ListSubmissions => self.ok_json::<Submissions>(schemas),
             Operation::ReadSubmission => self.ok_json::<Drafts>(schemas),
-            Operation::ReleaseSubmission => self.exchange::<ReleaseBody, Submission>(schemas),
-            Operation::RejectSubmission => self.exchange::<RejectBody, Submission>(schemas),
-            Operation::ReadStatus => self.ok_json::<StatusAnswer<'_>>(schemas),
+            Operation::ReleaseSubmission => self.request_and_response::<ReleaseBody, Submission>(schemas),
+            Operation::RejectSubmission => self.request_and_response::<RejectBody, Submission>(schemas),
+            Operation::ReadStatus => self.ok_json::<StatusResponse<'_>>(schemas),
             Operation::Diagnose => self.ok_json::<Diagnosis>(schemas),
-            Operation::Reload => self.ok_json::<Reloaded>(schemas),
-            Operation::WriteSnapshot => self.ok("Done", "application/json", json!({"type": "object"})),
+            Operation::Reload => self.ok_json::<ReloadResult>(schemas),
+            Operation::WriteSnapshot => self.ok("Success", "application/json", json!({"type": "object"})),
             Operation::ReadMe => self.ok_json::<Me<'_>>(schemas),
             Operation::ListClaims => self.ok_json::<Claims>(schemas),
             Operation::ReadCharter => self.ok_json::<CharterStatus>(schemas),
             Operation::ListAudiences => self.ok_json::<Audiences>(schemas),
             Operation::ReadMesh => self.ok_json::<MeshStatus>(schemas),
             Operation::ReadDuty => {
-                let since = "Since when alerts count as new; for the last 12 hours unless it is given";
+                let since = "Start of the period in which alerts count as new. Defaults to 12 hours ago";
                 self.parameter("query", "since", since, schemas.request::<WallMs>());
-                self.ok_json::<Duty>(schemas);
+                self.ok_json::<DutyReport>(schemas);
             }
             Operation::OfferLogin => self.ok_json::<LoginCode>(schemas),
             Operation::Login => {
@@ -242,9 +247,9 @@ impl Described {
                 self.ok_json::<LoginToken>(schemas);
             }
             Operation::ListLogs => {
-                self.parameter("query", "node", "Only logs of this node", schemas.request::<NodeKey>());
-                self.parameter("query", "log", "Only this log; give seq with it", schemas.request::<LogId>());
-                let seq = "Tell the entry of the log in this place instead of the last one";
+                self.parameter("query", "node", "Return only the logs of this node", schemas.request::<NodeKey>());
+                self.parameter("query", "log", "Return only this log. Requires `seq`", schemas.request::<LogId>());
+                let seq = "Return the entry with this sequence number instead of the last one. Requires `log`";
                 self.parameter("query", "seq", seq, whole_number());
                 self.ok_json::<Logs>(schemas);
             }
@@ -253,41 +258,41 @@ impl Described {
                 self.json_body::<CutBody>(schemas, Some(example));
                 self.ok_json::<CutBody>(schemas);
             }
-            Operation::HealLinks => self.ok_json::<Healed>(schemas),
+            Operation::HealLinks => self.ok_json::<HealResult>(schemas),
             Operation::ExportBundle => {
-                let receiver = "Leave out what every node of this member is known to hold";
+                let receiver = "Omit the entries that all nodes of this member are known to have";
                 self.parameter("query", "for", receiver, schemas.request::<MemberCode>());
                 let description =
-                    "A receipt or frontier file of the node that is to get the bundle: what it covers is left out.";
+                    "A receipt or frontier file from the receiving node. Entries that it covers are omitted.";
                 self.body(false, description, RECEIPT_TYPE, json!({}));
-                self.ok("The bundle; one that breaks off is none", BUNDLE_TYPE, json!({}));
+                self.ok("The bundle. A truncated bundle is invalid", BUNDLE_TYPE, json!({}));
                 self.responses["200"]["headers"] = json!({ENTRIES_HEADER: {
-                    "description": "Entries in it at most", "schema": {"type": "integer"},
+                    "description": "Upper bound on the number of entries in the bundle", "schema": {"type": "integer"},
                 }});
             }
             Operation::ImportBundle => {
-                let description = "A bundle, at most as large as the node's configuration allows.";
+                let description = "A bundle, up to the size limit in the node's configuration.";
                 self.body(true, description, BUNDLE_TYPE, json!({}));
-                let description = "Lines of progress, then one with the result or the problem";
-                self.ok(description, NDJSON, schemas.answer::<BundleLine>());
+                let description = "Progress lines, followed by one line with the result or the problem";
+                self.ok(description, NDJSON, schemas.response::<BundleLine>());
             }
             Operation::ReadFrontier => self.ok("A signed frontier file", RECEIPT_TYPE, json!({})),
-            Operation::ReadOpenapi => self.ok("This description", "application/json", json!({"type": "object"})),
-            Operation::ReadMetrics => self.ok("Metrics", "text/plain", text),
-            Operation::Live => self.ok("It runs", "text/plain", text),
+            Operation::ReadOpenapi => self.ok("This OpenAPI document", "application/json", json!({"type": "object"})),
+            Operation::ReadMetrics => self.ok("Metrics in Prometheus or OpenMetrics text format", "text/plain", text),
+            Operation::Live => self.ok("The process is running", "text/plain", text),
             Operation::Ready => {
-                let lag = "Ready only if the node is behind no member by more seconds";
+                let lag = "Maximum replication lag behind any member, in seconds, at which the node counts as ready";
                 self.parameter("query", "max_lag", lag, whole_number());
-                self.ok("It serves", "text/plain", text);
+                self.ok("The node is ready", "text/plain", text);
             }
-            other => unreachable!("{other:?} is described with the records"),
+            other => unreachable!("{other:?} is handled by `describe`"),
         }
     }
 
-    fn parameter(&mut self, place: &str, name: &str, description: &str, schema: Value) {
-        let is_required = place == "path";
+    fn parameter(&mut self, location: &str, name: &str, description: &str, schema: Value) {
+        let is_required = location == "path";
         self.parameters.push(json!({
-            "name": name, "in": place, "description": description, "required": is_required, "schema": schema,
+            "name": name, "in": location, "description": description, "required": is_required, "schema": schema,
         }));
     }
 
@@ -295,45 +300,48 @@ impl Described {
         let schema = json!({
             "type": "string", "minLength": 1, "maxLength": crate::IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$",
         });
-        let description = "The same key of the same caller creates the same record once, also after a restart.";
+        let description =
+            "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
         self.parameter("header", "Idempotency-Key", description, schema);
     }
 
     fn if_match(&mut self) {
-        let description = "Change it only if its `ETag` is still this one; else 412 with what is there now.";
+        let description = "Apply the change only if the record's `ETag` matches. Otherwise the response is 412 with the current \
+             record.";
         let schema = json!({"type": "string", "minLength": 18, "maxLength": 18, "pattern": "^\"[0-9a-f]{16}\"$"});
         self.parameter("header", "If-Match", description, schema);
     }
 
     fn paging(&mut self, schemas: &mut Schemas) {
-        self.parameter("query", "limit", "Items of a page", page_limit());
-        self.parameter("query", "cursor", "`next` of the page before", schemas.request::<CursorText>());
+        self.parameter("query", "limit", "Maximum number of items per page", page_limit());
+        self.parameter("query", "cursor", "The `next` value of the previous page", schemas.request::<CursorText>());
     }
 
     fn list_parameters(&mut self, schemas: &mut Schemas) {
         self.paging(schemas);
-        let since = "Only records that changed here after this position, or since this time by the node's clock";
+        let since =
+            "Return only records that changed on this node after this position, or since this time by the node's clock";
         self.parameter("query", "since", since, json!({"anyOf": [whole_number(), schemas.request::<WallMs>()]}));
-        let grouped = "Alerts of several owners about the same item are one, with the others under `same_item`";
+        let grouped = "Group alerts of different owners about the same item into one result, listing the others under \
+             `same_item`";
         self.parameter("query", "grouped", grouped, json!({"type": "boolean", "default": false}));
-        let id = "Only the record with this id, of which the first 8 digits or the code suffice";
-        let beginning = "^([0-9a-fA-F]{8,32}|[0-9A-TV-Za-tv-z]{4}-[0-9A-TV-Za-tv-z]{4})$";
-        self.parameter("query", "id", id, json!({"type": "string", "pattern": beginning}));
+        let id = "Return only the record with this id. The first 8 digits or the reference code are sufficient";
+        let id_pattern = "^([0-9a-fA-F]{8,32}|[0-9A-TV-Za-tv-z]{4}-[0-9A-TV-Za-tv-z]{4})$";
+        self.parameter("query", "id", id, json!({"type": "string", "pattern": id_pattern}));
         self.filters(schemas);
     }
 
     fn stream_parameters(&mut self, schemas: &mut Schemas) {
-        self.parameter("query", "cursor", "Begin after this cursor", schemas.request::<CursorText>());
-        let from = "Begin with the oldest event or with what comes from now on";
+        self.parameter("query", "cursor", "Resume after this cursor", schemas.request::<CursorText>());
+        let from = "Start from the oldest event (`start`) or with new events only (`now`)";
         self.parameter("query", "from", from, json!({"type": "string", "enum": ["start", "now"], "default": "now"}));
-        let name =
-            "Go on where the subscription of this name was, at whichever node of the site; a new one begins at `from`";
+        let name = "Resume the named subscription, on any node of the site. A new subscription starts at `from`";
         self.parameter("query", "name", name, subscription_name());
-        let last = "The last cursor that was seen; it wins over the parameters.";
+        let last = "Cursor of the last event received. Overrides `cursor` and `from`.";
         self.parameter("header", "Last-Event-ID", last, schemas.request::<CursorText>());
-        let grouped = "Alerts of several owners about the same item are told once";
+        let grouped = "Deliver alerts of different owners about the same item only once";
         self.parameter("query", "grouped", grouped, json!({"type": "boolean", "default": false}));
-        let changes = "Tell also when the state of the node, or who holds which records, has changed";
+        let changes = "Also emit events when the node status or the delivery state of records changes";
         self.parameter("query", "status_changes", changes, json!({"type": "boolean", "default": false}));
         self.filters(schemas);
     }
@@ -341,13 +349,18 @@ impl Described {
     fn filters(&mut self, schemas: &mut Schemas) {
         for name in FILTER_KEYS {
             let description = match name {
-                "realm" => "Without this or `exercise`, only what is real passes",
-                "exercise" => "Alerts of the exercise with this name",
-                "min_severity" => "At least as grave as this",
-                "external_id" => "This id at its source, or the beginning of one and `*`",
-                "awaiting" => "Alerts in force that one of these members has not acknowledged as grave as they are now",
-                "text" => "This text in a title, body, instruction, name, agency, team or id, whatever the case",
-                _ => "One of these, separated by commas; repeat the parameter for conditions that must all hold",
+                "realm" => "Realms to include. Without `realm` or `exercise`, only operational records match",
+                "exercise" => "Match alerts of the exercise with this name",
+                "min_severity" => "Minimum severity",
+                "external_id" => "Id of the alert at its source. A trailing `*` matches by prefix",
+                "awaiting" => {
+                    "Match active alerts that one of these members has not acknowledged at their current severity"
+                }
+                "text" => "Case-insensitive search in title, body, instruction, name, agency, team and id",
+                _ => {
+                    "Comma-separated values, any of which may match. Repeat the parameter to require several \
+                     conditions"
+                }
             };
             let schema = if name == "min_severity" { schemas.request::<Severity>() } else { filter_value(name) };
             self.parameter("query", name, description, schema);
@@ -370,7 +383,7 @@ impl Described {
         }
     }
 
-    fn exchange<Body: JsonSchema, Answer: JsonSchema>(&mut self, schemas: &mut Schemas) {
+    fn request_and_response<Body: JsonSchema, Answer: JsonSchema>(&mut self, schemas: &mut Schemas) {
         self.json_body::<Body>(schemas, None);
         self.ok_json::<Answer>(schemas);
     }
@@ -382,22 +395,24 @@ impl Described {
     }
 
     fn ok(&mut self, description: &str, media_type: &str, schema: Value) {
-        let answer = json!({"description": description, "content": {media_type: {"schema": schema}}});
-        self.responses.insert("200".to_owned(), answer);
+        let response = json!({"description": description, "content": {media_type: {"schema": schema}}});
+        self.responses.insert("200".to_owned(), response);
     }
 
     fn ok_json<T: JsonSchema>(&mut self, schemas: &mut Schemas) {
-        self.ok("Done", "application/json", schemas.answer::<T>());
+        self.ok("Success", "application/json", schemas.response::<T>());
     }
 
     fn created(&mut self, schemas: &mut Schemas) {
-        for (status, description) in [("201", "Created and on the disk"), ("200", "It was there already")] {
+        for (status, description) in
+            [("201", "The record was created and is durable"), ("200", "The record already existed")]
+        {
             self.responses.insert(
                 status.to_owned(),
                 json!({
                     "description": description,
-                    "headers": {"Location": {"description": "The record's address", "schema": {"type": "string"}}},
-                    "content": {"application/json": {"schema": schemas.answer::<Receipt>()}},
+                    "headers": {"Location": {"description": "Path of the record", "schema": {"type": "string"}}},
+                    "content": {"application/json": {"schema": schemas.response::<Receipt>()}},
                 }),
             );
         }
@@ -417,7 +432,7 @@ fn whole_number() -> Value {
 }
 
 fn etag() -> Value {
-    json!({"ETag": {"description": "For `If-Match`; answers of members do not change it", "schema": {"type": "string"}}})
+    json!({"ETag": {"description": "Version for use in `If-Match`. Member responses do not change it", "schema": {"type": "string"}}})
 }
 
 fn alert_example() -> Value {
@@ -429,23 +444,23 @@ fn alert_example() -> Value {
 
 /// The schema of a filter's value: one word or several with commas between them.
 fn filter_value(name: &str) -> Value {
-    let words = match name {
-        "severity" => texts(Severity::ALL),
-        "sector" => texts(Sector::ALL),
-        "kind" => texts(AlertKind::ALL),
-        "status" => [texts(AlertStatus::ALL), vec!["expired".to_owned(), "left".to_owned()]].concat(),
-        "class" => texts(&Class::ALL),
-        "tlp" => texts(Tlp::ALL),
+    let values = match name {
+        "severity" => to_strings(Severity::ALL),
+        "sector" => to_strings(Sector::ALL),
+        "kind" => to_strings(AlertKind::ALL),
+        "status" => [to_strings(AlertStatus::ALL), vec!["expired".to_owned(), "left".to_owned()]].concat(),
+        "class" => to_strings(&Class::ALL),
+        "tlp" => to_strings(Tlp::ALL),
         "record" => vec!["alert".to_owned(), "contact".to_owned()],
-        "realm" => texts(&["ops", "exercise"]),
+        "realm" => to_strings(&["ops", "exercise"]),
         "exercise" => return json!({"type": "string", "pattern": NAME_PATTERN}),
         "owner" | "awaiting" => vec!["[A-Z][A-Z0-9]{1,7}".to_owned()],
         _ => return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX}),
     };
-    let word = words.join("|").replace('+', "\\+");
-    json!({"type": "string", "pattern": format!("^({word})(,({word}))*$"), "maxLength": FILTER_VALUE_BYTES_MAX})
+    let alternatives = values.join("|").replace('+', "\\+");
+    json!({"type": "string", "pattern": format!("^({alternatives})(,({alternatives}))*$"), "maxLength": FILTER_VALUE_BYTES_MAX})
 }
 
-fn texts<W: ToString>(words: &[W]) -> Vec<String> {
-    words.iter().map(ToString::to_string).collect()
+fn to_strings<W: ToString>(values: &[W]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
 }

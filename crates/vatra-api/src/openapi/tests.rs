@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 #[test]
-fn every_route_is_described_with_its_role_and_nothing_else_is() {
+fn document_matches_route_table_and_roles() {
     let document = document();
     let mut described = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
@@ -26,7 +26,7 @@ fn every_route_is_described_with_its_role_and_nothing_else_is() {
 }
 
 #[test]
-fn every_reference_leads_somewhere() {
+fn all_references_resolve() {
     let document = document();
     let mut pending = vec![&document];
     let mut count = 0;
@@ -35,7 +35,7 @@ fn every_reference_leads_somewhere() {
             Value::Object(fields) => {
                 if let Some(Value::String(target)) = fields.get("$ref") {
                     let pointer = target.strip_prefix('#').unwrap();
-                    assert!(document.pointer(pointer).is_some(), "{target} leads nowhere");
+                    assert!(document.pointer(pointer).is_some(), "{target} does not resolve");
                     count += 1;
                 }
                 pending.extend(fields.values());
@@ -49,26 +49,26 @@ fn every_reference_leads_somewhere() {
 
 /// What a schema lets through, the check that it describes accepts.
 #[test]
-fn texts_are_described_as_they_are_checked() {
+fn string_schemas_agree_with_validation() {
     use proptest::prelude::*;
     use schemars::JsonSchema;
-    use vatra_model::schema::check::{self, Checked};
+    use vatra_model::schema::check::{self, CheckResult};
     use vatra_model::schema::string_schemas::*;
 
-    fn agree<T: JsonSchema>(texts: &str, check: impl Fn(&str) -> Checked) {
+    fn agree<T: JsonSchema>(texts: &str, check: impl Fn(&str) -> CheckResult) {
         let schema = Schemas::new().request::<T>();
         let validator = jsonschema::validator_for(&schema).unwrap();
-        let (accepted, refused) = (Cell::new(0), Cell::new(0));
+        let (accepted, rejected) = (Cell::new(0), Cell::new(0));
         proptest!(ProptestConfig::with_cases(2000), |(text in texts)| {
             match validator.is_valid(&json!(text)) {
                 true => {
                     accepted.set(accepted.get() + 1);
                     prop_assert_eq!(check(&text), Ok(()), "{:?} by {}", text, schema);
                 }
-                false => refused.set(refused.get() + 1),
+                false => rejected.set(rejected.get() + 1),
             }
         });
-        assert!(accepted.get() > 20 && refused.get() > 20, "{accepted:?} accepted, {refused:?} refused by {schema}");
+        assert!(accepted.get() > 20 && rejected.get() > 20, "{accepted:?} accepted, {rejected:?} rejected by {schema}");
     }
     let any = "[a-zA-Z0-9:.@ \t\n\r\u{b}\u{0}\u{7f}\u{85}\u{a0}\u{2028}\u{feff}їк-]{0,6}";
     agree::<Line>(any, |text| check::line("", text));

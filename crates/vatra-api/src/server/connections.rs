@@ -10,67 +10,73 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 use crate::auth::Caller;
-use crate::pool::{Pool, Share};
+use crate::pool::{Pool, Reservation};
 use crate::problem::Problem;
 
 /// Connections without a valid token.
 #[derive(Debug)]
-pub(super) struct Guests {
+pub(super) struct UnauthenticatedConnections {
     max: usize,
-    waiting: Mutex<Waiting>,
+    queue: Mutex<EvictionQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct EvictionQueue {
     next_number: u64,
     /// How to end each of them, the oldest first.
-    ends: BTreeMap<u64, Arc<Notify>>,
+    signals: BTreeMap<u64, Arc<Notify>>,
 }
 
-impl Guests {
-    pub(super) fn new(max: usize) -> Arc<Guests> {
-        Arc::new(Guests { max, waiting: Mutex::default() })
+impl UnauthenticatedConnections {
+    pub(super) fn new(max: usize) -> Arc<UnauthenticatedConnections> {
+        Arc::new(UnauthenticatedConnections { max, queue: Mutex::default() })
     }
 
     /// Takes a new connection in, over TLS or not; says whether the oldest had to go for it.
-    pub(super) fn admit(self: &Arc<Guests>, is_encrypted: bool) -> (Connection, bool) {
-        let end = Arc::new(Notify::new());
-        let mut waiting = self.waiting();
-        let number = waiting.next_number;
-        waiting.next_number += 1;
-        waiting.ends.insert(number, Arc::clone(&end));
-        let oldest = if waiting.ends.len() > self.max { waiting.ends.pop_first() } else { None };
-        drop(waiting);
-        if let Some((_, end)) = &oldest {
-            end.notify_one();
+    pub(super) fn register(self: &Arc<UnauthenticatedConnections>, is_encrypted: bool) -> (Connection, bool) {
+        let eviction = Arc::new(Notify::new());
+        let mut queue = self.queue();
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.signals.insert(number, Arc::clone(&eviction));
+        let oldest = if queue.signals.len() > self.max { queue.signals.pop_first() } else { None };
+        drop(queue);
+        if let Some((_, eviction)) = &oldest {
+            eviction.notify_one();
         }
-        let state = State { number, is_encrypted, guests: Arc::clone(self), end, share: Mutex::default() };
+        let state = ConnectionState {
+            number,
+            is_encrypted,
+            unauthenticated: Arc::clone(self),
+            eviction,
+            share: Mutex::default(),
+        };
         (Connection(Arc::new(state)), oldest.is_some())
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn queue(&self) -> MutexGuard<'_, EvictionQueue> {
         // Nothing that holds the lock can panic half-way.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// An open connection. Clones are the same.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection(Arc<State>);
+pub(crate) struct Connection(Arc<ConnectionState>);
 
 #[derive(Debug)]
-struct State {
+struct ConnectionState {
     number: u64,
     is_encrypted: bool,
-    guests: Arc<Guests>,
-    end: Arc<Notify>,
-    share: Mutex<Option<Share>>,
+    unauthenticated: Arc<UnauthenticatedConnections>,
+    eviction: Arc<Notify>,
+    share: Mutex<Option<Reservation>>,
 }
 
 impl Connection {
     /// Resolves when the connection has to make room.
-    pub(super) async fn must_end(&self) {
-        self.0.end.notified().await;
+    pub(super) async fn evicted(&self) {
+        self.0.eviction.notified().await;
     }
 
     /// Whether it goes over TLS.
@@ -79,18 +85,18 @@ impl Connection {
     }
 
     /// Counts the connection to a caller who has shown a token on it.
-    pub(crate) fn claim(&self, caller: &Caller, connections: &Arc<Pool>) -> Result<(), Problem> {
+    pub(crate) fn assign_to(&self, caller: &Caller, connections: &Arc<Pool>) -> Result<(), Problem> {
         let mut share = self.0.share.lock().unwrap_or_else(PoisonError::into_inner);
-        if !share.as_ref().is_some_and(|share| share.is_of(caller)) {
+        if !share.as_ref().is_some_and(|share| share.belongs_to(caller)) {
             *share = Some(connections.acquire(caller, 1)?);
-            self.0.guests.waiting().ends.remove(&self.0.number);
+            self.0.unauthenticated.queue().signals.remove(&self.0.number);
         }
         Ok(())
     }
 }
 
-impl Drop for State {
+impl Drop for ConnectionState {
     fn drop(&mut self) {
-        self.guests.waiting().ends.remove(&self.number);
+        self.unauthenticated.queue().signals.remove(&self.number);
     }
 }

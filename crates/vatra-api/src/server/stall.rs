@@ -14,12 +14,12 @@ pub(super) struct StallGuard<T> {
     io: T,
     timeout: Duration,
     /// Runs while a write waits.
-    alarm: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T: Unpin> StallGuard<T> {
     pub(super) fn new(io: T, timeout: Duration) -> StallGuard<T> {
-        StallGuard { io, timeout, alarm: None }
+        StallGuard { io, timeout, timer: None }
     }
 
     pub(super) fn into_inner(self) -> T {
@@ -27,22 +27,22 @@ impl<T: Unpin> StallGuard<T> {
     }
 
     /// Bytes moved.
-    fn relax(&mut self) {
-        if let Some(alarm) = &mut self.alarm {
-            alarm.as_mut().reset(Instant::now() + self.timeout);
+    fn reset_timer(&mut self) {
+        if let Some(timer) = &mut self.timer {
+            timer.as_mut().reset(Instant::now() + self.timeout);
         }
     }
 
     /// What becomes of a write.
-    fn watch<R>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
+    fn check_stall<R>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
         if written.is_ready() {
-            self.alarm = None;
+            self.timer = None;
             return written;
         }
         let timeout = self.timeout;
-        let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep(timeout)));
-        ready!(alarm.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing")))
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        ready!(timer.as_mut().poll(context));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "client stopped reading the response")))
     }
 }
 
@@ -54,7 +54,7 @@ impl<T: Read + Unpin> Read for StallGuard<T> {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.io).poll_read(context, buffer);
         if read.is_ready() {
-            self.relax();
+            self.reset_timer();
         }
         read
     }
@@ -63,7 +63,7 @@ impl<T: Read + Unpin> Read for StallGuard<T> {
 impl<T: Write + Unpin> Write for StallGuard<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(context, bytes);
-        self.watch(context, written)
+        self.check_stall(context, written)
     }
 
     fn poll_write_vectored(
@@ -72,7 +72,7 @@ impl<T: Write + Unpin> Write for StallGuard<T> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write_vectored(context, parts);
-        self.watch(context, written)
+        self.check_stall(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -86,6 +86,6 @@ impl<T: Write + Unpin> Write for StallGuard<T> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let closed = Pin::new(&mut self.io).poll_shutdown(context);
-        self.watch(context, closed)
+        self.check_stall(context, closed)
     }
 }

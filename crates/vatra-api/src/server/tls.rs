@@ -26,7 +26,7 @@ use x509_cert::time::Time;
 use crate::problem::Problem;
 
 /// Longest time for which a change of the files goes unnoticed while clients come.
-const FILES_CHECKED_EVERY: Duration = Duration::from_secs(10);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// First byte of a client that speaks TLS (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
 /// Largest file that is read.
@@ -55,35 +55,35 @@ struct TlsError {
 #[derive(Debug)]
 pub struct Tls {
     files: TlsFiles,
-    current: Mutex<Current>,
+    state: Mutex<TlsState>,
 }
 
 #[derive(Debug)]
-struct Current {
-    loaded: Option<Loaded>,
-    versions: Vec<Option<Version>>,
-    checked: Instant,
+struct TlsState {
+    loaded: Option<LoadedConfig>,
+    versions: Vec<Option<FileVersion>>,
+    checked_at: Instant,
     /// Why the files cannot be used as they are.
     error: Option<String>,
 }
 
 #[derive(Clone, Debug)]
-struct Loaded {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
-    begins: WallMs,
-    expires: WallMs,
+    not_before: WallMs,
+    not_after: WallMs,
 }
 
 /// When a file or its permissions changed, and which file it is: a renewal may put another in its place.
-type Version = (i64, i64, u64);
+type FileVersion = (i64, i64, u64);
 
 impl Tls {
     /// Reads the files. If they cannot be used, [`Tls::error`] says why, and they are read again as if they had changed: a
     /// certificate must not keep a node from running.
     #[must_use]
     pub fn open(files: TlsFiles) -> Tls {
-        let current = Current { loaded: None, versions: Vec::new(), checked: Instant::now(), error: None };
-        let tls = Tls { files, current: Mutex::new(current) };
+        let state = TlsState { loaded: None, versions: Vec::new(), checked_at: Instant::now(), error: None };
+        let tls = Tls { files, state: Mutex::new(state) };
         tls.refresh();
         tls
     }
@@ -97,7 +97,7 @@ impl Tls {
     /// When the certificate that clients are shown begins and when it expires; `None` if there is none, and nobody is served.
     #[must_use]
     pub fn validity(&self) -> Option<(WallMs, WallMs)> {
-        self.current().loaded.as_ref().map(|loaded| (loaded.begins, loaded.expires))
+        self.current().loaded.as_ref().map(|loaded| (loaded.not_before, loaded.not_after))
     }
 
     /// Why the files cannot be used as they are. Clients are shown the certificate that was there before, if one was.
@@ -108,21 +108,21 @@ impl Tls {
 
     /// Reads the files again at once if they have changed.
     pub fn refresh(&self) {
-        drop(self.look(Duration::ZERO));
+        drop(self.reload_if_stale(Duration::ZERO));
     }
 
     /// What the files say, or said a moment ago.
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.look(FILES_CHECKED_EVERY)
+    fn current(&self) -> MutexGuard<'_, TlsState> {
+        self.reload_if_stale(FILE_CHECK_INTERVAL)
     }
 
     /// What the files say, or said at most `age` ago.
-    fn look(&self, age: Duration) -> MutexGuard<'_, Current> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if current.checked.elapsed() < age {
+    fn reload_if_stale(&self, max_age: Duration) -> MutexGuard<'_, TlsState> {
+        let mut current = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.checked_at.elapsed() < max_age {
             return current;
         }
-        current.checked = Instant::now();
+        current.checked_at = Instant::now();
         // First, so that a change while they are read is noticed.
         let versions = self.files.versions();
         if versions == current.versions && current.error.is_none() {
@@ -135,7 +135,7 @@ impl Tls {
             Err(error) => {
                 let error = Some(error.to_string());
                 if error != current.error {
-                    tracing::warn!(error, "the API's certificate cannot be used; one that was there before is kept");
+                    tracing::warn!(error, "failed to load API certificate, keeping the previous one if any");
                 }
                 current.error = error;
             }
@@ -148,21 +148,19 @@ impl Tls {
         let mut first = [0];
         stream.peek(&mut first).await.ok().filter(|bytes| *bytes == 1)?;
         if first != [HANDSHAKE] {
-            let problem = Problem::bad_request("this port speaks TLS: ask it with https://");
-            let _gone_or_told = stream.write_all(&problem.into_last_answer()).await;
+            let problem = Problem::bad_request("this port requires TLS: use https://");
+            let _best_effort = stream.write_all(&problem.into_raw_response()).await;
             return None;
         }
         let config = move || self.current().loaded.as_ref().map(|loaded| Arc::clone(&loaded.config));
         let config = tokio::task::spawn_blocking(config).await.ok()??;
-        let shaken = TlsAcceptor::from(config).accept(stream).await;
-        shaken
-            .inspect_err(|error| tracing::debug!(%error, "a client of the API did not get through the handshake"))
-            .ok()
+        let handshake = TlsAcceptor::from(config).accept(stream).await;
+        handshake.inspect_err(|error| tracing::debug!(%error, "TLS handshake with API client failed")).ok()
     }
 }
 
 impl TlsFiles {
-    fn versions(&self) -> Vec<Option<Version>> {
+    fn versions(&self) -> Vec<Option<FileVersion>> {
         let version = |path: &PathBuf| {
             let file = fs::metadata(path).ok()?;
             Some((file.ctime(), file.ctime_nsec(), file.ino()))
@@ -170,64 +168,64 @@ impl TlsFiles {
         [&self.certificate, &self.key].into_iter().chain(&self.client_ca).map(version).collect()
     }
 
-    fn load(&self) -> Result<Loaded, TlsError> {
+    fn load(&self) -> Result<LoadedConfig, TlsError> {
         let chain = certificates(&self.certificate)?;
-        let (begins, expires) = validity(&chain[0]).map_err(|reason| refused(&self.certificate, reason))?;
+        let (not_before, not_after) = validity(&chain[0]).map_err(|reason| file_error(&self.certificate, reason))?;
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
-            .map_err(|error| refused(&self.key, format!("no private key in PEM: {error}")))?;
+            .map_err(|error| file_error(&self.key, format!("no valid PEM private key found: {error}")))?;
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
-            .expect("the provider has suites of TLS 1.3");
+            .expect("the ring provider supports TLS 1.3");
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(file) => {
                 let mut roots = RootCertStore::empty();
                 for certificate in certificates(file)? {
-                    roots.add(certificate).map_err(|error| refused(file, error))?;
+                    roots.add(certificate).map_err(|error| file_error(file, error))?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                builder.with_client_cert_verifier(verifier.map_err(|error| refused(file, error))?)
+                builder.with_client_cert_verifier(verifier.map_err(|error| file_error(file, error))?)
             }
         };
         let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => refused(
+            rustls::Error::InconsistentKeys(_) => file_error(
                 &self.key,
-                format!("the key belongs to another certificate than {}", self.certificate.display()),
+                format!("private key does not match the certificate in {}", self.certificate.display()),
             ),
-            error => refused(&self.certificate, error),
+            error => file_error(&self.certificate, error),
         })?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Loaded { config: Arc::new(config), begins, expires })
+        Ok(LoadedConfig { config: Arc::new(config), not_before, not_after })
     }
 }
 
-fn refused(file: &Path, reason: impl ToString) -> TlsError {
+fn file_error(file: &Path, reason: impl ToString) -> TlsError {
     TlsError { file: file.to_owned(), reason: reason.to_string() }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes = fs::metadata(file).map_err(|error| refused(file, error))?.len();
+    let bytes = fs::metadata(file).map_err(|error| file_error(file, error))?.len();
     if bytes > FILE_BYTES_MAX {
-        return Err(refused(file, format!("{bytes} bytes are too many for PEM, at most {FILE_BYTES_MAX} are read")));
+        return Err(file_error(file, format!("PEM file is too large: {bytes} bytes, maximum {FILE_BYTES_MAX}")));
     }
-    fs::read(file).map_err(|error| refused(file, error))
+    fs::read(file).map_err(|error| file_error(file, error))
 }
 
 /// The certificates of a file, at least one.
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read(file)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(refused(file, "no certificate in PEM")),
-        Err(error) => Err(refused(file, format!("no certificate in PEM: {error}"))),
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    match chain {
+        Ok(chain) if !chain.is_empty() => Ok(chain),
+        Ok(_) => Err(file_error(file, "no PEM certificate found")),
+        Err(error) => Err(file_error(file, format!("no valid PEM certificate found: {error}"))),
     }
 }
 
 fn validity(certificate: &CertificateDer<'_>) -> Result<(WallMs, WallMs), String> {
     let parsed = CertificateInner::<Raw>::from_der(certificate).map_err(|error| error.to_string())?;
-    let moment = |time: Time| WallMs(time.to_unix_duration().as_secs().saturating_mul(1000));
+    let to_wall_ms = |time: Time| WallMs(time.to_unix_duration().as_secs().saturating_mul(1000));
     let validity = parsed.tbs_certificate().validity();
-    Ok((moment(validity.not_before), moment(validity.not_after)))
+    Ok((to_wall_ms(validity.not_before), to_wall_ms(validity.not_after)))
 }

@@ -12,16 +12,16 @@ use crate::limits::PAGE_ITEMS_MAX;
 use crate::parameters::Parameters;
 
 /// Where an object stands: the time of its record, and its number among that record's objects.
-pub(super) type Place = (WallMs, usize);
+pub(super) type ObjectPosition = (WallMs, usize);
 
 pub(super) struct Query {
     pub(super) added_after: WallUs,
     /// The last object of the page before.
-    pub(super) after: Place,
+    pub(super) after: ObjectPosition,
     pub(super) limit: usize,
     pub(super) ids: Option<BTreeSet<String>>,
     /// The path names the object, so it has to exist.
-    pub(super) is_of_one: bool,
+    pub(super) is_single_object: bool,
     pub(super) types: Option<BTreeSet<String>>,
     /// `None` for the one version that is held.
     pub(super) versions: Option<Vec<WallUs>>,
@@ -41,75 +41,78 @@ pub(super) fn version_of(object: &Value) -> &str {
 
 impl Query {
     /// Parameters that are not known are ignored, as section 3.4.1 says.
-    pub(super) fn read(mut parameters: Parameters, id: Option<&str>, store: StoreId) -> Result<Query, Problem> {
+    pub(super) fn parse(mut parameters: Parameters, id: Option<&str>, store: StoreId) -> Result<Query, Problem> {
         let time = |name: &str, text: &str| {
-            timestamp(text)
-                .ok_or_else(|| Problem::parameter(name, format!("{name} takes a time like 2026-12-17T22:00:00.000Z")))
+            timestamp(text).ok_or_else(|| {
+                Problem::parameter(name, format!("{name} must be a timestamp such as 2026-12-17T22:00:00.000Z"))
+            })
         };
         let mut values = |name: &str| -> Result<Option<BTreeSet<String>>, Problem> {
             let Some(text) = parameters.take(name)? else { return Ok(None) };
             let set = BTreeSet::from_iter(text.split(',').map(str::to_owned));
-            let is_doubled = name == "match[version]"
+            let has_duplicates = name == "match[version]"
                 && text.contains(',')
                 && (set.contains("all") || set.len() < text.split(',').count());
-            if set.contains("") || is_doubled {
-                return Err(Problem::parameter(name, format!("{name} has an empty value, or one twice")));
+            if set.contains("") || has_duplicates {
+                return Err(Problem::parameter(name, format!("{name} contains an empty or duplicate value")));
             }
             Ok(Some(set))
         };
         let (ids, types, versions) =
             (values("match[id]")?, values("match[type]")?, values("match[version]")?.unwrap_or_default());
         let wants_stix_2_1 = values("match[spec_version]")?.is_none_or(|wanted| wanted.contains("2.1"));
-        let times = versions.iter().filter(|word| !matches!(word.as_str(), "first" | "last" | "all"));
+        let times = versions.iter().filter(|version| !matches!(version.as_str(), "first" | "last" | "all"));
         let times = times.map(|text| time("match[version]", text)).collect::<Result<Vec<_>, _>>()?;
         let mut query = Query {
             added_after: parameters.take("added_after")?.map_or(Ok(WallUs(0)), |text| time("added_after", &text))?,
             after: (WallMs(0), 0),
             limit: match parameters.take_number("limit")? {
-                Some(0) => return Err(Problem::parameter("limit", "limit is at least 1")),
+                Some(0) => return Err(Problem::parameter("limit", "limit must be at least 1")),
                 limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX).min(PAGE_ITEMS_MAX),
             },
             ids: id.map(|id| BTreeSet::from([id.to_owned()])).or(ids),
-            is_of_one: id.is_some(),
+            is_single_object: id.is_some(),
             types,
             versions: (!times.is_empty() && times.len() == versions.len()).then_some(times),
             wants_stix_2_1,
             store,
         };
         if let Some(next) = parameters.take("next")? {
-            query.go_on(&next).ok_or_else(|| Problem::parameter("next", "next is not one that a page gave"))?;
+            query
+                .resume_from(&next)
+                .ok_or_else(|| Problem::parameter("next", "invalid next: use the value from the previous page"))?;
         }
         Ok(query)
     }
 
-    fn go_on(&mut self, next: &str) -> Option<()> {
+    fn resume_from(&mut self, next: &str) -> Option<()> {
         let [store, added, index] = Vec::from_iter(next.split('.'))[..] else { return None };
-        let place = (WallMs(added.parse().ok()?), index.parse().ok()?);
+        let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
         // The times of another store say nothing here: the client gets all again, and misses nothing.
         if store == self.store.to_string() {
-            self.after = place;
+            self.after = position;
         } else {
             self.added_after = WallUs(0);
         }
         Some(())
     }
 
-    pub(super) fn next(&self, (added, index): Place) -> String {
+    pub(super) fn next_cursor(&self, (added, index): ObjectPosition) -> String {
         format!("{}.{}.{index}", self.store, added.0)
     }
 
-    pub(super) fn names(&self, object: &Value) -> bool {
+    pub(super) fn matches_id_and_type(&self, object: &Value) -> bool {
         let has = |wanted: &Option<BTreeSet<String>>, field: &str| {
             wanted.as_ref().is_none_or(|wanted| object[field].as_str().is_some_and(|text| wanted.contains(text)))
         };
         has(&self.ids, "id") && has(&self.types, "type")
     }
 
-    pub(super) fn wants_version(&self, object: &Value) -> bool {
+    pub(super) fn matches_version(&self, object: &Value) -> bool {
         self.wants_stix_2_1
             && self
                 .versions
                 .as_ref()
-                .is_none_or(|wanted| timestamp(version_of(object)).is_some_and(|held| wanted.contains(&held)))
+                .is_none_or(|wanted| timestamp(version_of(object)).is_some_and(|stored| wanted.contains(&stored)))
     }
 }

@@ -8,7 +8,7 @@ use vatra_api::limits::{BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX};
 use vatra_api::{ApiConfig, Role};
 
 use crate::client::{Client, alert};
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 const PATH: &str = "/api/v1/alerts/bulk";
 const NDJSON: (&str, &str) = ("Content-Type", "application/x-ndjson");
@@ -18,30 +18,30 @@ fn lines(count: usize) -> String {
 }
 
 fn post(client: &Client, body: &[u8]) -> Vec<Value> {
-    let answer = client.send("POST", PATH, &[NDJSON], body);
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let response = client.send("POST", PATH, &[NDJSON], body);
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[test]
-fn a_caller_that_sends_everything_before_it_reads_gets_every_answer_in_order() {
-    let server = Server::start(&Plan::default());
+fn client_that_reads_after_sending_gets_all_results_in_order() {
+    let server = Server::start(&TestConfig::default());
     let count = 100_000;
-    let answers = post(&server.client(Role::Contributor), lines(count).as_bytes());
-    assert_eq!(answers.len(), count);
-    for (index, answer) in answers.iter().enumerate() {
-        assert_eq!(answer["line"], index + 1, "{answer}");
-        assert!(answer["id"].is_string() && answer["created"] == true, "{answer}");
+    let results = post(&server.client(Role::Contributor), lines(count).as_bytes());
+    assert_eq!(results.len(), count);
+    for (index, result) in results.iter().enumerate() {
+        assert_eq!(result["line"], index + 1, "{result}");
+        assert!(result["id"].is_string() && result["created"] == true, "{result}");
     }
     assert_eq!(server.memory.alert_count(), count);
     let groups = server.memory.groups();
     assert!(groups.iter().all(|size| *size <= BULK_GROUP_LINES));
-    assert!(groups.len() < count / BULK_GROUP_LINES * 4, "{} groups are too many", groups.len());
+    assert!(groups.len() < count / BULK_GROUP_LINES * 4, "too many groups: {}", groups.len());
 }
 
 #[test]
-fn good_lines_are_taken_beside_bad_ones_and_repetition_changes_nothing() {
-    let server = Server::start(&Plan::default());
+fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
+    let server = Server::start(&TestConfig::default());
     let mut long = alert("long");
     long["body"] = "x".repeat(BULK_LINE_BYTES_MAX).into();
     let mut unknown = alert("unknown");
@@ -60,25 +60,25 @@ fn good_lines_are_taken_beside_bad_ones_and_repetition_changes_nothing() {
     let body = texts.join("\r\n");
     let headers = [NDJSON, ("Idempotency-Key", "import-7")];
     let send = || -> Vec<Value> {
-        let answer = server.admin().send("POST", PATH, &headers, body.as_bytes());
-        answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        let response = server.admin().send("POST", PATH, &headers, body.as_bytes());
+        response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
-    let answers = send();
-    let told: Vec<(u64, Option<u64>)> =
-        answers.iter().map(|a| (a["line"].as_u64().unwrap(), a["problem"]["status"].as_u64())).collect();
+    let results = send();
+    let statuses: Vec<(u64, Option<u64>)> =
+        results.iter().map(|a| (a["line"].as_u64().unwrap(), a["problem"]["status"].as_u64())).collect();
     let expected = [(1, None), (2, Some(400)), (4, Some(422)), (5, Some(507)), (6, Some(400)), (7, Some(413))];
-    assert_eq!(told[..6], expected);
-    assert_eq!(told[6..], [(8, Some(400)), (9, None)]);
-    assert_eq!(answers[2]["problem"]["field"], "colour");
+    assert_eq!(statuses[..6], expected);
+    assert_eq!(statuses[6..], [(8, Some(400)), (9, None)]);
+    assert_eq!(results[2]["problem"]["field"], "colour");
     assert_eq!(server.memory.alert_count(), 2);
     let again = send();
-    assert_eq!((&again[0]["created"], &again[0]["id"]), (&Value::Bool(false), &answers[0]["id"]));
+    assert_eq!((&again[0]["created"], &again[0]["id"]), (&Value::Bool(false), &results[0]["id"]));
     assert_eq!(server.memory.alert_count(), 2);
 }
 
 #[test]
-fn answers_come_while_lines_are_still_being_sent() {
-    let server = Server::start(&Plan::default());
+fn results_are_streamed_while_request_is_open() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let head = client.head("POST", PATH, &[NDJSON, ("Transfer-Encoding", "chunked")]);
     let mut exchange = crate::client::Exchange::open(server.address, &format!("{head}\r\n"));
@@ -88,50 +88,50 @@ fn answers_come_while_lines_are_still_being_sent() {
         if number == 0 {
             assert_eq!(exchange.head().0, 200);
         }
-        let answer: Value = serde_json::from_slice(&exchange.chunk().unwrap()).unwrap();
-        assert_eq!(answer["line"], number + 1);
+        let result: Value = serde_json::from_slice(&exchange.chunk().unwrap()).unwrap();
+        assert_eq!(result["line"], number + 1);
     }
     exchange.socket.write_all(b"0\r\n\r\n").unwrap();
     assert!(exchange.chunk().is_none());
 }
 
 #[test]
-fn a_request_has_a_bounded_number_of_lines_and_says_where_it_ended() {
-    let server = Server::start(&Plan::default());
+fn line_limit_is_enforced_and_reported() {
+    let server = Server::start(&TestConfig::default());
     // The shortest lines that are answered, so that the number of lines is what ends it.
     let body = "1\n".repeat(BULK_LINES_MAX as usize + 10);
     let exchange = server.admin().open("POST", PATH, &[NDJSON], body.as_bytes());
-    let answer = exchange.answer();
-    let last: Value = serde_json::from_str(answer.text().lines().last().unwrap()).unwrap();
+    let response = exchange.into_response();
+    let last: Value = serde_json::from_str(response.text().lines().last().unwrap()).unwrap();
     assert_eq!(last["problem"]["status"], 413, "{last}");
     let line = last["line"].as_u64().unwrap();
     assert!(line <= BULK_LINES_MAX + 1);
-    assert_eq!(answer.text().lines().count() as u64, line, "every line before it is answered");
+    assert_eq!(response.text().lines().count() as u64, line, "every earlier line must have a result");
     let large = server.admin().send("POST", PATH, &[NDJSON, ("Content-Length", "99999999")], b"");
     assert_eq!((large.status, large.problem_field()), (413, None));
 }
 
 #[test]
-fn a_body_that_breaks_off_or_stops_is_told_at_its_line() {
-    let api = ApiConfig { body_timeout: Duration::from_millis(200), ..Plan::default().api };
-    let server = Server::start(&Plan { api, ..Plan::default() });
+fn stalled_body_is_reported_at_its_line() {
+    let api = ApiConfig { body_timeout: Duration::from_millis(200), ..TestConfig::default().api };
+    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
     let client = server.admin();
     let head = client.head("POST", PATH, &[NDJSON, ("Content-Length", "1000")]);
     let text = format!("{head}\r\n{}\n{{\"kind\":", alert("one"));
-    let answer = crate::client::Exchange::open(server.address, &text).answer();
-    let answers: Vec<Value> = answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(answers.len(), 2, "{answers:?}");
-    assert!(answers[0]["id"].is_string());
-    assert_eq!((&answers[1]["line"], &answers[1]["problem"]["status"]), (&Value::from(2), &Value::from(408)));
+    let response = crate::client::Exchange::open(server.address, &text).into_response();
+    let results: Vec<Value> = response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(results.len(), 2, "{results:?}");
+    assert!(results[0]["id"].is_string());
+    assert_eq!((&results[1]["line"], &results[1]["problem"]["status"]), (&Value::from(2), &Value::from(408)));
     assert_eq!(server.memory.alert_count(), 1);
 }
 
 #[test]
-fn a_fault_of_the_node_is_told_for_each_line_of_its_group() {
-    let server = Server::start(&Plan::default());
+fn service_panic_fails_every_line_of_its_group() {
+    let server = Server::start(&TestConfig::default());
     let body = format!("{}\n{}\n", alert("panic"), alert("beside"));
-    let answers = post(&server.admin(), body.as_bytes());
-    assert_eq!(answers.len(), 2);
-    assert!(answers.iter().all(|answer| answer["problem"]["status"] == 500), "{answers:?}");
-    assert_eq!(post(&server.admin(), lines(3).as_bytes()).len(), 3, "the next request is served");
+    let results = post(&server.admin(), body.as_bytes());
+    assert_eq!(results.len(), 2);
+    assert!(results.iter().all(|result| result["problem"]["status"] == 500), "{results:?}");
+    assert_eq!(post(&server.admin(), lines(3).as_bytes()).len(), 3, "the next request must be served");
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use vatra_api::{ApiConfig, Role};
 
 use crate::client::Client;
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 const EXPORT: &str = "/api/v1/bundle/export";
 const IMPORT: &str = "/api/v1/bundle/import";
@@ -15,39 +15,39 @@ const BUNDLE: (&str, &str) = ("Content-Type", "application/vnd.vatra.bundle");
 const RECEIPT: (&str, &str) = ("Content-Type", "application/vnd.vatra.receipt");
 
 fn import(client: &Client, body: &[u8]) -> Vec<Value> {
-    let answer = client.send("POST", IMPORT, &[BUNDLE], body);
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let response = client.send("POST", IMPORT, &[BUNDLE], body);
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[test]
-fn an_export_is_streamed_with_its_size() {
-    let server = Server::start(&Plan::default());
+fn export_is_streamed_with_entry_count() {
+    let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     for (path, headers, body) in [(EXPORT, &[][..], &b""[..]), (EXPORT, &[RECEIPT], b"a receipt")] {
-        let answer = operator.send("POST", path, headers, body);
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        assert_eq!(answer.header("content-type"), Some(BUNDLE.1));
-        assert_eq!(answer.header("vatra-bundle-entries"), Some("100"));
+        let response = operator.send("POST", path, headers, body);
+        assert_eq!(response.status, 200, "{}", response.text());
+        assert_eq!(response.header("content-type"), Some(BUNDLE.1));
+        assert_eq!(response.header("vatra-bundle-entries"), Some("100"));
         let expected: Vec<u8> = (0..100_u8).flat_map(|number| vec![number; 1000]).collect();
-        assert!(answer.body == expected, "{} bytes", answer.body.len());
+        assert!(response.body == expected, "{} bytes", response.body.len());
     }
 }
 
 #[test]
-fn an_export_that_fails_half_way_ends_without_its_end() {
-    let server = Server::start(&Plan::default());
+fn failed_export_omits_final_chunk() {
+    let server = Server::start(&TestConfig::default());
     let mut exchange = server.client(Role::Operator).open("POST", &format!("{EXPORT}?for=PL"), &[], b"");
     assert_eq!(exchange.head().0, 200);
     let mut bytes = Vec::new();
     // Chunked bodies end with an empty chunk; this one must not.
     let _broken = std::io::Read::read_to_end(&mut exchange.socket, &mut bytes);
-    assert!(!bytes.ends_with(b"0\r\n\r\n"), "the caller takes it for whole");
+    assert!(!bytes.ends_with(b"0\r\n\r\n"), "a failed export must not look complete");
 }
 
 #[test]
-fn wrong_orders_are_refused_before_anything_is_written() {
-    let server = Server::start(&Plan::default());
+fn invalid_export_requests_are_rejected_before_streaming() {
+    let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     for (path, header, body, status, field) in [
         (format!("{EXPORT}?for=nobody"), RECEIPT, &b""[..], 400, Some("for")),
@@ -56,14 +56,14 @@ fn wrong_orders_are_refused_before_anything_is_written() {
         (EXPORT.to_owned(), ("Content-Type", "text/plain"), b"a receipt", 415, Some("Content-Type")),
         (EXPORT.to_owned(), RECEIPT, b"foreign", 422, Some("since")),
     ] {
-        let answer = operator.send("POST", &path, &[header], body);
-        assert_eq!((answer.status, answer.problem_field().as_deref()), (status, field), "{path}");
+        let response = operator.send("POST", &path, &[header], body);
+        assert_eq!((response.status, response.problem_field().as_deref()), (status, field), "{path}");
     }
 }
 
 #[test]
-fn an_import_tells_its_result_last() {
-    let server = Server::start(&Plan::default());
+fn import_reports_progress_then_result() {
+    let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     let body = vec![7; 3_000_000];
     let lines = import(&operator, &body);
@@ -76,8 +76,8 @@ fn an_import_tells_its_result_last() {
 }
 
 #[test]
-fn a_refused_import_reads_on_and_says_why() {
-    let server = Server::start(&Plan::default());
+fn rejected_import_drains_body_and_reports_problem() {
+    let server = Server::start(&TestConfig::default());
     let mut body = b"full".to_vec();
     body.resize(5_000_000, 0);
     let lines = import(&server.client(Role::Operator), &body);
@@ -89,8 +89,9 @@ fn a_refused_import_reads_on_and_says_why() {
 }
 
 #[test]
-fn a_bundle_that_is_too_large_is_refused_by_its_length_or_by_its_bytes() {
-    let plan = Plan { api: ApiConfig { bundle_bytes_max: 1000, ..Plan::default().api }, ..Plan::default() };
+fn oversized_bundle_is_rejected_by_declared_or_actual_length() {
+    let plan =
+        TestConfig { api: ApiConfig { bundle_bytes_max: 1000, ..TestConfig::default().api }, ..TestConfig::default() };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
     let declared = operator.send("POST", IMPORT, &[BUNDLE], &[0; 1001]);
@@ -104,14 +105,15 @@ fn a_bundle_that_is_too_large_is_refused_by_its_length_or_by_its_bytes() {
         BUNDLE.1,
         "x".repeat(1002)
     );
-    let answer = crate::client::Exchange::open(server.address, &head).answer();
-    let line: Value = serde_json::from_str(answer.text().lines().last().unwrap()).unwrap();
+    let response = crate::client::Exchange::open(server.address, &head).into_response();
+    let line: Value = serde_json::from_str(response.text().lines().last().unwrap()).unwrap();
     assert_eq!((&line["problem"]["limit"], &line["problem"]["field"]), (&1000.into(), &"limits.bundle_mib".into()));
 }
 
 #[test]
-fn a_caller_that_asks_first_is_told_to_go_on_or_why_not() {
-    let plan = Plan { api: ApiConfig { bundle_bytes_max: 1000, ..Plan::default().api }, ..Plan::default() };
+fn import_supports_expect_100_continue() {
+    let plan =
+        TestConfig { api: ApiConfig { bundle_bytes_max: 1000, ..TestConfig::default().api }, ..TestConfig::default() };
     let server = Server::start(&plan);
     let first_line = |length: usize| {
         let head = format!(
@@ -125,13 +127,16 @@ fn a_caller_that_asks_first_is_told_to_go_on_or_why_not() {
         BufReader::new(stream).read_line(&mut line).unwrap();
         line
     };
-    assert!(first_line(1000).starts_with("HTTP/1.1 100 "), "it goes on before any answer");
-    assert!(first_line(1001).starts_with("HTTP/1.1 413 "), "nothing is sent in vain");
+    assert!(first_line(1000).starts_with("HTTP/1.1 100 "), "100 Continue must precede the response");
+    assert!(
+        first_line(1001).starts_with("HTTP/1.1 413 "),
+        "an oversized bundle must be rejected before its body is sent"
+    );
 }
 
 #[test]
-fn few_bundles_are_under_way_at_a_time() {
-    let plan = Plan { api: ApiConfig { bundles_max: 1, ..Plan::default().api }, ..Plan::default() };
+fn concurrent_bundle_transfers_are_limited() {
+    let plan = TestConfig { api: ApiConfig { bundles_max: 1, ..TestConfig::default().api }, ..TestConfig::default() };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
     // One that declares more than it sends keeps its place.
@@ -147,9 +152,9 @@ fn few_bundles_are_under_way_at_a_time() {
 }
 
 #[test]
-fn a_frontier_file_is_bytes() {
-    let server = Server::start(&Plan::default());
-    let answer = server.client(Role::Operator).get("/api/v1/bundle/frontier");
-    assert_eq!((answer.status, answer.text().as_str()), (200, "frontier"));
-    assert_eq!(answer.header("content-type"), Some(RECEIPT.1));
+fn frontier_file_is_served_as_receipt_type() {
+    let server = Server::start(&TestConfig::default());
+    let response = server.client(Role::Operator).get("/api/v1/bundle/frontier");
+    assert_eq!((response.status, response.text().as_str()), (200, "frontier"));
+    assert_eq!(response.header("content-type"), Some(RECEIPT.1));
 }

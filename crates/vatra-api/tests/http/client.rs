@@ -9,17 +9,17 @@ use serde_json::Value;
 use crate::conformance;
 
 /// A test that waits this long hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An answer that was read whole.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -54,8 +54,8 @@ impl Exchange {
     pub(crate) fn open(address: SocketAddr, head: &str) -> Exchange {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.set_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+        socket.set_write_timeout(Some(TEST_TIMEOUT)).unwrap();
         socket.write_all(head.as_bytes()).unwrap();
         let reader = BufReader::new(socket.try_clone().unwrap());
         Exchange { socket, reader }
@@ -79,12 +79,12 @@ impl Exchange {
         }
     }
 
-    pub(crate) fn answer(mut self) -> Answer {
-        self.answer_of()
+    pub(crate) fn into_response(mut self) -> Response {
+        self.read_response()
     }
 
     /// The next answer on the connection.
-    pub(crate) fn answer_of(&mut self) -> Answer {
+    pub(crate) fn read_response(&mut self) -> Response {
         let (status, headers) = self.head();
         let find = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
         let mut body = Vec::new();
@@ -96,7 +96,7 @@ impl Exchange {
             body.resize(length.parse().unwrap(), 0);
             self.reader.read_exact(&mut body).unwrap();
         }
-        Answer { status, headers, body }
+        Response { status, headers, body }
     }
 
     /// The next chunk; `None` at the end of the body, also when the connection just ends.
@@ -135,29 +135,29 @@ impl Client {
         }
         let mut exchange = Exchange::open(self.address, &format!("{head}\r\n"));
         // The server may refuse by the head and close before it has read everything.
-        let _refused_early = exchange.socket.write_all(body);
+        let _rejected_early = exchange.socket.write_all(body);
         exchange
     }
 
-    pub(crate) fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        let answer = self.open(method, path, headers, body).answer();
-        conformance::check(method, path, &answer);
-        answer
+    pub(crate) fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
+        let response = self.open(method, path, headers, body).into_response();
+        conformance::check(method, path, &response);
+        response
     }
 
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Response {
         self.send("GET", path, &[], b"")
     }
 
-    pub(crate) fn json(&self, method: &str, path: &str, body: &Value) -> Answer {
+    pub(crate) fn json(&self, method: &str, path: &str, body: &Value) -> Response {
         self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes())
     }
 
     /// Publishes an alert with this title and gives its id.
     pub(crate) fn publish(&self, title: &str) -> String {
-        let answer = self.json("POST", "/api/v1/alerts", &alert(title));
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        answer.json()["id"].as_str().unwrap().to_owned()
+        let response = self.json("POST", "/api/v1/alerts", &alert(title));
+        assert_eq!(response.status, 201, "{}", response.text());
+        response.json()["id"].as_str().unwrap().to_owned()
     }
 
     pub(crate) fn follow(&self, path: &str, headers: &[(&str, &str)]) -> Events {
@@ -209,7 +209,7 @@ impl Events {
     /// The next event that is about a record.
     pub(crate) fn next_record(&mut self) -> Value {
         loop {
-            let event = self.next().expect("the stream goes on");
+            let event = self.next().expect("stream ended unexpectedly");
             if event["subject"].is_string() {
                 return event;
             }

@@ -6,8 +6,8 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use jsonschema::Validator;
 use serde_json::{Value, json};
 
-use crate::client::Answer;
-use crate::harness::{Plan, Server};
+use crate::client::Response;
+use crate::harness::{Server, TestConfig};
 
 /// Lines of an answer that are compared; a hundred thousand are like the first.
 const LINES_MAX: usize = 1000;
@@ -16,39 +16,39 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(vatra_api::openapi_document);
 static VALIDATORS: LazyLock<Mutex<HashMap<String, Arc<Validator>>>> = LazyLock::new(Mutex::default);
 
 /// Fails if the description does not allow this answer to a request.
-pub(crate) fn check(method: &str, target: &str, answer: &Answer) {
+pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     let path = target.split('?').next().unwrap();
     let Some(operation) = operation(method, path) else {
-        return assert!(matches!(answer.status, 400 | 404 | 405), "{method} {path} is not described");
+        return assert!(matches!(actual.status, 400 | 404 | 405), "{method} {path} is not documented");
     };
-    let status = answer.status.to_string();
+    let status = actual.status.to_string();
     let responses = &operation["responses"];
     let response = responses.get(&status).unwrap_or(&responses["default"]);
     let response = match response["$ref"].as_str() {
         Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
         None => response,
     };
-    let media_type = answer.header("content-type").unwrap().split(';').next().unwrap();
-    let what = format!("{status} of {method} {path}");
+    let media_type = actual.header("content-type").unwrap().split(';').next().unwrap();
+    let context = format!("{status} of {method} {path}");
     let content =
-        response["content"].get(media_type).unwrap_or_else(|| panic!("{media_type} is not described: {what}"));
+        response["content"].get(media_type).unwrap_or_else(|| panic!("{media_type} is not documented for {context}"));
     let values = match media_type {
-        "application/json" | "application/problem+json" => vec![answer.json()],
+        "application/json" | "application/problem+json" => vec![actual.json()],
         "application/x-ndjson" => {
-            answer.text().lines().take(LINES_MAX).map(|line| serde_json::from_str(line).unwrap()).collect()
+            actual.text().lines().take(LINES_MAX).map(|line| serde_json::from_str(line).unwrap()).collect()
         }
         _ => return,
     };
     let validator = validator(&content["schema"]);
     for value in values {
         let errors: Vec<String> = validator.iter_errors(&value).map(|error| format!("{error:?}")).collect();
-        assert!(errors.is_empty(), "{what} is {value}, which the description forbids: {errors:#?}");
+        assert!(errors.is_empty(), "{context} returned {value}, which violates the schema: {errors:#?}");
     }
 }
 
 /// The description of an operation, found by the path of a request.
 fn operation(method: &str, path: &str) -> Option<&'static Value> {
-    let fits = |template: &str| {
+    let matches_template = |template: &str| {
         let (template, path) = (template.split('/'), path.split('/'));
         template.clone().count() == path.clone().count()
             && template.zip(path).all(|(part, given)| part.starts_with('{') || part == given)
@@ -56,23 +56,23 @@ fn operation(method: &str, path: &str) -> Option<&'static Value> {
     let paths = DOCUMENT["paths"].as_object().unwrap();
     let exact = paths.get(path);
     exact
-        .or_else(|| paths.iter().find(|(template, _)| fits(template)).map(|(_, methods)| methods))?
+        .or_else(|| paths.iter().find(|(template, _)| matches_template(template)).map(|(_, methods)| methods))?
         .get(method.to_lowercase())
 }
 
 fn validator(schema: &Value) -> Arc<Validator> {
     let mut validators = VALIDATORS.lock().unwrap_or_else(PoisonError::into_inner);
-    let made = || {
+    let build = || {
         let mut schema = schema.clone();
         schema["components"] = DOCUMENT["components"].clone();
         Arc::new(jsonschema::draft202012::options().should_validate_formats(true).build(&schema).unwrap())
     };
-    validators.entry(schema.to_string()).or_insert_with(made).clone()
+    validators.entry(schema.to_string()).or_insert_with(build).clone()
 }
 
 #[test]
-fn every_example_is_what_the_description_says_and_is_accepted() {
-    let server = Server::start(&Plan::default());
+fn request_examples_match_schema_and_are_accepted() {
+    let server = Server::start(&TestConfig::default());
     let admin = server.admin();
     let mut tried = 0;
     for (path, methods) in DOCUMENT["paths"].as_object().unwrap() {
@@ -91,8 +91,8 @@ fn every_example_is_what_the_description_says_and_is_accepted() {
             if path == "/login" {
                 example["code"] = admin.json("POST", "/api/v1/login-codes", &json!({})).json()["code"].clone();
             }
-            let answer = admin.json(&method.to_uppercase(), &path, &example);
-            assert!(matches!(answer.status, 200 | 201), "{method} {path}: {}", answer.text());
+            let response = admin.json(&method.to_uppercase(), &path, &example);
+            assert!(matches!(response.status, 200 | 201), "{method} {path}: {}", response.text());
             tried += 1;
         }
     }

@@ -5,13 +5,13 @@ use vatra_api::limits::BODY_BYTES_MAX;
 use vatra_api::{ApiConfig, CutTarget, Role};
 
 use crate::client::{Exchange, alert};
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 #[test]
-fn bad_input_is_refused_by_name_and_changes_nothing() {
-    let server = Server::start(&Plan::default());
+fn invalid_input_is_rejected_by_name_without_side_effects() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let id = client.publish("One");
     let missing = "f".repeat(32);
@@ -72,18 +72,18 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
         ("DELETE", "/api/v1/alerts".into(), String::new(), 405, None),
     ];
     for (method, path, body, status, field) in cases {
-        let answer = client.send(method, &path, &[JSON], body.as_bytes());
-        let what = format!("{method} {path} {:.60}: {}", body, answer.text());
-        assert_eq!(answer.status, status, "{what}");
-        assert_eq!(answer.problem_field().as_deref(), field, "{what}");
+        let response = client.send(method, &path, &[JSON], body.as_bytes());
+        let context = format!("{method} {path} {:.60}: {}", body, response.text());
+        assert_eq!(response.status, status, "{context}");
+        assert_eq!(response.problem_field().as_deref(), field, "{context}");
     }
     assert_eq!(server.memory.alert_count(), 1);
     assert!(server.memory.cuts().is_empty());
 }
 
 #[test]
-fn headers_are_checked() {
-    let server = Server::start(&Plan::default());
+fn invalid_headers_are_rejected() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let body = alert("x").to_string();
     let long_key = "k".repeat(256);
@@ -100,9 +100,9 @@ fn headers_are_checked() {
         (&[JSON, ("Origin", "null")], 403, Some("Origin")),
     ];
     for (headers, status, field) in cases {
-        let answer = client.send("POST", "/api/v1/alerts", headers, body.as_bytes());
-        assert_eq!((answer.status, answer.problem_field().as_deref()), (*status, *field), "{headers:?}");
-        assert_eq!(answer.header("access-control-allow-origin"), None);
+        let response = client.send("POST", "/api/v1/alerts", headers, body.as_bytes());
+        assert_eq!((response.status, response.problem_field().as_deref()), (*status, *field), "{headers:?}");
+        assert_eq!(response.header("access-control-allow-origin"), None);
     }
     let own = format!("http://{}", server.address);
     assert_eq!(client.send("POST", "/api/v1/alerts", &[JSON, ("Origin", &own)], body.as_bytes()).status, 201);
@@ -111,47 +111,48 @@ fn headers_are_checked() {
 }
 
 #[test]
-fn pages_of_a_named_origin_may_call_and_read() {
+fn allowlisted_origin_receives_cors_headers() {
     let origins = vec!["https://console.example".to_owned()];
-    let server = Server::start(&Plan { api: ApiConfig { origins, ..Plan::default().api }, ..Plan::default() });
+    let server =
+        Server::start(&TestConfig { api: ApiConfig { origins, ..TestConfig::default().api }, ..TestConfig::default() });
     let page = ("Origin", "https://console.example");
-    let ask = |origin| server.with_token("").open("OPTIONS", "/api/v1/alerts", &[origin], b"").head();
-    let (status, headers) = ask(page);
+    let preflight = |origin| server.with_token("").open("OPTIONS", "/api/v1/alerts", &[origin], b"").head();
+    let (status, headers) = preflight(page);
     let header = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     assert_eq!((status, header("access-control-allow-origin")), (204, Some(page.1)));
     assert_eq!(header("access-control-allow-methods"), Some("POST, GET"));
     assert!(header("access-control-allow-headers").unwrap().contains("authorization"));
-    assert_eq!(ask(("Origin", "https://evil.example")).0, 405);
+    assert_eq!(preflight(("Origin", "https://evil.example")).0, 405);
     for (path, status) in [("/api/v1/alerts", 200), ("/api/v1/alerts?colour=red", 400)] {
-        let answer = server.admin().send("GET", path, &[page], b"");
-        assert_eq!((answer.status, answer.header("access-control-allow-origin")), (status, Some(page.1)));
+        let response = server.admin().send("GET", path, &[page], b"");
+        assert_eq!((response.status, response.header("access-control-allow-origin")), (status, Some(page.1)));
     }
 }
 
 #[test]
-fn a_repeated_call_creates_once() {
-    let server = Server::start(&Plan::default());
+fn idempotency_key_prevents_duplicates() {
+    let server = Server::start(&TestConfig::default());
     let key = [JSON, ("Idempotency-Key", "4f0a")];
     let post = |role: Role, headers: &[(&str, &str)], title: &str| {
-        let answer = server.client(role).send("POST", "/api/v1/alerts", headers, alert(title).to_string().as_bytes());
-        let json = answer.json();
+        let response = server.client(role).send("POST", "/api/v1/alerts", headers, alert(title).to_string().as_bytes());
+        let json = response.json();
         for field in ["id", "position", "log", "seq"] {
             assert!(!json[field].is_null(), "{field} is missing in {json}");
         }
-        (answer.status, json["created"].as_bool(), json["id"].as_str().unwrap().to_owned())
+        (response.status, json["created"].as_bool(), json["id"].as_str().unwrap().to_owned())
     };
     let (status, created, id) = post(Role::Admin, &key, "One");
     assert_eq!((status, created), (201, Some(true)));
     assert_eq!(post(Role::Admin, &key, "One"), (200, Some(false), id.clone()));
     let (status, _, other) = post(Role::Contributor, &key, "One");
-    assert_eq!((status, other == id), (201, false), "keys belong to their caller");
+    assert_eq!((status, other == id), (201, false), "idempotency keys must be scoped to their token");
     assert_eq!(post(Role::Admin, &[JSON], "One").0, 201);
 }
 
 #[test]
-fn a_fault_of_the_node_is_told_and_counted_and_hurts_nobody_else() {
-    let api = ApiConfig { request_timeout: std::time::Duration::from_millis(200), ..Plan::default().api };
-    let server = Server::start(&Plan { api, ..Plan::default() });
+fn panic_and_timeout_are_reported_counted_and_isolated() {
+    let api = ApiConfig { request_timeout: std::time::Duration::from_millis(200), ..TestConfig::default().api };
+    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
     let client = server.admin();
     let fault = client.json("POST", "/api/v1/alerts", &alert("panic"));
     assert_eq!((fault.status, fault.problem_field()), (500, None));
@@ -164,28 +165,28 @@ fn a_fault_of_the_node_is_told_and_counted_and_hurts_nobody_else() {
 }
 
 #[test]
-fn slow_bodies_and_too_many_requests_are_refused() {
+fn slow_body_and_exceeded_rate_limit_are_rejected() {
     let api = ApiConfig {
         body_timeout: std::time::Duration::from_millis(200),
         token_requests_per_second: 1,
         token_requests_burst: 3,
-        ..Plan::default().api
+        ..TestConfig::default().api
     };
-    let server = Server::start(&Plan { api, ..Plan::default() });
+    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
     let client = server.admin();
     let head = client.head("POST", "/api/v1/alerts", &[JSON, ("Content-Length", "100")]);
-    let answer = Exchange::open(server.address, &format!("{head}\r\n{{")).answer();
-    assert_eq!((answer.status, answer.problem_field()), (408, None));
+    let response = Exchange::open(server.address, &format!("{head}\r\n{{")).into_response();
+    assert_eq!((response.status, response.problem_field()), (408, None));
     let statuses: Vec<u16> = (0..3).map(|_| client.get("/api/v1/status").status).collect();
     assert_eq!(statuses, [200, 200, 429]);
-    let refused = client.get("/api/v1/status");
-    assert!(refused.header("retry-after").is_some() && refused.json()["limit"] == 1);
+    let rejected = client.get("/api/v1/status");
+    assert!(rejected.header("retry-after").is_some() && rejected.json()["limit"] == 1);
     assert_eq!(server.client(Role::Operator).get("/api/v1/status").status, 200);
 }
 
 #[test]
-fn drills_reach_the_node_as_ordered() {
-    let server = Server::start(&Plan::default());
+fn cut_and_heal_requests_reach_service() {
+    let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     let cut = json!({"members": "all", "seconds": 30, "reason": "drill"});
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);

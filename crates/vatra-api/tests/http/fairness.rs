@@ -8,26 +8,28 @@ use vatra_api::limits::PAGE_BYTES_MAX;
 use vatra_api::{ApiConfig, Role, ServerConfig};
 
 use crate::client::{Client, Exchange, alert};
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-fn with_api(change: impl FnOnce(&mut ApiConfig)) -> Plan {
-    let mut plan = Plan::default();
+fn with_api(change: impl FnOnce(&mut ApiConfig)) -> TestConfig {
+    let mut plan = TestConfig::default();
     change(&mut plan.api);
     plan
 }
 
 /// A request whose body does not come.
-fn begin(client: &Client, path: &str, content_type: &str) -> Exchange {
+fn stalled_request(client: &Client, path: &str, content_type: &str) -> Exchange {
     let head = client.head("POST", path, &[("Content-Type", content_type), ("Content-Length", "999")]);
     Exchange::open(client.address, &format!("{head}\r\n{{"))
 }
 
 #[test]
-fn probes_and_callers_are_served_however_many_connections_say_nothing() {
-    let server =
-        Server::start(&Plan { server: ServerConfig { guests_max: 8, ..ServerConfig::default() }, ..Plan::default() });
+fn idle_connection_flood_does_not_block_probes_or_clients() {
+    let server = Server::start(&TestConfig {
+        server: ServerConfig { unauthenticated_max: 8, ..ServerConfig::default() },
+        ..TestConfig::default()
+    });
     let admin = server.admin();
     let mut stream = admin.follow("/api/v1/stream", &[]);
     let silent: Vec<_> = (0..100).map(|_| TcpStream::connect(server.address).unwrap()).collect();
@@ -35,26 +37,26 @@ fn probes_and_callers_are_served_however_many_connections_say_nothing() {
         assert_eq!(server.with_token("").get(probe).status, 200);
     }
     admin.publish("still taken");
-    assert_eq!(stream.next_record()["data"]["title"], "still taken", "a connection with a token is not displaced");
+    assert_eq!(stream.next_record()["data"]["title"], "still taken", "an authenticated connection must not be evicted");
     let mut first = &silent[0];
-    assert_eq!(first.read(&mut [0]).unwrap_or_default(), 0, "the oldest made room");
+    assert_eq!(first.read(&mut [0]).unwrap_or_default(), 0, "the oldest idle connection must be evicted");
 }
 
 #[test]
-fn a_body_that_does_not_come_holds_no_place() {
+fn incomplete_body_holds_no_request_slot() {
     let server = Server::start(&with_api(|api| api.requests_max = 2));
     let slow = server.client(Role::Contributor);
-    let _slow: Vec<_> = (0..20).map(|_| begin(&slow, "/api/v1/alerts", "application/json")).collect();
+    let _slow: Vec<_> = (0..20).map(|_| stalled_request(&slow, "/api/v1/alerts", "application/json")).collect();
     slow.publish("by the same caller");
     server.admin().publish("by another one");
 }
 
 #[test]
-fn one_caller_cannot_take_every_place() {
+fn one_client_cannot_take_every_slot() {
     let server = Server::start(&with_api(|api| (api.bulk_max, api.connections_max) = (4, 16)));
     let greedy = server.client(Role::Contributor);
     let bulk = || {
-        let mut exchange = begin(&greedy, "/api/v1/alerts/bulk", "application/x-ndjson");
+        let mut exchange = stalled_request(&greedy, "/api/v1/alerts/bulk", "application/x-ndjson");
         (exchange.head().0, exchange)
     };
     let held = [bulk(), bulk(), bulk()];
@@ -72,13 +74,17 @@ fn one_caller_cannot_take_every_place() {
             (exchange.head().0, exchange)
         })
         .collect();
-    assert_eq!(followers.iter().filter(|(status, _)| *status == 200).count(), 6, "two of its eight are held by then");
+    assert_eq!(
+        followers.iter().filter(|(status, _)| *status == 200).count(),
+        6,
+        "bulk requests already use two of the client's eight connections"
+    );
     assert_eq!(server.admin().get("/api/v1/status").status, 200);
 }
 
 #[test]
-fn a_large_page_ends_early_and_its_pieces_come_when_they_are_taken() {
-    let server = Server::start(&Plan::default());
+fn large_page_is_size_limited_and_streamed_on_demand() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     for number in 0..60 {
         let mut large = alert(&format!("number {number}"));
@@ -88,9 +94,9 @@ fn a_large_page_ends_early_and_its_pieces_come_when_they_are_taken() {
     let unread: Vec<_> = (0..50).map(|_| client.open("GET", "/api/v1/alerts?limit=1000", &[], b"")).collect();
     let (mut titles, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
     loop {
-        let answer = client.get(&format!("/api/v1/alerts?limit=1000{cursor}"));
-        assert!(answer.body.len() < PAGE_BYTES_MAX + 70_000, "{} bytes", answer.body.len());
-        let page = answer.json();
+        let response = client.get(&format!("/api/v1/alerts?limit=1000{cursor}"));
+        assert!(response.body.len() < PAGE_BYTES_MAX + 70_000, "{} bytes", response.body.len());
+        let page = response.json();
         titles.extend(page["items"].as_array().unwrap().iter().map(|item| item["title"].to_string()));
         assert_eq!(page["total"], 60);
         pages += 1;
@@ -103,31 +109,31 @@ fn a_large_page_ends_early_and_its_pieces_come_when_they_are_taken() {
     titles.dedup();
     assert_eq!((titles.len(), pages), (60, 4));
     for late in unread {
-        assert!(late.answer().json()["next"].is_string(), "a page that is read late is whole");
+        assert!(late.into_response().json()["next"].is_string(), "a page that is read late must be complete");
     }
 }
 
 #[test]
-fn a_client_that_closes_its_sending_side_gets_its_answer() {
-    let server = Server::start(&Plan::default());
+fn half_closed_client_receives_response() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let body = alert("half closed").to_string();
     for _ in 0..30 {
         let exchange = client.open("POST", "/api/v1/alerts", &[JSON], body.as_bytes());
         exchange.socket.shutdown(Shutdown::Write).unwrap();
-        assert_eq!(exchange.answer().status, 201);
+        assert_eq!(exchange.into_response().status, 201);
     }
     assert_eq!(server.memory.alert_count(), 30);
 }
 
 #[test]
-fn requests_that_come_at_once_are_answered_in_order() {
-    let server = Server::start(&Plan::default());
+fn pipelined_requests_are_all_served() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let request = format!("{}\r\n", client.head("GET", "/api/v1/status", &[]));
     let mut exchange = Exchange::open(server.address, &format!("{}GET / HTTP/0\r\n\r\n", request.repeat(20)));
     exchange.socket.flush().unwrap();
     for _ in 0..20 {
-        assert_eq!(exchange.answer_of().status, 200);
+        assert_eq!(exchange.read_response().status, 200);
     }
 }

@@ -16,14 +16,14 @@ use crate::memory::{Memory, Node, origin};
 
 /// What a test may set.
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct TestConfig {
     pub(crate) api: ApiConfig,
     pub(crate) hub: HubConfig,
     pub(crate) server: ServerConfig,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
+impl Default for TestConfig {
+    fn default() -> TestConfig {
         let tokens = Role::ALL.map(|role| Token {
             name: role.to_string(),
             sha256: Sha256::digest(token_of(role)).into(),
@@ -39,7 +39,7 @@ impl Default for Plan {
             may_address: None,
         };
         let api = ApiConfig { tokens: tokens.into_iter().chain([low]).collect(), ..ApiConfig::default() };
-        Plan { api, hub: HubConfig::default(), server: ServerConfig::default() }
+        TestConfig { api, hub: HubConfig::default(), server: ServerConfig::default() }
     }
 }
 
@@ -56,22 +56,22 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn start(plan: &Plan) -> Server {
+    pub(crate) fn start(config: &TestConfig) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let memory = Memory::new();
         let (stop, stopped) = oneshot::channel();
-        let (node, plan) = (Node(Arc::clone(&memory)), plan.clone());
+        let (node, config) = (Node(Arc::clone(&memory)), config.clone());
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
             runtime.block_on(async {
                 let source = Arc::clone(&node.0) as Arc<dyn EventSource>;
-                let hub = Hub::start(source, origin(), plan.hub);
+                let hub = Hub::start(source, origin(), config.hub);
                 let mut registry = Registry::default();
                 let metrics = ApiMetrics::register(&mut registry);
-                let api = Api::new(node, hub, plan.api, metrics, Arc::new(registry));
+                let api = Api::new(node, hub, config.api, metrics, Arc::new(registry));
                 let stop = async { stopped.await.unwrap_or_default() };
-                serve(api, listener, None, plan.server, stop).await.unwrap();
+                serve(api, listener, None, config.server, stop).await.unwrap();
             });
         });
         Server { address, memory, stop: Some(stop), thread: Some(thread) }
@@ -93,7 +93,7 @@ impl Server {
     pub(crate) fn stop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            thread.join().expect("the server ends well");
+            thread.join().expect("server thread panicked");
         }
     }
 }

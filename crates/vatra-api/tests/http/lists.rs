@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::client::{Client, alert};
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 /// Reads a list to its end, calling `between` after each page.
 fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
@@ -21,8 +21,8 @@ fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
 }
 
 #[test]
-fn paging_is_stable_while_alerts_arrive() {
-    let server = Server::start(&Plan::default());
+fn pagination_is_stable_while_alerts_arrive() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let before: BTreeSet<String> = (0..50).map(|number| client.publish(&format!("before {number}"))).collect();
     let mut arriving = 0;
@@ -31,21 +31,21 @@ fn paging_is_stable_while_alerts_arrive() {
         client.publish(&format!("meanwhile {arriving}"));
     });
     let ids: Vec<String> = items.iter().map(|item| item["id"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(ids.len(), 50, "each once, and none of the later ones");
+    assert_eq!(ids.len(), 50, "each earlier alert must appear once, and no later alert");
     assert_eq!(ids.into_iter().collect::<BTreeSet<_>>(), before);
     assert!(arriving >= 7);
     assert_eq!(client.get("/api/v1/alerts?limit=1").json()["total"], 50 + arriving);
 }
 
 #[test]
-fn lists_are_filtered_and_the_newest_is_first() {
-    let server = Server::start(&Plan::default());
+fn lists_are_filtered_and_sorted_newest_first() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     client.publish("Grid down");
-    let mut grave = alert("Water plant");
-    grave["severity"] = "extreme".into();
-    grave["sectors"] = json!(["water"]);
-    assert_eq!(client.json("POST", "/api/v1/alerts", &grave).status, 201);
+    let mut extreme = alert("Water plant");
+    extreme["severity"] = "extreme".into();
+    extreme["sectors"] = json!(["water"]);
+    assert_eq!(client.json("POST", "/api/v1/alerts", &extreme).status, 201);
     let titles = |query: &str| -> Vec<String> {
         let page = client.get(&format!("/api/v1/alerts{query}")).json();
         page["items"].as_array().unwrap().iter().map(|item| item["title"].as_str().unwrap().to_owned()).collect()
@@ -63,8 +63,8 @@ fn lists_are_filtered_and_the_newest_is_first() {
 }
 
 #[test]
-fn contacts_that_left_are_shown_when_asked_for() {
-    let server = Server::start(&Plan::default());
+fn removed_contacts_are_listed_only_with_status_filter() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let id = client.json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"})).json()["id"].clone();
     let path = format!("/api/v1/contacts/{}", id.as_str().unwrap());
@@ -79,8 +79,8 @@ fn contacts_that_left_are_shown_when_asked_for() {
 }
 
 #[test]
-fn an_alert_is_read_with_history_and_reach() {
-    let server = Server::start(&Plan::default());
+fn alert_view_history_and_reach_are_served() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let id = client.publish("One");
     let path = format!("/api/v1/alerts/{id}");
@@ -99,8 +99,8 @@ fn an_alert_is_read_with_history_and_reach() {
 }
 
 #[test]
-fn the_status_has_its_pinned_fields() {
-    let server = Server::start(&Plan::default());
+fn status_has_expected_fields() {
+    let server = Server::start(&TestConfig::default());
     let status = server.admin().get("/api/v1/status").json();
     for field in ["node", "member", "incarnation", "digest", "alerts", "contacts", "links", "behind", "charter_epoch"] {
         assert!(!status[field].is_null(), "{field} is missing in {status}");
@@ -109,27 +109,27 @@ fn the_status_has_its_pinned_fields() {
     assert_eq!(status["links"][0]["state"], "up");
     assert_eq!(status["behind"]["LT"], json!({"entries": 4, "seconds": 2}));
     assert_eq!(status["members"][0]["behind"], json!({"entries": 4, "seconds": 2}));
-    assert_eq!(status["members"][0]["standing"], "linked");
-    assert_eq!(status["lives"][0]["incarnation"], "00000000000000ff");
+    assert_eq!(status["members"][0]["reachability"], "linked");
+    assert_eq!(status["incarnations"][0]["incarnation"], "00000000000000ff");
     assert_eq!(status["healthy"], false);
-    assert_eq!(status["troubles"], json!([{"severity": "critical", "code": "grave", "what": "something is"}]));
+    assert_eq!(status["issues"], json!([{"severity": "critical", "code": "grave", "message": "test finding"}]));
     assert_eq!(status["digest"].as_str().unwrap().len(), 64);
     assert_eq!(status["streams"]["subscribers"], 0);
 }
 
 #[test]
-fn a_diagnosis_tells_the_gravest_first() {
-    let server = Server::start(&Plan::default());
+fn diagnosis_lists_most_severe_finding_first() {
+    let server = Server::start(&TestConfig::default());
     let diagnosis = server.admin().get("/api/v1/doctor").json();
     assert_eq!(diagnosis["healthy"], false);
-    let codes: Vec<&Value> = diagnosis["findings"].as_array().unwrap().iter().map(|found| &found["code"]).collect();
+    let codes: Vec<&Value> = diagnosis["findings"].as_array().unwrap().iter().map(|finding| &finding["code"]).collect();
     assert_eq!(codes, ["grave", "small"]);
     assert_eq!(diagnosis["findings"][0]["severity"], "critical");
 }
 
 #[test]
-fn logs_are_listed_by_node_or_with_one_of_their_entries() {
-    let server = Server::start(&Plan::default());
+fn logs_are_filtered_by_node_or_entry() {
+    let server = Server::start(&TestConfig::default());
     let logs = server.admin().get("/api/v1/logs").json();
     let log = &logs["logs"][0];
     let (id, node) = (log["log"].as_str().unwrap().to_owned(), log["node"].as_str().unwrap().to_owned());
@@ -147,7 +147,7 @@ fn logs_are_listed_by_node_or_with_one_of_their_entries() {
         ("node=xyz".to_owned(), 400, "node"),
         ("member=UA".to_owned(), 400, "member"),
     ] {
-        let answer = server.admin().get(&format!("/api/v1/logs?{query}"));
-        assert_eq!((answer.status, answer.json()["field"].as_str()), (status, Some(field)), "{query}");
+        let response = server.admin().get(&format!("/api/v1/logs?{query}"));
+        assert_eq!((response.status, response.json()["field"].as_str()), (status, Some(field)), "{query}");
     }
 }

@@ -1,6 +1,6 @@
 //! The API over real sockets, with a node in memory behind it.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+#![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
 
 mod bulk;
 mod bundles;

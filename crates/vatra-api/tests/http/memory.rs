@@ -47,7 +47,7 @@ struct State {
     names: HashMap<String, RecordId>,
     /// Sizes of the groups in which alerts came.
     groups: Vec<usize>,
-    cuts: Vec<CutOrder>,
+    cuts: Vec<CutRequest>,
 }
 
 /// The node.
@@ -83,7 +83,7 @@ impl Memory {
         self.state().records.values().filter(|record| record.json["record"] == "alert").count()
     }
 
-    pub(crate) fn cuts(&self) -> Vec<CutOrder> {
+    pub(crate) fn cuts(&self) -> Vec<CutRequest> {
         self.state().cuts.clone()
     }
 
@@ -117,7 +117,7 @@ impl Memory {
         let position = Position(state.events.len() as u64 + 1);
         state.records.insert(id, Record { view: None.into(), created: position, json: view });
         state.order.push(id);
-        self.tell(&mut state, id, event_type);
+        self.emit(&mut state, id, event_type);
         Receipt {
             id,
             position,
@@ -130,10 +130,10 @@ impl Memory {
         }
     }
 
-    fn edit(&self, id: RecordId, fields: Value, event_type: EventType) -> Result<Receipt, Refusal> {
+    fn edit(&self, id: RecordId, fields: Value, event_type: EventType) -> Result<Receipt, ServiceError> {
         let mut state = self.state();
         let Some(record) = state.records.get_mut(&id) else {
-            return Err(Refusal::new(RefusalKind::NotFound, format!("no record {id} is held here")));
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, format!("record {id} not found")));
         };
         for (key, value) in fields.as_object().unwrap() {
             // Of a set that is changed, what it gains is enough here.
@@ -146,7 +146,7 @@ impl Memory {
                 }
             }
         }
-        let position = self.tell(&mut state, id, event_type);
+        let position = self.emit(&mut state, id, event_type);
         Ok(Receipt {
             id,
             position,
@@ -159,7 +159,7 @@ impl Memory {
         })
     }
 
-    fn tell(&self, state: &mut State, id: RecordId, event_type: EventType) -> Position {
+    fn emit(&self, state: &mut State, id: RecordId, event_type: EventType) -> Position {
         let position = Position(state.events.len() as u64 + 1);
         let ViewJson { summary, json, .. } = self.view(&state.records[&id]);
         let padding = self.padding.load(Ordering::Relaxed);
@@ -203,7 +203,7 @@ impl Memory {
         view
     }
 
-    fn one(&self, id: RecordId, kind: &str) -> Option<ViewJson> {
+    fn get(&self, id: RecordId, kind: &str) -> Option<ViewJson> {
         let state = self.state();
         state.records.get(&id).filter(|record| record.json["record"] == kind).map(|record| self.view(record))
     }
@@ -213,7 +213,7 @@ impl Memory {
         let all = state.order.iter().rev().map(|id| &state.records[id]);
         let all = all.filter(|record| record.json["record"] == kind);
         let matching: Vec<(Position, ViewJson)> = all
-            .filter(|record| query.id.is_none_or(|id| id.begins(record.json["id"].as_str().unwrap().parse().unwrap())))
+            .filter(|record| query.id.is_none_or(|id| id.matches(record.json["id"].as_str().unwrap().parse().unwrap())))
             .map(|record| (record.created, self.view(record)))
             .filter(|(_, view)| query.filter.matches(&view.summary, &view.json))
             .filter(|(_, view)| view.summary.tlp <= query.clearance)
@@ -221,14 +221,14 @@ impl Memory {
             .collect();
         let total = matching.len() as u64;
         let mut rest = matching.into_iter().filter(|(created, _)| query.before.is_none_or(|before| *created < before));
-        let items = up_to(&mut rest, query.limit, query.bytes_max, |(_, view)| view.json.len());
+        let items = take_page(&mut rest, query.limit, query.bytes_max, |(_, view)| view.json.len());
         let next = rest.next().and(items.last().map(|(created, _)| *created));
         Page { items: items.into_iter().map(|(_, view)| view).collect(), next, total }
     }
 }
 
 /// Items up to a number and up to the one that reaches so many bytes.
-fn up_to<T>(rest: &mut impl Iterator<Item = T>, limit: usize, bytes_max: usize, bytes: fn(&T) -> usize) -> Vec<T> {
+fn take_page<T>(rest: &mut impl Iterator<Item = T>, limit: usize, bytes_max: usize, bytes: fn(&T) -> usize) -> Vec<T> {
     let (mut items, mut taken) = (Vec::new(), 0);
     while items.len() < limit && taken < bytes_max {
         let Some(item) = rest.next() else { break };
@@ -265,19 +265,19 @@ impl EventSource for Memory {
 pub(crate) struct Node(pub(crate) Arc<Memory>);
 
 impl Service for Node {
-    async fn create_alert(&self, caller: &Caller, alert: NewAlert, _: IfMatch) -> Result<Receipt, Refusal> {
+    async fn create_alert(&self, caller: &Caller, alert: NewAlert, _: IfMatch) -> Result<Receipt, ServiceError> {
         self.create_alerts(caller, vec![alert]).await.remove(0)
     }
 
-    async fn create_alerts(&self, _: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, Refusal>> {
+    async fn create_alerts(&self, _: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, ServiceError>> {
         self.0.state().groups.push(alerts.len());
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         for NewAlert { draft, nonce, .. } in alerts {
             match draft.title.as_str() {
-                "panic" => panic!("a test asked for it"),
+                "panic" => panic!("injected panic"),
                 "slow" => tokio::time::sleep(Duration::from_secs(60)).await,
                 "full" => {
-                    answers.push(Err(Refusal::new(RefusalKind::StoreFull, "the disk is full")));
+                    results.push(Err(ServiceError::new(ServiceErrorKind::StoreFull, "the disk is full")));
                     continue;
                 }
                 _ => {}
@@ -285,16 +285,22 @@ impl Service for Node {
             let name = draft.external_id.clone().or(nonce.map(hex::encode));
             let mut fields = serde_json::to_value(&draft).unwrap();
             fields["record"] = "alert".into();
-            answers.push(Ok(self.0.create(name, fields, EventType::AlertCreated)));
+            results.push(Ok(self.0.create(name, fields, EventType::AlertCreated)));
         }
-        answers
+        results
     }
 
-    async fn update_alert(&self, _: &Caller, id: RecordId, patch: AlertPatch, _: IfMatch) -> Result<Receipt, Refusal> {
+    async fn update_alert(
+        &self,
+        _: &Caller,
+        id: RecordId,
+        patch: AlertPatch,
+        _: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
         self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::AlertUpdated)
     }
 
-    async fn respond(&self, _: &Caller, id: RecordId, _: ResponseDraft) -> Result<Receipt, Refusal> {
+    async fn respond(&self, _: &Caller, id: RecordId, _: ResponseDraft) -> Result<Receipt, ServiceError> {
         self.0.edit(id, json!({}), EventType::AlertResponded)
     }
 
@@ -302,18 +308,18 @@ impl Service for Node {
         &self,
         _: &Caller,
         id: RecordId,
-        closing: Closing,
+        closing: CloseAction,
         _: Option<String>,
         _: IfMatch,
-    ) -> Result<Receipt, Refusal> {
+    ) -> Result<Receipt, ServiceError> {
         let (status, event_type) = match closing {
-            Closing::Cancel => ("cancelled", EventType::AlertCancelled),
-            Closing::Resolve => ("resolved", EventType::AlertResolved),
+            CloseAction::Cancel => ("cancelled", EventType::AlertCancelled),
+            CloseAction::Resolve => ("resolved", EventType::AlertResolved),
         };
         self.0.edit(id, json!({"status": status}), event_type)
     }
 
-    async fn create_contact(&self, _: &Caller, contact: NewContact) -> Result<Receipt, Refusal> {
+    async fn create_contact(&self, _: &Caller, contact: NewContact) -> Result<Receipt, ServiceError> {
         let name = contact.draft.external_id.clone().or(contact.nonce.map(hex::encode));
         let mut fields = serde_json::to_value(&contact.draft).unwrap();
         fields["record"] = "contact".into();
@@ -327,52 +333,52 @@ impl Service for Node {
         id: RecordId,
         patch: ContactPatch,
         _: IfMatch,
-    ) -> Result<Receipt, Refusal> {
+    ) -> Result<Receipt, ServiceError> {
         self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::ContactUpdated)
     }
 
-    async fn remove_contact(&self, _: &Caller, id: RecordId, _: IfMatch) -> Result<Receipt, Refusal> {
+    async fn remove_contact(&self, _: &Caller, id: RecordId, _: IfMatch) -> Result<Receipt, ServiceError> {
         self.0.edit(id, json!({"status": "left"}), EventType::ContactRemoved)
     }
 
-    async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, Refusal> {
-        Ok(self.0.one(id, "alert"))
+    async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
+        Ok(self.0.get(id, "alert"))
     }
 
-    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, Refusal> {
-        Ok(self.0.one(id, "contact"))
+    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
+        Ok(self.0.get(id, "contact"))
     }
 
-    async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+    async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         Ok(self.0.list(&query, "alert"))
     }
 
-    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
+    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         Ok(self.0.list(&query, "contact"))
     }
 
-    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, Refusal> {
+    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
         if member.as_str() == "ZZ" {
-            return Err(Refusal::new(RefusalKind::NotFound, "the charter has no member ZZ"));
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, "the charter has no member ZZ"));
         }
         Ok(Roster { page: self.0.list(&query, "contact"), heard_at: Some(WallMs(5)) })
     }
 
-    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<Indicators>, Refusal> {
+    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
         let state = self.0.state();
         let Some(record) = state.records.get(&id) else { return Ok(None) };
         let all: Vec<Indicator> = serde_json::from_value(record.json["indicators"].clone()).unwrap_or_default();
-        let place = |indicator: &Indicator| IndicatorCursor { part: None, iid: indicator.iid.clone() };
+        let cursor_of = |indicator: &Indicator| IndicatorCursor { part: None, iid: indicator.iid.clone() };
         let (total, missing) = (all.len() as u64, 0);
-        let after = all.into_iter().filter(|indicator| Some(place(indicator)) > query.after);
+        let after = all.into_iter().filter(|indicator| Some(cursor_of(indicator)) > query.after);
         let mut items: Vec<Indicator> = after.take(query.limit + 1).collect();
-        let is_cut = items.len() > query.limit;
+        let has_more = items.len() > query.limit;
         items.truncate(query.limit);
-        let next = items.last().map(place).filter(|_| is_cut);
-        Ok(Some(Indicators { items, next, total, missing }))
+        let next = items.last().map(cursor_of).filter(|_| has_more);
+        Ok(Some(IndicatorPage { items, next, total, missing }))
     }
 
-    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, Refusal> {
+    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
         let state = self.0.state();
         let all: Vec<HistoryItem> = state
             .events
@@ -394,7 +400,7 @@ impl Service for Node {
             .collect();
         let total = all.len() as u64;
         let mut rest = all.into_iter().filter(|item| query.after.is_none_or(|after| item.position > after));
-        let items = up_to(&mut rest, query.limit, query.bytes_max, |_| 200);
+        let items = take_page(&mut rest, query.limit, query.bytes_max, |_| 200);
         let next = rest.next().and(items.last().map(|item| item.position));
         Ok(Page { items, next, total })
     }
@@ -403,23 +409,23 @@ impl Service for Node {
         Identity { node: "kyiv-1".to_owned(), member: member("UA") }
     }
 
-    async fn charter(&self) -> Result<CharterStatus, Refusal> {
+    async fn charter(&self) -> Result<CharterStatus, ServiceError> {
         Ok(desk::charter())
     }
 
-    async fn mesh(&self) -> Result<MeshStatus, Refusal> {
+    async fn mesh(&self) -> Result<MeshStatus, ServiceError> {
         Ok(desk::mesh())
     }
 
-    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
-        Ok(desk::marked(self.0.list(&query, "alert")))
+    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
+        Ok(desk::with_progress(self.0.list(&query, "alert")))
     }
 
-    async fn duty(&self, _: &Caller, since: Option<WallMs>) -> Result<Duty, Refusal> {
+    async fn duty(&self, _: &Caller, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
         Ok(desk::duty(since))
     }
 
-    async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, Refusal> {
+    async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, ServiceError> {
         Ok(Preview::default())
     }
 
@@ -427,34 +433,34 @@ impl Service for Node {
         &self,
         caller: &Caller,
         id: RecordId,
-        _: ReaddressOrder,
+        _: ReaddressRequest,
         if_match: IfMatch,
-    ) -> Result<Readdressed, Refusal> {
-        let receipt = self.close_alert(caller, id, Closing::Cancel, None, if_match).await?;
-        Ok(Readdressed { receipt, already_delivered_to: vec![member("PL")] })
+    ) -> Result<ReaddressResult, ServiceError> {
+        let receipt = self.close_alert(caller, id, CloseAction::Cancel, None, if_match).await?;
+        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")] })
     }
 
-    async fn audiences(&self, _: Tlp) -> Result<Vec<AudienceStatus>, Refusal> {
+    async fn audiences(&self, _: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {
         Ok(Vec::new())
     }
 
-    async fn claim_alert(&self, _: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
+    async fn claim_alert(&self, _: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
         let mut claim = self.0.claim.lock().unwrap();
         match &*claim {
-            Some(held) if held.by != order.by && order.takes_over != Some(held.token) => {
-                Err(Refusal::new(RefusalKind::Conflict, format!("{} has it", held.by)))
+            Some(current) if current.by != request.by && request.takes_over != Some(current.token) => {
+                Err(ServiceError::new(ServiceErrorKind::Conflict, format!("claimed by {}", current.by)))
             }
-            held => {
-                let token = held.as_ref().map_or(1, |held| held.token + 1);
-                let (by, node) = (order.by, "ua-1".to_owned());
+            current => {
+                let token = current.as_ref().map_or(1, |current| current.token + 1);
+                let (by, node) = (request.by, "ua-1".to_owned());
                 Ok(claim.insert(Claim { by, node, since: WallMs(1), until: WallMs(2), token }).clone())
             }
         }
     }
 
-    async fn release_alert(&self, _: RecordId, token: u64) -> Result<(), Refusal> {
+    async fn release_alert(&self, _: RecordId, token: u64) -> Result<(), ServiceError> {
         let claim = self.0.claim.lock().unwrap().take_if(|claim| claim.token == token);
-        claim.map(drop).ok_or_else(|| Refusal::new(RefusalKind::NotFound, "it is over"))
+        claim.map(drop).ok_or_else(|| ServiceError::new(ServiceErrorKind::NotFound, "claim not found"))
     }
 
     fn claim_of(&self, _: RecordId) -> Option<Claim> {
@@ -467,14 +473,14 @@ impl Service for Node {
     }
 
     fn archive(&self) -> Arc<dyn Archive> {
-        unreachable!("feeds are tried at real nodes")
+        unreachable!("feeds are tested against real nodes")
     }
 
-    async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, Refusal> {
+    async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, ServiceError> {
         Ok(ConflictWriters::new())
     }
 
-    async fn reach(&self, id: RecordId) -> Result<Reach, Refusal> {
+    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
         let heard_at = Some(WallMs(5));
         let members = vec![MemberReach {
             member: member("UA"),
@@ -487,19 +493,19 @@ impl Service for Node {
         Ok(Reach { id, members })
     }
 
-    async fn status(&self, _: &Caller) -> Result<Status, Refusal> {
+    async fn status(&self, _: &Caller) -> Result<Status, ServiceError> {
         Ok(desk::status(&self.0))
     }
 
-    async fn diagnosis(&self, _caller: &Caller) -> Result<Diagnosis, Refusal> {
+    async fn diagnosis(&self, _caller: &Caller) -> Result<Diagnosis, ServiceError> {
         Ok(desk::diagnosis())
     }
 
-    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, Refusal> {
+    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (log, hash) = (LogId([5; 16]), EntryHash([6; 32]));
         let seq = query.entry.map_or(Seq(1), |(_, seq)| seq);
-        if query.entry.is_some_and(|(asked, seq)| asked != log || seq > Seq(1)) {
-            return Err(Refusal::new(RefusalKind::NotFound, "it is not held").with_field("seq"));
+        if query.entry.is_some_and(|(requested, seq)| requested != log || seq > Seq(1)) {
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, "entry not found").with_field("seq"));
         }
         let head = LogHead {
             log,
@@ -518,64 +524,64 @@ impl Service for Node {
         Readiness { is_serving: true, behind_seconds: 2 }
     }
 
-    async fn cut_links(&self, _: &Caller, order: CutOrder) -> Result<(), Refusal> {
-        self.0.state().cuts.push(order);
+    async fn cut_links(&self, _: &Caller, request: CutRequest) -> Result<(), ServiceError> {
+        self.0.state().cuts.push(request);
         Ok(())
     }
 
-    async fn reload(&self, _: &Caller) -> Result<Reloaded, Refusal> {
-        Ok(Reloaded { changed: vec!["peer".to_owned()], ..Reloaded::default() })
+    async fn reload(&self, _: &Caller) -> Result<ReloadResult, ServiceError> {
+        Ok(ReloadResult { changed: vec!["peer".to_owned()], ..ReloadResult::default() })
     }
 
-    async fn write_snapshot(&self) -> Result<(), Refusal> {
+    async fn write_snapshot(&self) -> Result<(), ServiceError> {
         Ok(())
     }
 
-    async fn heal_links(&self, _: &Caller) -> Result<usize, Refusal> {
+    async fn heal_links(&self, _: &Caller) -> Result<usize, ServiceError> {
         Ok(std::mem::take(&mut self.0.state().cuts).len())
     }
 
-    async fn export_bundle(&self, _: &Caller, order: BundleOrder) -> Result<BundleDownload, Refusal> {
-        if order.since.as_deref() == Some(b"foreign".as_slice()) {
-            return Err(Refusal::new(RefusalKind::Invalid, "this is no receipt").with_field("since"));
+    async fn export_bundle(&self, _: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
+        if request.since.as_deref() == Some(b"foreign".as_slice()) {
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, "invalid receipt").with_field("since"));
         }
-        let (sender, pieces) = tokio::sync::mpsc::channel(1);
-        let breaks_off = order.receiver == Some(member("PL"));
+        let (sender, chunks) = tokio::sync::mpsc::channel(1);
+        let fails_midway = request.receiver == Some(member("PL"));
         tokio::spawn(async move {
             for number in 0..100_u8 {
-                if breaks_off && number == 50 {
-                    let refusal = Refusal::new(RefusalKind::Fault, "the disk could not be read");
-                    return sender.send(Err(refusal)).await;
+                if fails_midway && number == 50 {
+                    let error = ServiceError::new(ServiceErrorKind::Fault, "disk read failed");
+                    return sender.send(Err(error)).await;
                 }
                 sender.send(Ok(vec![number; 1000].into())).await?;
             }
             Ok(())
         });
-        Ok(BundleDownload { entries_max: 100, pieces })
+        Ok(BundleDownload { entries_max: 100, chunks })
     }
 
     async fn import_bundle(
         &self,
         _: &Caller,
         mut upload: BundleUpload,
-        progress: BundleProgress,
-    ) -> Result<BundleIntake, Refusal> {
+        progress: BundleProgressSender,
+    ) -> Result<BundleImportResult, ServiceError> {
         let mut bytes = 0;
-        while let Some(piece) = upload.pieces.recv().await {
-            let piece = piece?;
-            if piece.starts_with(b"full") {
-                return Err(Refusal::new(RefusalKind::StoreFull, "the disk is full"));
+        while let Some(chunk) = upload.chunks.recv().await {
+            let chunk = chunk?;
+            if chunk.starts_with(b"full") {
+                return Err(ServiceError::new(ServiceErrorKind::StoreFull, "the disk is full"));
             }
-            bytes += piece.len() as u64;
+            bytes += chunk.len() as u64;
         }
-        progress.send_replace(Some(BundleStep { stage: BundleStage::Check, done: 0, total: bytes }));
+        progress.send_replace(Some(BundleImportProgress { stage: BundleStage::Check, done: 0, total: bytes }));
         if bytes == 4 {
             // Longer than it takes until progress is told.
             tokio::time::sleep(Duration::from_millis(1500)).await;
         }
-        Ok(BundleIntake {
+        Ok(BundleImportResult {
             bundle: "ab".repeat(32),
-            maker: BundleMaker { member: member("LT"), name: "vilnius-1".to_owned(), node: origin().node },
+            maker: BundleCreator { member: member("LT"), name: "vilnius-1".to_owned(), node: origin().node },
             created: WallMs(1),
             charter_epoch: 1,
             charter_advanced: false,
@@ -588,7 +594,7 @@ impl Service for Node {
         })
     }
 
-    async fn frontier_file(&self, _: &Caller) -> Result<Vec<u8>, Refusal> {
+    async fn frontier_file(&self, _: &Caller) -> Result<Vec<u8>, ServiceError> {
         Ok(b"frontier".to_vec())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use vatra_api::{Access, ROUTES, Role, Route};
 
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 
 fn path_of(route: &Route, alert: &str, contact: &str) -> String {
     let id = if route.path.contains("contacts") { contact } else { alert };
@@ -20,8 +20,8 @@ fn ids(server: &Server) -> (String, String) {
 }
 
 #[test]
-fn every_route_lets_in_its_role_and_above_and_nobody_else() {
-    let server = Server::start(&Plan::default());
+fn every_route_requires_its_minimum_role() {
+    let server = Server::start(&TestConfig::default());
     let (alert, contact) = ids(&server);
     let tokens = ["", "wrong", "token-subscriber", "token-contributor", "token-operator", "token-admin"];
     for route in ROUTES {
@@ -35,23 +35,23 @@ fn every_route_lets_in_its_role_and_above_and_nobody_else() {
             };
             let mut exchange = server.with_token(token).open(route.method.as_str(), &path, &[], b"");
             let (status, headers) = exchange.head();
-            let what = format!("{} {path} under {token:?}: {status}", route.method);
+            let context = format!("{} {path} under {token:?}: {status}", route.method);
             let header = |name: &str| headers.iter().any(|(key, _)| key == name);
             match expected {
                 Some(expected) => {
-                    assert_eq!(status, expected, "{what}");
-                    assert_eq!(header("www-authenticate"), status == 401, "{what}");
+                    assert_eq!(status, expected, "{context}");
+                    assert_eq!(header("www-authenticate"), status == 401, "{context}");
                 }
                 // Some are refused for lack of a body or for what the last caller did, which is past the gate.
-                None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{what}"),
+                None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{context}"),
             }
         }
     }
 }
 
 #[test]
-fn the_router_and_the_description_know_the_same_routes() {
-    let server = Server::start(&Plan::default());
+fn router_and_openapi_document_have_same_routes() {
+    let server = Server::start(&TestConfig::default());
     let (alert, contact) = ids(&server);
     let document = server.admin().get("/api/v1/openapi.json").json();
     let described: BTreeSet<(String, String)> = document["paths"]
@@ -75,8 +75,8 @@ fn the_router_and_the_description_know_the_same_routes() {
 }
 
 #[test]
-fn records_above_the_clearance_are_not_there() {
-    let server = Server::start(&Plan::default());
+fn records_above_clearance_are_hidden() {
+    let server = Server::start(&TestConfig::default());
     let (alert, contact) = ids(&server);
     let low = server.with_token("token-low");
     for path in [
@@ -95,24 +95,24 @@ fn records_above_the_clearance_are_not_there() {
 }
 
 #[test]
-fn probes_tell_nothing_but_health() {
-    let server = Server::start(&Plan::default());
-    let nobody = server.with_token("");
-    assert_eq!((nobody.get("/livez").status, nobody.get("/livez").text()), (200, "live\n".to_owned()));
-    assert_eq!((nobody.get("/readyz").status, nobody.get("/readyz").text()), (200, "ready\n".to_owned()));
-    assert_eq!(nobody.get("/readyz?max_lag=2").status, 200);
-    let behind = nobody.get("/readyz?max_lag=1");
+fn probes_expose_only_health() {
+    let server = Server::start(&TestConfig::default());
+    let anonymous = server.with_token("");
+    assert_eq!((anonymous.get("/livez").status, anonymous.get("/livez").text()), (200, "live\n".to_owned()));
+    assert_eq!((anonymous.get("/readyz").status, anonymous.get("/readyz").text()), (200, "ready\n".to_owned()));
+    assert_eq!(anonymous.get("/readyz?max_lag=2").status, 200);
+    let behind = anonymous.get("/readyz?max_lag=1");
     assert_eq!((behind.status, behind.problem_field()), (503, None));
-    let bad = nobody.get("/readyz?max_lag=soon");
+    let bad = anonymous.get("/readyz?max_lag=soon");
     assert_eq!((bad.status, bad.problem_field().as_deref()), (400, Some("max_lag")));
 }
 
 #[test]
-fn the_reference_names_every_route() {
+fn api_guide_mentions_every_route() {
     let reference = include_str!("../../../../docs/api.md");
     for route in ROUTES {
         let last = route.path.rsplit('/').next().unwrap();
         let is_named = reference.contains(route.path) || reference.contains(&format!("`.../{last}`"));
-        assert!(is_named, "docs/api.md lacks {}", route.path);
+        assert!(is_named, "docs/api.md does not mention {}", route.path);
     }
 }

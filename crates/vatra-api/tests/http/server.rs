@@ -6,27 +6,29 @@ use std::time::Duration;
 
 use vatra_api::ServerConfig;
 
-use crate::client::{Exchange, PATIENCE};
-use crate::harness::{Plan, Server};
+use crate::client::{Exchange, TEST_TIMEOUT};
+use crate::harness::{Server, TestConfig};
 
 /// Reads to the end of the connection, however it ends.
 fn read_to_end(mut socket: &TcpStream) -> Vec<u8> {
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let mut bytes = Vec::new();
     if let Err(error) = socket.read_to_end(&mut bytes) {
-        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the connection stayed open");
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "connection was not closed");
     }
     bytes
 }
 
-fn plan(config: ServerConfig) -> Plan {
-    Plan { server: config, ..Plan::default() }
+fn with_server_config(config: ServerConfig) -> TestConfig {
+    TestConfig { server: config, ..TestConfig::default() }
 }
 
 #[test]
-fn a_head_that_does_not_come_or_cannot_be_read_is_refused_with_a_problem() {
-    let server =
-        Server::start(&plan(ServerConfig { head_timeout: Duration::from_millis(200), ..ServerConfig::default() }));
+fn slow_or_malformed_request_head_returns_problem() {
+    let server = Server::start(&with_server_config(ServerConfig {
+        head_timeout: Duration::from_millis(200),
+        ..ServerConfig::default()
+    }));
     for (request, status) in [
         ("GET /livez HTTP/1.1\r\nHost".to_owned(), 408),
         (format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(20_000)), 431),
@@ -34,19 +36,19 @@ fn a_head_that_does_not_come_or_cannot_be_read_is_refused_with_a_problem() {
         ("\u{16}\u{3}\u{1} nonsense\r\n\r\n".to_owned(), 400),
     ] {
         let mut exchange = Exchange::open(server.address, &request);
-        let answer = exchange.answer_of();
-        assert_eq!((answer.status, answer.problem_field()), (status, None), "{request:.40}");
-        assert_eq!(answer.header("connection"), Some("close"));
+        let response = exchange.read_response();
+        assert_eq!((response.status, response.problem_field()), (status, None), "{request:.40}");
+        assert_eq!(response.header("connection"), Some("close"));
         assert!(read_to_end(&exchange.socket).is_empty());
     }
     let idle = TcpStream::connect(server.address).unwrap();
-    assert!(read_to_end(&idle).is_empty(), "who asked nothing is told nothing");
+    assert!(read_to_end(&idle).is_empty(), "an idle connection must be closed without a response");
     assert_eq!(server.admin().get("/livez").status, 200);
 }
 
 #[test]
-fn ambiguous_lengths_are_refused_and_the_connection_closed() {
-    let server = Server::start(&Plan::default());
+fn ambiguous_body_length_is_rejected_and_closes_connection() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     for headers in [
         [("Content-Length", "5"), ("Content-Length", "6")],
@@ -56,33 +58,35 @@ fn ambiguous_lengths_are_refused_and_the_connection_closed() {
         let head = client.head("POST", "/api/v1/alerts", &headers);
         let socket = TcpStream::connect(server.address).unwrap();
         (&socket).write_all(format!("{head}\r\n0\r\n\r\nGET /livez HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).unwrap();
-        let answer = String::from_utf8_lossy(&read_to_end(&socket)).into_owned();
-        assert!(answer.starts_with("HTTP/1.1 400"), "{headers:?}: {answer}");
-        assert!(!answer.contains("live"), "{headers:?}: a second request was smuggled");
+        let response = String::from_utf8_lossy(&read_to_end(&socket)).into_owned();
+        assert!(response.starts_with("HTTP/1.1 400"), "{headers:?}: {response}");
+        assert!(!response.contains("live"), "{headers:?}: a second request was smuggled");
     }
 }
 
 #[test]
-fn a_client_that_takes_nothing_is_let_go() {
-    let server =
-        Server::start(&plan(ServerConfig { stall_timeout: Duration::from_millis(300), ..ServerConfig::default() }));
+fn stalled_client_is_disconnected() {
+    let server = Server::start(&with_server_config(ServerConfig {
+        stall_timeout: Duration::from_millis(300),
+        ..ServerConfig::default()
+    }));
     let client = server.admin();
     server.memory.padding.store(256 * 1024, std::sync::atomic::Ordering::Relaxed);
     for number in 0..100 {
         client.publish(&format!("number {number}"));
     }
-    let deaf = client.follow("/api/v1/stream?from=start", &[]);
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let stalled = client.follow("/api/v1/stream?from=start", &[]);
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     while client.get("/api/v1/status").json()["streams"]["subscribers"] != 0 {
-        assert!(std::time::Instant::now() < deadline, "the deaf reader kept its place");
+        assert!(std::time::Instant::now() < deadline, "the stalled subscriber was not disconnected");
         std::thread::yield_now();
     }
-    drop(deaf);
+    drop(stalled);
 }
 
 #[test]
-fn a_stopping_server_finishes_what_it_began() {
-    let mut server = Server::start(&Plan::default());
+fn shutdown_drains_in_flight_requests() {
+    let mut server = Server::start(&TestConfig::default());
     let idle = TcpStream::connect(server.address).unwrap();
     let client = server.admin();
     let head = client.head(

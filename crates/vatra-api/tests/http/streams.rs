@@ -8,16 +8,16 @@ use vatra_api::Role;
 use vatra_formats::cloudevents::CloudEvent;
 use vatra_stream::HubConfig;
 
-use crate::harness::{Plan, Server};
+use crate::harness::{Server, TestConfig};
 use crate::memory::STORE;
 
-fn numbers(events: &[Value]) -> Vec<String> {
+fn titles_of(events: &[Value]) -> Vec<String> {
     events.iter().map(|event| event["data"]["title"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
-fn a_stream_resumes_by_its_last_event_without_loss_or_repetition() {
-    let server = Server::start(&Plan::default());
+fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let titles: Vec<String> = (0..60).map(|number| format!("number {number}")).collect();
     for title in &titles[..20] {
@@ -44,12 +44,12 @@ fn a_stream_resumes_by_its_last_event_without_loss_or_repetition() {
             }
         }
     }
-    assert_eq!(numbers(&seen), titles);
+    assert_eq!(titles_of(&seen), titles);
 }
 
 #[test]
-fn both_framings_carry_the_same_cloud_events() {
-    let server = Server::start(&Plan::default());
+fn sse_and_ndjson_carry_same_cloud_events() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let id = client.publish("One");
     client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
@@ -69,8 +69,8 @@ fn both_framings_carry_the_same_cloud_events() {
 
 /// A browser's EventSource gives up for good on any status but 200.
 #[test]
-fn a_browser_that_comes_back_with_a_useless_cursor_goes_on() {
-    let server = Server::start(&Plan::default());
+fn invalid_last_event_id_resets_stream() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     client.publish("One");
     let foreign = format!("{}.1", "8".repeat(32));
@@ -81,15 +81,15 @@ fn a_browser_that_comes_back_with_a_useless_cursor_goes_on() {
         let reset = events.next().unwrap();
         assert_eq!((&reset["type"], &reset["cursor"]), (&json!("vatra.reset"), &json!(format!("{STORE}.0"))));
         assert!(reset["data"]["reason"].is_string(), "{reset}");
-        assert_eq!(events.next_record()["data"]["title"], "One", "nothing is lost");
+        assert_eq!(events.next_record()["data"]["title"], "One", "no event may be lost");
     }
     let mut events = client.follow(&format!("/api/v1/stream?cursor={foreign}"), &[]);
     assert_eq!(events.next().unwrap()["type"], "vatra.reset");
 }
 
 #[test]
-fn the_first_block_of_a_stream_is_an_event() {
-    let server = Server::start(&Plan::default());
+fn first_sse_block_has_retry_field_and_event() {
+    let server = Server::start(&TestConfig::default());
     let mut exchange = server.admin().open("GET", "/api/v1/stream", &[], b"");
     assert_eq!(exchange.head().0, 200);
     let first = String::from_utf8(exchange.chunk().unwrap().to_vec()).unwrap();
@@ -97,8 +97,8 @@ fn the_first_block_of_a_stream_is_an_event() {
 }
 
 #[test]
-fn a_filtered_stream_tells_that_an_alert_is_over() {
-    let server = Server::start(&Plan::default());
+fn filtered_stream_emits_left_event_on_cancellation() {
+    let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let mut events = client.follow("/api/v1/stream?status=active", &[]);
     let id = client.publish("One");
@@ -110,9 +110,9 @@ fn a_filtered_stream_tells_that_an_alert_is_over() {
 }
 
 #[test]
-fn an_idle_stream_beats_and_its_cursor_advances_past_what_does_not_match() {
+fn checkpoints_advance_cursor_past_filtered_events() {
     let hub = HubConfig { checkpoint_every: Duration::from_millis(50), ..HubConfig::default() };
-    let server = Server::start(&Plan { hub, ..Plan::default() });
+    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
     let client = server.admin();
     let mut events = client.follow("/api/v1/stream?severity=extreme", &[]);
     assert_eq!(events.next().unwrap()["cursor"], format!("{STORE}.0"));
@@ -127,8 +127,8 @@ fn an_idle_stream_beats_and_its_cursor_advances_past_what_does_not_match() {
 }
 
 #[test]
-fn records_above_the_clearance_are_not_streamed() {
-    let server = Server::start(&Plan::default());
+fn records_above_clearance_are_not_streamed() {
+    let server = Server::start(&TestConfig::default());
     server.admin().publish("green");
     let mut clear = crate::client::alert("clear");
     clear["tlp"] = "clear".into();
@@ -138,9 +138,9 @@ fn records_above_the_clearance_are_not_streamed() {
 }
 
 #[test]
-fn a_reader_that_stops_is_told_what_it_missed_and_resumes() {
+fn slow_subscriber_receives_lagged_event_and_resumes() {
     let hub = HubConfig { lag_after: Duration::from_millis(1_500), ..HubConfig::default() };
-    let server = Server::start(&Plan { hub, ..Plan::default() });
+    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
     let client = server.admin();
     // More than any socket buffers.
     server.memory.padding.store(256 * 1024, Ordering::Relaxed);
@@ -148,7 +148,11 @@ fn a_reader_that_stops_is_told_what_it_missed_and_resumes() {
     let mut quick = client.follow("/api/v1/stream.ndjson?from=now", &[]);
     for number in 0..100 {
         client.publish(&format!("number {number}"));
-        assert_eq!(quick.next_record()["data"]["title"], format!("number {number}"), "others go on");
+        assert_eq!(
+            quick.next_record()["data"]["title"],
+            format!("number {number}"),
+            "other subscribers must not be blocked"
+        );
     }
     // The time that a reader stays away is what is tested.
     std::thread::sleep(Duration::from_millis(2_500));
@@ -167,29 +171,29 @@ fn a_reader_that_stops_is_told_what_it_missed_and_resumes() {
     while seen.len() < 100 {
         seen.push(again.next_record());
     }
-    assert_eq!(numbers(&seen), (0..100).map(|number| format!("number {number}")).collect::<Vec<_>>());
+    assert_eq!(titles_of(&seen), (0..100).map(|number| format!("number {number}")).collect::<Vec<_>>());
     let status = client.get("/api/v1/status").json();
     assert_eq!(status["streams"]["lagged"], 1);
 }
 
 #[test]
-fn subscribers_are_bounded() {
+fn subscriber_limit_is_enforced() {
     let hub = HubConfig { subscribers_max: 2, ..HubConfig::default() };
-    let server = Server::start(&Plan { hub, ..Plan::default() });
+    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
     let client = server.admin();
     let others = [client.clone(), server.client(Role::Subscriber)];
     let mut open: Vec<_> = others.iter().map(|client| client.follow("/api/v1/stream", &[])).collect();
     for events in &mut open {
         assert!(events.next().is_some());
     }
-    let refused = client.get("/api/v1/stream");
-    assert_eq!((refused.status, refused.problem_field()), (503, None));
-    assert_eq!((refused.header("retry-after"), &refused.json()["limit"]), (Some("1"), &json!(2)));
+    let rejected = client.get("/api/v1/stream");
+    assert_eq!((rejected.status, rejected.problem_field()), (503, None));
+    assert_eq!((rejected.header("retry-after"), &rejected.json()["limit"]), (Some("1"), &json!(2)));
 }
 
 #[test]
-fn a_server_that_stops_ends_its_streams() {
-    let mut server = Server::start(&Plan::default());
+fn shutdown_closes_streams() {
+    let mut server = Server::start(&TestConfig::default());
     let mut events = server.admin().follow("/api/v1/stream", &[]);
     assert!(events.next().is_some());
     server.stop();

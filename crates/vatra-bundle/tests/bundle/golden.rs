@@ -1,19 +1,24 @@
 //! The formats as they are: what was once written stays readable, byte by byte.
 
-use vatra_bundle::{BundleId, Intake, SignedReceipt};
+use vatra_bundle::{BundleId, ImportCounts, SignedReceipt};
 
 use crate::receipts::receipt;
 use crate::support::*;
 
 #[test]
-fn a_bundle_is_golden() {
+fn bundle_matches_golden_file() {
     let mut entries = log(0, &[b"first".to_vec(), b"second".to_vec()]);
     entries.extend(log(1, &[b"third".to_vec()]));
     let golden = include_str!("../golden/bundle-v1.hex").trim();
     let (bytes, _) = bundle(&charter(), &entries);
     // The chunks after manifest and charter are packed: what zstd makes of them may change, what it reads may not.
     let head = head_len(&bytes);
-    assert_eq!(hex::encode(&bytes[..head]), golden.get(..2 * head).unwrap_or_default(), "now: {}", hex::encode(&bytes));
+    assert_eq!(
+        hex::encode(&bytes[..head]),
+        golden.get(..2 * head).unwrap_or_default(),
+        "actual: {}",
+        hex::encode(&bytes)
+    );
     let read: Vec<_> = read(&hex::decode(golden).unwrap(), Some(&charter())).unwrap();
     assert_eq!(read.into_iter().map(|entry| entry.entry().clone()).collect::<Vec<_>>(), entries);
 }
@@ -27,9 +32,9 @@ fn head_len(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn a_receipt_is_golden() {
-    let intake = Intake { bundle: BundleId([9; 32]), new: 5, held: 6, refused: 7 };
-    let receipt = receipt(2, Some(intake));
+fn receipt_matches_golden_file() {
+    let counts = ImportCounts { bundle: BundleId([9; 32]), new: 5, duplicate: 6, rejected: 7 };
+    let receipt = receipt(2, Some(counts));
     let golden = include_str!("../golden/receipt-v1.hex").trim();
     assert_eq!(hex::encode(receipt.sign(&node(1))), golden);
     assert_eq!(SignedReceipt::open(&hex::decode(golden).unwrap()).unwrap().receipt(), &receipt);

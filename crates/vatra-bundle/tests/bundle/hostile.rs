@@ -25,7 +25,7 @@ impl Forger {
     }
 
     /// The first two sections of an honest bundle.
-    fn with_honest_head() -> Forger {
+    fn with_valid_head() -> Forger {
         let (honest, _) = bundle(&charter(), &[]);
         let mut forger = Forger::new();
         let mut rest = &honest[forger.bytes.len()..];
@@ -34,7 +34,7 @@ impl Forger {
             forger.section(rest[0], &rest[5..5 + len]);
             rest = &rest[5 + len + 32..];
         }
-        assert!(honest.starts_with(&forger.bytes), "the forger knows the format");
+        assert!(honest.starts_with(&forger.bytes), "the forger must reproduce the framing");
         forger
     }
 
@@ -52,12 +52,12 @@ impl Forger {
     }
 
     fn read(&self) -> ReadError {
-        read(&self.bytes, Some(&charter())).expect_err("it must be refused")
+        read(&self.bytes, Some(&charter())).expect_err("the bundle must be rejected")
     }
 }
 
 #[test]
-fn a_length_is_checked_before_anything_is_reserved() {
+fn section_length_is_checked_before_allocation() {
     for (kind, limit) in [(1, 512 * 1024), (2, 1 << 20), (3, CHUNK_BYTES_MAX), (4, 512), (0x81, 1 << 20)] {
         let mut forger = Forger::new();
         forger.bytes.push(kind);
@@ -71,11 +71,11 @@ fn a_length_is_checked_before_anything_is_reserved() {
 }
 
 #[test]
-fn a_chunk_that_inflates_is_refused() {
+fn decompression_bomb_is_rejected() {
     let mut packer = Packer::new();
-    let mut forger = Forger::with_honest_head();
+    let mut forger = Forger::with_valid_head();
     forger.section(3, &packer.pack(&vec![0; 64 << 20]));
-    assert!(forger.bytes.len() < 20_000, "a bomb of {} bytes", forger.bytes.len());
+    assert!(forger.bytes.len() < 20_000, "the compressed bomb is {} bytes long", forger.bytes.len());
     match forger.read() {
         ReadError::Malformed { what, .. } => assert!(what.contains("4194304"), "{what}"),
         other => panic!("{other:?}"),
@@ -83,17 +83,17 @@ fn a_chunk_that_inflates_is_refused() {
 }
 
 #[test]
-fn many_chunks_together_are_bounded() {
+fn total_decompressed_size_is_limited() {
     let long: Vec<Vec<u8>> = (0..60).map(|number| vec![number; 60_000]).collect();
     let (bytes, _) = bundle(&charter(), &log(0, &long));
     assert!(bytes.len() < 50_000, "{} bytes", bytes.len());
     let limits = ReadLimits { inflated_bytes_max: 1_000_000 };
-    let refused = read_within(&bytes, None, limits).unwrap_err();
-    assert!(matches!(refused, ReadError::Inflates { limit: 1_000_000 }), "{refused:?}");
+    let error = read_with_limits(&bytes, None, limits).unwrap_err();
+    assert!(matches!(error, ReadError::DecompressedTooLarge { limit: 1_000_000 }), "{error:?}");
 }
 
 #[test]
-fn entries_that_are_asked_for_by_count_are_refused() {
+fn oversized_counts_and_empty_chunks_are_rejected() {
     let mut packer = Packer::new();
     // No request, no descriptors, 2^40 runs; and one run of 2^40 entries.
     let mut one_run = vec![0, 0, 1];
@@ -102,18 +102,18 @@ fn entries_that_are_asked_for_by_count_are_refused() {
     one_run.extend([0; 32]);
     one_run.extend([253, 0, 0, 0, 0, 0, 1, 0, 0]);
     for plain in [vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0], one_run, vec![0, 0, 0]] {
-        let mut forger = Forger::with_honest_head();
+        let mut forger = Forger::with_valid_head();
         forger.section(3, &packer.pack(&plain));
         assert!(matches!(forger.read(), ReadError::Malformed { .. }));
     }
 }
 
 #[test]
-fn sections_stand_in_their_places() {
+fn misplaced_and_unknown_sections_are_rejected() {
     let (honest, _) = bundle(&charter(), &log(0, &texts(1)));
     let manifest_len = u32::from_le_bytes(honest[10..14].try_into().unwrap()) as usize;
     let manifest = &honest[14..14 + manifest_len];
-    let mut twice = Forger::with_honest_head();
+    let mut twice = Forger::with_valid_head();
     twice.section(1, manifest);
     assert!(matches!(twice.read(), ReadError::Misplaced { kind: 1, .. }));
     let mut no_manifest = Forger::new();
@@ -123,13 +123,13 @@ fn sections_stand_in_their_places() {
     no_charter.section(1, manifest);
     no_charter.section(3, b"");
     assert!(matches!(no_charter.read(), ReadError::Misplaced { kind: 3, .. }));
-    let mut newer = Forger::with_honest_head();
+    let mut newer = Forger::with_valid_head();
     newer.section(9, b"");
     assert!(matches!(newer.read(), ReadError::UnknownSection { kind: 9, .. }));
 }
 
 #[test]
-fn an_end_speaks_of_its_own_bundle_only() {
+fn trailer_is_bound_to_its_bundle() {
     let entries = log(0, &texts(3));
     let (whole, _) = bundle(&charter(), &entries);
     let end_len = 5 + 32 + {
@@ -149,16 +149,16 @@ fn an_end_speaks_of_its_own_bundle_only() {
     forger.section(1, &whole[14..14 + manifest_len]);
     forger.section(2, &charter().encode());
     forger.section(4, end);
-    assert!(matches!(forger.read(), ReadError::OtherContent { what: "sections" }));
+    assert!(matches!(forger.read(), ReadError::ContentMismatch { what: "sections" }));
     // A manifest's signature is no end's.
-    let mut forger = Forger::with_honest_head();
+    let mut forger = Forger::with_valid_head();
     forger.section(4, &whole[14..14 + 400.min(manifest_len)]);
     assert!(matches!(forger.read(), ReadError::Malformed { .. }));
 }
 
 proptest! {
     #[test]
-    fn foreign_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0..6_u8) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0..6_u8) {
         let mut framed = BUNDLE_MAGIC.to_vec();
         framed.push(1);
         framed.extend(&bytes);
@@ -166,7 +166,7 @@ proptest! {
         let mut forger = Forger::new();
         forger.section(kind.clamp(1, 4), &bytes);
         prop_assert!(read(&forger.bytes, None).is_err());
-        let mut forger = Forger::with_honest_head();
+        let mut forger = Forger::with_valid_head();
         forger.section(3 + kind % 2, &bytes);
         prop_assert!(read(&forger.bytes, None).is_err());
     }

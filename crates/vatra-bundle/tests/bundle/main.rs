@@ -1,6 +1,6 @@
 //! Bundles written, carried, damaged and read.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+#![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
 
 mod corruption;
 mod golden;

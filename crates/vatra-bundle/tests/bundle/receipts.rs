@@ -1,26 +1,26 @@
 //! Receipts and frontier files.
 
 use proptest::prelude::*;
-use vatra_bundle::{BundleId, Intake, Receipt, ReceiptError, SignedReceipt};
+use vatra_bundle::{BundleId, ImportCounts, Receipt, ReceiptError, SignedReceipt};
 use vatra_model::{EntryHash, Frontier, Head, LogId, WallMs};
 
 use crate::support::*;
 
-pub(crate) fn receipt(logs: u8, intake: Option<Intake>) -> Receipt {
+pub(crate) fn receipt(logs: u8, import: Option<ImportCounts>) -> Receipt {
     let head = |log: u8| (LogId([log; 16]), Head { height: u64::from(log) + 1, head: EntryHash([log; 32]) });
     Receipt {
         founding: charter().founding_hash(),
         certificate: certificate(1).encode(),
-        given: WallMs(1_764_000_000_000),
+        issued: WallMs(1_764_000_000_000),
         frontier: Frontier((0..logs).map(head).collect()),
-        intake,
+        import,
     }
 }
 
 #[test]
-fn a_receipt_is_read_back_with_its_giver() {
-    let intake = Intake { bundle: BundleId([9; 32]), new: 5, held: 6, refused: 7 };
-    for receipt in [receipt(3, Some(intake)), receipt(0, None)] {
+fn receipt_round_trips_with_issuer_certificate() {
+    let counts = ImportCounts { bundle: BundleId([9; 32]), new: 5, duplicate: 6, rejected: 7 };
+    for receipt in [receipt(3, Some(counts)), receipt(0, None)] {
         let read = SignedReceipt::open(&receipt.sign(&node(1))).unwrap();
         assert_eq!(read.receipt(), &receipt);
         assert_eq!(read.certificate().certificate().member.as_str(), "LT");
@@ -28,13 +28,13 @@ fn a_receipt_is_read_back_with_its_giver() {
 }
 
 #[test]
-fn only_the_node_that_it_names_can_sign_it() {
-    let refused = SignedReceipt::open(&receipt(3, None).sign(&node(0))).unwrap_err();
-    assert!(matches!(refused, ReceiptError::Signature(_)), "{refused:?}");
+fn receipt_signed_by_other_node_is_rejected() {
+    let error = SignedReceipt::open(&receipt(3, None).sign(&node(0))).unwrap_err();
+    assert!(matches!(error, ReceiptError::Signature(_)), "{error:?}");
 }
 
 #[test]
-fn other_files_and_versions_are_told_apart() {
+fn wrong_magic_and_version_are_reported() {
     let mut bytes = receipt(1, None).sign(&node(1));
     assert!(matches!(SignedReceipt::open(b""), Err(ReceiptError::NotAReceipt)));
     assert!(matches!(SignedReceipt::open(&bundle(&charter(), &[]).0), Err(ReceiptError::NotAReceipt)));
@@ -44,13 +44,13 @@ fn other_files_and_versions_are_told_apart() {
 
 proptest! {
     #[test]
-    fn damaged_receipts_are_refused(place in any::<prop::sample::Index>(), bit in 0..8_u32, cut in any::<bool>()) {
+    fn corrupt_receipt_is_rejected(offset in any::<prop::sample::Index>(), bit in 0..8_u32, cut in any::<bool>()) {
         let mut bytes = receipt(4, None).sign(&node(1));
-        let place = place.index(bytes.len());
+        let offset = offset.index(bytes.len());
         if cut {
-            bytes.truncate(place);
+            bytes.truncate(offset);
         } else {
-            bytes[place] ^= 1 << bit;
+            bytes[offset] ^= 1 << bit;
         }
         prop_assert!(SignedReceipt::open(&bytes).is_err());
     }

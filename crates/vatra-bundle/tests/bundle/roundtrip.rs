@@ -1,38 +1,38 @@
 //! What goes in comes out, in order and believed.
 
 use proptest::prelude::*;
-use vatra_bundle::{BundleReader, BundleWriter, Part, ReadError};
+use vatra_bundle::{BundleItem, BundleReader, BundleWriter, ReadError};
 use vatra_model::charter::Revocation;
 use vatra_model::{Entry, ForkProof, SignedHeader};
 
 use crate::support::*;
 
 #[test]
-fn a_bundle_of_nothing_still_brings_the_charter() {
+fn empty_bundle_carries_charter() {
     let newer = next_charter(|_| {});
     let (bytes, written) = bundle(&newer, &[]);
     assert_eq!((written.entries, written.sections), (0, 2));
     assert_eq!(written.bytes, bytes.len() as u64);
-    let reader = BundleReader::open(bytes.as_slice(), Some(&charter()), ROOMY).unwrap();
+    let reader = BundleReader::open(bytes.as_slice(), Some(&charter()), GENEROUS_LIMITS).unwrap();
     assert_eq!(reader.newer_charter(), Some(newer.encode().as_slice()));
     assert_eq!(reader.charter(), &newer);
     assert_eq!(reader.id(), written.id);
-    assert_eq!(reader.maker().member.as_str(), "UA");
+    assert_eq!(reader.exporter().member.as_str(), "UA");
     assert!(read(&bytes, Some(&charter())).unwrap().is_empty());
 }
 
 #[test]
-fn an_older_charter_is_no_news() {
+fn older_charter_is_not_reported_as_newer() {
     let (bytes, _) = bundle(&charter(), &log(0, &texts(2)));
     let newer = next_charter(|_| {});
-    let reader = BundleReader::open(bytes.as_slice(), Some(&newer), ROOMY).unwrap();
+    let reader = BundleReader::open(bytes.as_slice(), Some(&newer), GENEROUS_LIMITS).unwrap();
     assert_eq!(reader.newer_charter(), None);
-    assert_eq!(reader.charter(), &newer, "what is in force here decides");
+    assert_eq!(reader.charter(), &newer, "the newer local charter must apply");
     assert_eq!(read(&bytes, Some(&newer)).unwrap().len(), 2);
 }
 
 #[test]
-fn many_chunks_keep_the_order_and_hold_both_branches_of_a_fork() {
+fn multiple_chunks_preserve_order_and_both_fork_branches() {
     let long = |byte: u8| (0..40).map(|number| vec![byte ^ number; 30_000]).collect::<Vec<_>>();
     let mut entries = log(0, &long(1));
     entries.extend(log(0, &long(200)));
@@ -44,7 +44,7 @@ fn many_chunks_keep_the_order_and_hold_both_branches_of_a_fork() {
 }
 
 #[test]
-fn optional_sections_are_skipped_or_read() {
+fn optional_sections_can_be_skipped_or_read() {
     let secret = node(0);
     let entries = log(0, &texts(3));
     let manifest = manifest(&charter(), &entries);
@@ -56,10 +56,10 @@ fn optional_sections_are_skipped_or_read() {
     let (bytes, written) = writer.finish().unwrap();
     assert_eq!((written.entries, written.sections), (2, 6));
     assert_eq!(read(&bytes, None).unwrap().len(), 2);
-    let mut reader = BundleReader::open(bytes.as_slice(), None, ROOMY).unwrap();
+    let mut reader = BundleReader::open(bytes.as_slice(), None, GENEROUS_LIMITS).unwrap();
     let mut optional = Vec::new();
-    while let Some(part) = reader.next_part().unwrap() {
-        if let Part::Optional { kind, payload } = part {
+    while let Some(part) = reader.next_item().unwrap() {
+        if let BundleItem::Optional { kind, payload } = part {
             optional.push((kind, payload));
         }
     }
@@ -67,7 +67,7 @@ fn optional_sections_are_skipped_or_read() {
 }
 
 #[test]
-fn proofs_of_forks_travel_and_are_checked() {
+fn fork_proofs_round_trip_and_are_verified() {
     let (one, other) = (log(1, &texts(3)), log(1, &[b"another first".to_vec()]));
     let proof = |a: &Entry, b: &Entry| ForkProof::new(descriptor(1), SignedHeader::of(a), SignedHeader::of(b));
     let bundle_with = |proofs: &[ForkProof]| {
@@ -80,13 +80,13 @@ fn proofs_of_forks_travel_and_are_checked() {
     };
     let good = vec![proof(&one[0], &other[0]); 600];
     let bytes = bundle_with(&good);
-    let mut reader = BundleReader::open(bytes.as_slice(), None, ROOMY).unwrap();
+    let mut reader = BundleReader::open(bytes.as_slice(), None, GENEROUS_LIMITS).unwrap();
     let mut found = Vec::new();
-    while let Some(part) = reader.next_part().unwrap() {
+    while let Some(part) = reader.next_item().unwrap() {
         match part {
-            Part::Forks(proofs) => found.extend(proofs),
-            Part::Entries(chunk) => assert_eq!((chunk.entries.len(), chunk.logs.len()), (1, 1)),
-            Part::Optional { kind, .. } => panic!("section {kind}"),
+            BundleItem::Forks(proofs) => found.extend(proofs),
+            BundleItem::Entries(chunk) => assert_eq!((chunk.entries.len(), chunk.logs.len()), (1, 1)),
+            BundleItem::Optional { kind, .. } => panic!("section {kind}"),
         }
     }
     assert_eq!(found, good);
@@ -94,13 +94,13 @@ fn proofs_of_forks_travel_and_are_checked() {
     let mut forged = good[0].clone();
     forged.second.signature = forged.first.signature;
     for bad in [proof(&one[0], &one[1]), forged] {
-        let refused = read(&bundle_with(&[bad]), None).unwrap_err();
-        assert!(matches!(refused, ReadError::Fork { .. }), "{refused:?}");
+        let error = read(&bundle_with(&[bad]), None).unwrap_err();
+        assert!(matches!(error, ReadError::Fork { .. }), "{error:?}");
     }
 }
 
 #[test]
-fn a_revoked_maker_is_refused_but_logs_of_revoked_nodes_travel() {
+fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
     let entries = log(1, &texts(3));
     let (bytes, _) = bundle(&charter(), &entries);
     let revoke = |member: u8| {
@@ -113,15 +113,15 @@ fn a_revoked_maker_is_refused_but_logs_of_revoked_nodes_travel() {
             }];
         })
     };
-    assert_eq!(read(&bytes, Some(&revoke(1))).unwrap().len(), 3, "how far they count, the replica decides");
-    let refused = read(&bytes, Some(&revoke(0))).unwrap_err();
-    assert!(matches!(refused, ReadError::Maker(_)), "{refused:?}");
+    assert_eq!(read(&bytes, Some(&revoke(1))).unwrap().len(), 3, "the replica, not the reader, enforces log ends");
+    let error = read(&bytes, Some(&revoke(0))).unwrap_err();
+    assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn what_is_written_is_read(
+    fn entries_round_trip_in_any_order(
         ours in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 1..12),
         theirs in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..12),
         order in any::<u64>(),

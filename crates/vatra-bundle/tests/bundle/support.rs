@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use vatra_bundle::{BundleReader, BundleWriter, LogRange, Manifest, Part, ReadError, ReadLimits, Written};
+use vatra_bundle::{BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::LogDescriptor;
@@ -12,7 +12,7 @@ use vatra_model::{
 };
 
 /// Reads anything that these tests write.
-pub(crate) const ROOMY: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 30 };
+pub(crate) const GENEROUS_LIMITS: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 30 };
 
 /// The root of a member, by number.
 pub(crate) fn root(member: u8) -> Secret {
@@ -77,7 +77,7 @@ fn founded(epoch: CharterEpoch) -> Charter {
     let mut first = SignedEpoch::draft(epoch).unwrap();
     first.sign(&root(0));
     first.sign(&root(1));
-    Charter::found(first).unwrap()
+    Charter::from_first_epoch(first).unwrap()
 }
 
 /// The charter continued: PL joins, and whatever the test changes.
@@ -132,8 +132,8 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
     for entry in entries {
         let range =
             LogRange { log: entry.header.log, from: 0, height: entry.header.seq.0 + 1, head: entry.header.hash() };
-        match logs.iter_mut().find(|known| known.log == range.log) {
-            Some(known) if known.height < range.height => *known = range,
+        match logs.iter_mut().find(|existing| existing.log == range.log) {
+            Some(existing) if existing.height < range.height => *existing = range,
             Some(_) => {}
             None => logs.push(range),
         }
@@ -152,12 +152,12 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
 }
 
 /// A bundle by UA's node.
-pub(crate) fn bundle(charter: &Charter, entries: &[Entry]) -> (Vec<u8>, Written) {
+pub(crate) fn bundle(charter: &Charter, entries: &[Entry]) -> (Vec<u8>, WriteSummary) {
     bundle_of(charter, &manifest(charter, entries), entries)
 }
 
 /// A bundle by UA's node under a manifest of the test's choice.
-pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry]) -> (Vec<u8>, Written) {
+pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry]) -> (Vec<u8>, WriteSummary) {
     let secret = node(0);
     let mut writer = BundleWriter::begin(Vec::new(), &secret, manifest, &charter.encode()).unwrap();
     for entry in entries {
@@ -169,18 +169,18 @@ pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry
 
 /// Reads all of a bundle.
 pub(crate) fn read(bytes: &[u8], ours: Option<&Charter>) -> Result<Vec<Arc<CheckedEntry>>, ReadError> {
-    read_within(bytes, ours, ROOMY)
+    read_with_limits(bytes, ours, GENEROUS_LIMITS)
 }
 
-pub(crate) fn read_within(
+pub(crate) fn read_with_limits(
     bytes: &[u8],
     ours: Option<&Charter>,
     limits: ReadLimits,
 ) -> Result<Vec<Arc<CheckedEntry>>, ReadError> {
     let mut reader = BundleReader::open(bytes, ours, limits)?;
     let mut entries = Vec::new();
-    while let Some(part) = reader.next_part()? {
-        if let Part::Entries(chunk) = part {
+    while let Some(part) = reader.next_item()? {
+        if let BundleItem::Entries(chunk) = part {
             entries.extend(chunk.entries);
         }
     }

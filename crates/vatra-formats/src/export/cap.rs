@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::{Action, AlertStatus, Tlp};
 
-use super::{Publication, Publisher, classification, label, named_uuid, sector_words, time_to, uri};
+use super::{
+    Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix, tlp_label,
+};
 
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 /// Earlier messages that an update names.
 const REFERENCES_MAX: usize = 100;
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     // XML 1.0 cannot hold these at all.
     let text =
         text.replace(|c: char| matches!(c, '\u{fffe}' | '\u{ffff}') || (c < ' ' && !"\t\n\r".contains(c)), "\u{fffd}");
@@ -20,22 +22,22 @@ fn escaped(text: &str) -> String {
 
 /// An element for each text.
 fn elements<T: AsRef<str>>(name: &str, texts: impl IntoIterator<Item = T>) -> String {
-    texts.into_iter().map(|text| format!("<{name}>{}</{name}>\n", escaped(text.as_ref()))).collect()
+    texts.into_iter().map(|text| format!("<{name}>{}</{name}>\n", escape_xml(text.as_ref()))).collect()
 }
 
 fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Item = T>) -> String {
     let pair = |value: T| {
-        format!("<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n", escaped(value.as_ref()))
+        format!("<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n", escape_xml(value.as_ref()))
     };
     values.into_iter().map(pair).collect()
 }
 
 /// Section 3.3.2: whole seconds, and UTC as `-00:00`.
 fn time(at: WallMs) -> String {
-    time_to(19, at) + "-00:00"
+    timestamp_prefix(19, at) + "-00:00"
 }
 
-fn capital(word: Option<&str>) -> [String; 1] {
+fn capitalize(word: Option<&str>) -> [String; 1] {
     let (first, rest) = word.unwrap_or("unknown").split_at(1);
     [first.to_uppercase() + rest]
 }
@@ -58,11 +60,11 @@ pub fn message(publication: Publication<'_>) -> String {
         _ => "Update",
     };
     let readers = alert.audience.as_ref().map(|audience| format!(", only for {audience}")).unwrap_or_default();
-    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some()).then(|| label(alert.tlp) + &readers);
+    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some()).then(|| tlp_label(alert.tlp) + &readers);
     let parts = [
         elements("identifier", [identifier(publication)]),
         elements("sender", [&publisher.sender]),
-        elements("sent", [time(history.revised())]),
+        elements("sent", [time(history.last_revision())]),
         elements("status", [if alert.exercise.is_some() { "Exercise" } else { "Actual" }]),
         elements("msgType", [kind]),
         elements("source", [alert.owner.as_str()]),
@@ -84,7 +86,7 @@ pub fn message(publication: Publication<'_>) -> String {
 
 fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Option<&str>) -> String {
     let Publication { alert, history, publisher } = publication;
-    let mut categories = BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_words(*sector).2));
+    let mut categories = BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_names(*sector).2));
     if categories.is_empty() {
         categories.insert("Other");
     }
@@ -102,11 +104,11 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
     let parts = [
         elements("language", lang),
         elements("category", categories),
-        elements("event", capital(Some(alert.kind.as_str()))),
+        elements("event", capitalize(Some(alert.kind.as_str()))),
         elements("responseType", responses),
-        elements("urgency", capital(urgency)),
-        elements("severity", capital(Some(alert.severity.as_str()))),
-        elements("certainty", capital(alert.certainty.map(|word| word.as_str()))),
+        elements("urgency", capitalize(urgency)),
+        elements("severity", capitalize(Some(alert.severity.as_str()))),
+        elements("certainty", capitalize(alert.certainty.map(|word| word.as_str()))),
         pairs("eventCode", "classification", classification(alert)),
         elements("effective", [time(alert.effective.unwrap_or(history.created))]),
         elements("onset", alert.onset.map(time)),
@@ -115,7 +117,7 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
         elements("headline", [title]),
         elements("description", body),
         elements("instruction", &alert.instruction),
-        elements("web", alert.references.iter().find_map(|reference| reference.url.as_deref()).map(uri)),
+        elements("web", alert.references.iter().find_map(|reference| reference.url.as_deref()).map(encode_uri)),
         pairs("parameter", "sector", alert.sectors.iter().map(|sector| sector.as_str())),
         pairs("parameter", "vulnerability", &alert.vulnerabilities),
         pairs("parameter", "confidence", alert.confidence.map(|percent| percent.to_string())),
@@ -127,16 +129,19 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
 
 /// An entry of the feed; the message is `<folder>/<identifier>.xml`. Each revision has an id of its own, because readers of
 /// feeds pass over ids that they know.
-pub fn entry(publication: Publication<'_>, folder: &str) -> String {
+pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let (name, publisher) = (identifier(publication), publication.publisher);
     let parts = [
         elements("id", [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()]).urn().to_string()]),
         elements("title", [publication.title()]),
-        elements("updated", [publication.history.revised().to_string()]),
-        elements("rights", [label(publication.alert.tlp)]),
+        elements("updated", [publication.history.last_revision().to_string()]),
+        elements("rights", [tlp_label(publication.alert.tlp)]),
         format!("<author>{}</author>\n", elements("name", [publisher.name_of(publication.alert.owner)])),
     ];
-    format!("<entry>\n{}<link type=\"application/cap+xml\" href=\"{folder}/{name}.xml\"/>\n</entry>\n", parts.concat())
+    format!(
+        "<entry>\n{}<link type=\"application/cap+xml\" href=\"{directory}/{name}.xml\"/>\n</entry>\n",
+        parts.concat()
+    )
 }
 
 /// A page of the feed, with the address of the next (RFC 5005 section 3).
@@ -145,7 +150,7 @@ pub fn feed(publisher: &Publisher, updated: WallMs, next: Option<&str>, entries:
         elements("id", [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()]),
         elements("title", ["Vatra alerts"]),
         elements("updated", [updated.to_string()]),
-        next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escaped(next))).unwrap_or_default(),
+        next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escape_xml(next))).unwrap_or_default(),
     ];
     format!("{DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">\n{}{entries}</feed>\n", parts.concat())
 }

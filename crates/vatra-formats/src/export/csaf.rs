@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 use vatra_model::schema::enums::Tlp;
 
-use super::{Publication, is_cve, label, pruned, time_to, uri};
+use super::{Publication, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label};
 
 /// Where a document lies in a directory of them (section 7.1.11).
 pub fn path(publication: Publication<'_>) -> String {
     let first = publication.history.revisions.first().unwrap_or(&publication.history.created);
-    format!("{}/{}.json", time_to(4, *first), publication.alert.id)
+    format!("{}/{}.json", timestamp_prefix(4, *first), publication.alert.id)
 }
 
 /// Its line of `changes.csv` (section 7.1.13).
-pub fn change(publication: Publication<'_>) -> String {
-    format!("\"{}\",\"{}\"\n", path(publication), publication.history.revised())
+pub fn changes_csv_line(publication: Publication<'_>) -> String {
+    format!("\"{}\",\"{}\"\n", path(publication), publication.history.last_revision())
 }
 
 /// The document of an alert.
@@ -26,7 +26,7 @@ pub fn document(publication: Publication<'_>) -> Value {
         Tlp::Amber | Tlp::AmberStrict => "AMBER",
         Tlp::Red => "RED",
     };
-    let mut terms = vec![label(alert.tlp)];
+    let mut terms = vec![tlp_label(alert.tlp)];
     terms.extend(alert.audience.iter().map(|audience| format!("only for {audience}")));
     terms.extend(alert.handling.iter().map(ToString::to_string));
     let revisions = history.revisions.iter().zip(1..).map(|(at, number): (_, usize)| {
@@ -34,7 +34,7 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
 });
     let references = alert.references.iter().filter_map(|reference| {
         Some(
-            json!({"url": uri(reference.url.as_ref()?), "summary": reference.source.as_deref().unwrap_or("Reference")}),
+            json!({"url": encode_uri(reference.url.as_ref()?), "summary": reference.source.as_deref().unwrap_or("Reference")}),
         )
     });
     let vulnerability = |id: &String| match is_cve(id) {
@@ -45,7 +45,7 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
     let instruction =
         alert.instruction.as_ref().map(|text| json!({"category": "general", "title": "What to do", "text": text}));
     let namespace = format!("https://{}.vatra.invalid", alert.owner.as_str().to_lowercase());
-    pruned(json!({
+    strip_empty(json!({
         "document": {
             "category": "csaf_base", "csaf_version": "2.0", "title": title, "lang": alert.lang,
             "aggregate_severity": {"text": alert.severity},
@@ -56,7 +56,7 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
             "tracking": {
                 "id": alert.id, "aliases": [alert.serial], "status": "final",
                 "version": history.revisions.len().to_string(), "revision_history": Vec::from_iter(revisions),
-                "initial_release_date": history.revisions.first(), "current_release_date": history.revised(),
+                "initial_release_date": history.revisions.first(), "current_release_date": history.last_revision(),
             },
         },
         "vulnerabilities": Vec::from_iter(alert.vulnerabilities.iter().map(vulnerability)),

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{Handling, Severity};
 
-use super::{Publication, classification, named_uuid, pruned, record_uuid, sector_words, time_to};
-use crate::import::patterns::{is_indicator, simple_stix};
+use super::{Publication, classification, named_uuid, record_uuid, sector_names, strip_empty, timestamp_prefix};
+use crate::import::patterns::{is_indicator, parse_simple_pattern};
 
 /// What `manifest.json` says of an event.
 pub fn manifest_entry(publication: Publication<'_>) -> Value {
@@ -21,33 +21,33 @@ pub fn manifest_entry(publication: Publication<'_>) -> Value {
     json!({
         "Orgc": {"name": publisher.name_of(alert.owner), "uuid": owner},
         "Tag": Vec::from_iter(tags(publication).iter().map(|name| json!({"name": name}))),
-        "info": publication.title(), "date": time_to(10, alert.onset.unwrap_or(history.created)),
+        "info": publication.title(), "date": timestamp_prefix(10, alert.onset.unwrap_or(history.created)),
         "analysis": if publication.has_ended() { 2 } else { 1 }, "threat_level_id": level,
-        "timestamp": history.revised().0 / 1000,
+        "timestamp": history.last_revision().0 / 1000,
     })
 }
 
 fn tags(publication: Publication<'_>) -> Vec<String> {
     let alert = publication.alert;
-    let ours = |name: &str, value: &str| format!("vatra:{name}=\"{value}\"");
+    let vatra_tag = |name: &str, value: &str| format!("vatra:{name}=\"{value}\"");
     let mut tags = vec![
         format!("tlp:{}", alert.tlp),
-        ours("kind", alert.kind.as_str()),
-        ours("severity", alert.severity.as_str()),
-        ours("status", publication.status()),
+        vatra_tag("kind", alert.kind.as_str()),
+        vatra_tag("severity", alert.severity.as_str()),
+        vatra_tag("status", publication.status()),
     ];
-    tags.extend(alert.sectors.iter().map(|sector| match sector_words(*sector).1 {
+    tags.extend(alert.sectors.iter().map(|sector| match sector_names(*sector).1 {
         Some(word) => format!("nis2:impact-sectors-impacted=\"{word}\""),
-        None => ours("sector", sector.as_str()),
+        None => vatra_tag("sector", sector.as_str()),
     }));
     tags.extend(alert.handling.iter().map(|handling| match handling.as_str() {
         _ if *handling == Handling::ChathamHouse => "tlp:ex:chr".to_owned(),
         word if word.starts_with("pap:") => word.to_uppercase(),
-        word => ours("handling", word),
+        word => vatra_tag("handling", word),
     }));
-    tags.extend(alert.countries.iter().map(|code| ours("country", code)).chain(classification(alert)));
-    tags.extend(alert.urgency.map(|word| ours("urgency", word.as_str())));
-    tags.extend(alert.certainty.map(|word| ours("certainty", word.as_str())));
+    tags.extend(alert.countries.iter().map(|code| vatra_tag("country", code)).chain(classification(alert)));
+    tags.extend(alert.urgency.map(|word| vatra_tag("urgency", word.as_str())));
+    tags.extend(alert.certainty.map(|word| vatra_tag("certainty", word.as_str())));
     tags
 }
 
@@ -76,15 +76,15 @@ pub fn event(publication: Publication<'_>) -> Value {
     event["distribution"] = alert.audience.as_ref().map(|_| 0).into();
     event["extends_uuid"] = alert.supersedes.first().map(|earlier| record_uuid(*earlier).to_string()).into();
     event["Attribute"] = attributes(publication).into();
-    json!({"Event": pruned(event)})
+    json!({"Event": strip_empty(event)})
 }
 
 fn attributes(publication: Publication<'_>) -> Vec<Value> {
     let Publication { alert, history, .. } = publication;
-    let attribute = |(set, key): (&str, &str), kind: &str, value: &str| {
+    let attribute = |(set, key): (&str, &str), misp_type: &str, value: &str| {
         json!({
-            "uuid": publication.uuid(set, key).to_string(), "type": kind, "category": category(kind), "value": value,
-            "to_ids": false, "deleted": publication.is_cancelled(), "timestamp": history.revised().0 / 1000,
+            "uuid": publication.uuid(set, key).to_string(), "type": misp_type, "category": category(misp_type), "value": value,
+            "to_ids": false, "deleted": publication.is_cancelled(), "timestamp": history.last_revision().0 / 1000,
         })
     };
     let mut all =
@@ -94,27 +94,27 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         all.push(attribute(("references", &key), if reference.url.is_some() { "link" } else { "text" }, &key));
     }
     for item in &alert.indicators {
-        let (kind, value) = typed(item);
-        let mut made = attribute(("indicators", &item.iid), &kind, &value);
-        made["to_ids"] = publication.is_for_detection(item).unwrap_or(false).into();
-        made["comment"] = (kind == "other").then_some(&*item.kind).into();
-        (made["first_seen"], made["last_seen"]) = (json!(item.valid_from), json!(item.valid_until));
-        all.push(made);
+        let (misp_type, value) = attribute_type_and_value(item);
+        let mut entry = attribute(("indicators", &item.iid), &misp_type, &value);
+        entry["to_ids"] = publication.is_for_detection(item).unwrap_or(false).into();
+        entry["comment"] = (misp_type == "other").then_some(&*item.kind).into();
+        (entry["first_seen"], entry["last_seen"]) = (json!(item.valid_from), json!(item.valid_until));
+        all.push(entry);
     }
     // MISP keeps an attribute that is merely missing.
     for (set, key) in history.removed.iter().filter(|(set, _)| !matches!(&**set, "timeline" | "instruction")) {
-        let mut gone = attribute((set, key), "other", &format!("withdrawn {}", publication.uuid(set, key)));
-        gone["deleted"] = true.into();
-        all.push(gone);
+        let mut tombstone = attribute((set, key), "other", &format!("withdrawn {}", publication.uuid(set, key)));
+        tombstone["deleted"] = true.into();
+        all.push(tombstone);
     }
     all
 }
 
 /// MISP's type of an indicator, and its value.
-fn typed(item: &Indicator) -> (String, String) {
+fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let pattern = item.pattern.clone().unwrap_or_default();
     let plain = item.value.clone().map(|value| (item.kind.as_str(), value));
-    let Some((kind, value)) = plain.or_else(|| simple_stix(&pattern)) else {
+    let Some((kind, value)) = plain.or_else(|| parse_simple_pattern(&pattern)) else {
         return ("stix2-pattern".to_owned(), pattern);
     };
     let kind = match kind {

@@ -12,14 +12,16 @@ use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordId};
 
 pub use self::shared::all_shared;
-use super::{History, Publication, Publisher, classification, is_cve, pruned, record_uuid, uri, uuid_of};
-use crate::import::patterns::{of_observable, quoted};
+use super::{
+    History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid, strip_empty,
+};
+use crate::import::patterns::{from_observable, quote};
 
 /// A STIX object. Those that nearly every record refers to are made once.
 pub type Object = Cow<'static, Value>;
 
 /// The objects of one record so far, and what they have in common.
-struct Objects<'a> {
+struct ObjectListBuilder<'a> {
     list: Vec<Object>,
     record: RecordId,
     history: &'a History,
@@ -28,21 +30,27 @@ struct Objects<'a> {
     is_revoked: bool,
 }
 
-impl<'a> Objects<'a> {
-    fn new(record: RecordId, history: &'a History, tlp: Tlp, handling: &[Handling], is_revoked: bool) -> Objects<'a> {
+impl<'a> ObjectListBuilder<'a> {
+    fn new(
+        record: RecordId,
+        history: &'a History,
+        tlp: Tlp,
+        handling: &[Handling],
+        is_revoked: bool,
+    ) -> ObjectListBuilder<'a> {
         let mut list = vec![Cow::Borrowed(&shared::TLPS[tlp as usize])];
         list.extend(handling.iter().copied().map(shared::handling).map(Cow::Owned));
         let markings = list.iter().map(|marking| marking["id"].clone()).collect();
         list.extend(shared::EXTENSION_OBJECTS.iter().map(Cow::Borrowed));
-        Objects { list, record, history, markings, author: Value::Null, is_revoked }
+        ObjectListBuilder { list, record, history, markings, author: Value::Null, is_revoked }
     }
 
-    fn of(publication: Publication<'a>) -> Objects<'a> {
+    fn for_alert(publication: Publication<'a>) -> ObjectListBuilder<'a> {
         let Publication { alert, history, .. } = publication;
-        Objects::new(alert.id, history, alert.tlp, &alert.handling, publication.is_cancelled())
+        ObjectListBuilder::new(alert.id, history, alert.tlp, &alert.handling, publication.is_cancelled())
     }
 
-    fn written_by(&mut self, publisher: &Publisher, member: MemberCode) {
+    fn set_author(&mut self, publisher: &Publisher, member: MemberCode) {
         self.author = self.push(Cow::Owned(shared::member(publisher, member)));
     }
 
@@ -57,7 +65,7 @@ impl<'a> Objects<'a> {
     fn add(&mut self, kind: &str, (set, key): (&str, &str), mut fields: Value) -> Value {
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
-        fields["id"] = format!("{kind}--{}", uuid_of(self.record, set, key)).into();
+        fields["id"] = format!("{kind}--{}", element_uuid(self.record, set, key)).into();
         fields["created_by_ref"] = self.author.clone();
         if fields.get("created").is_none() {
             fields["created"] = json!(self.history.created);
@@ -65,7 +73,7 @@ impl<'a> Objects<'a> {
         fields["modified"] = json!(self.history.modified);
         fields["object_marking_refs"] = self.markings.clone().into();
         fields["revoked"] = self.is_revoked.then_some(true).into();
-        self.push(Cow::Owned(pruned(fields)))
+        self.push(Cow::Owned(strip_empty(fields)))
     }
 }
 
@@ -81,8 +89,8 @@ fn report_id(alert: RecordId) -> String {
 /// An alert: a report after what it holds, then its timeline and its translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, history, publisher } = publication;
-    let mut objects = Objects::of(publication);
-    objects.written_by(publisher, alert.owner);
+    let mut objects = ObjectListBuilder::for_alert(publication);
+    objects.set_author(publisher, alert.owner);
     let mut refs: Vec<Value> =
         alert.sectors.iter().map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))).collect();
     refs.extend(alert.countries.iter().map(|code| objects.push(Cow::Owned(shared::country(code)))));
@@ -99,12 +107,15 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         refs.push(objects.add("course-of-action", ("instruction", ""), fields));
     }
     for item in &alert.indicators {
-        let fields =
-            if publication.is_cancelled() { withdrawn(publication, &item.iid) } else { indicator(publication, item) };
+        let fields = if publication.is_cancelled() {
+            withdrawn_indicator(publication, &item.iid)
+        } else {
+            indicator(publication, item)
+        };
         refs.push(objects.add("indicator", ("indicators", &item.iid), fields));
     }
     for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
-        refs.push(objects.add("indicator", (set, key), withdrawn(publication, key)));
+        refs.push(objects.add("indicator", (set, key), withdrawn_indicator(publication, key)));
     }
     // A report must refer to something.
     if refs.is_empty() {
@@ -156,11 +167,11 @@ fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
         vec![json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)})];
     references.extend(alert.references.iter().map(|reference| {
         json!({
-            "source_name": reference.source.as_deref().unwrap_or("reference"), "url": reference.url.as_deref().map(uri),
+            "source_name": reference.source.as_deref().unwrap_or("reference"), "url": reference.url.as_deref().map(encode_uri),
             "external_id": reference.id, "hashes": {"SHA-256": reference.hash},
         })
     }));
-    let ours = json!({
+    let extension_fields = json!({
         "alert": alert.id, "status": publication.status(), "cancel_disputed": alert.cancel_disputed, "class": alert.class,
         "severity": alert.severity, "urgency": alert.urgency, "certainty": alert.certainty, "audience": alert.audience,
         "onset": alert.onset, "expires": alert.expires, "actions": alert.actions, "attachments": alert.attachments,
@@ -170,22 +181,23 @@ fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
     json!({
         "name": publication.title(), "description": alert.body, "report_types": [kind], "lang": alert.lang,
         "published": alert.effective.unwrap_or(publication.history.created), "confidence": alert.confidence,
-        "labels": labels, "external_references": references, "object_refs": refs, "extensions": extension(ours),
+        "labels": labels, "external_references": references, "object_refs": refs, "extensions": extension(extension_fields),
     })
 }
 
 fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
     let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
-    let (language, pattern) = match item.pattern.clone().or_else(|| of_observable(kind, value)) {
+    let (language, pattern) = match item.pattern.clone().or_else(|| from_observable(kind, value)) {
         Some(pattern) => ("stix", pattern),
         None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => (kind, value.to_owned()),
-        None => {
-            ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quoted(kind), quoted(value)))
-        }
+        None => ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quote(kind), quote(value))),
     };
     let from = item.valid_from.unwrap_or(publication.history.created);
-    let ends =
-        [item.valid_until, publication.alert.expires, publication.has_ended().then(|| publication.history.revised())];
+    let ends = [
+        item.valid_until,
+        publication.alert.expires,
+        publication.has_ended().then(|| publication.history.last_revision()),
+    ];
     json!({
         "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
         "pattern_type": language, "valid_from": from,
@@ -197,7 +209,7 @@ fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
 
 /// A new version of an indicator that matches nothing (RFC 6761 section 6.4): some consumers look at neither `revoked` nor
 /// `valid_until`, and would go on blocking the value.
-fn withdrawn(publication: Publication<'_>, iid: &str) -> Value {
+fn withdrawn_indicator(publication: Publication<'_>, iid: &str) -> Value {
     let pattern = format!("[domain-name:value = '{}.withdrawn.invalid']", publication.uuid("indicators", iid));
     let from = publication.history.created;
     json!({"name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1)})
@@ -209,25 +221,26 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     if alert.responses.is_empty() {
         return Vec::new();
     }
-    let (mut objects, about) = (Objects::of(publication), [report_id(alert.id)]);
-    for (member, answer) in &alert.responses {
-        objects.written_by(publisher, *member);
-        let step = match (&answer.acknowledged, answer.outdated) {
+    let (mut objects, about) = (ObjectListBuilder::for_alert(publication), [report_id(alert.id)]);
+    for (member, response) in &alert.responses {
+        objects.set_author(publisher, *member);
+        let step = match (&response.acknowledged, response.outdated) {
             (Some(_), false) => "acknowledged",
-            (Some(_), true) => "acknowledged it before it became graver",
-            (None, _) => "answered",
+            (Some(_), true) => "acknowledged before the severity was raised",
+            (None, _) => "responded",
         };
-        let said = format!("{member} {step}{}", answer.assessment.map(|word| format!(": {word}")).unwrap_or_default());
-        let mut ours = json!(answer);
+        let summary =
+            format!("{member} {step}{}", response.assessment.map(|word| format!(": {word}")).unwrap_or_default());
+        let mut extension_fields = json!(response);
         for field in ["sightings", "version", "conflicts", "note"] {
-            ours[field] = Value::Null;
+            extension_fields[field] = Value::Null;
         }
         let fields = json!({
-            "abstract": said, "content": answer.note.as_ref().unwrap_or(&said), "object_refs": about,
-            "authors": [answer.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(ours),
+            "abstract": summary, "content": response.note.as_ref().unwrap_or(&summary), "object_refs": about,
+            "authors": [response.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(extension_fields),
         });
         objects.add("note", ("responses", member.as_str()), fields);
-        if let Some(opinion) = answer.agreement {
+        if let Some(opinion) = response.agreement {
             objects.add("opinion", ("opinions", member.as_str()), json!({"opinion": opinion, "object_refs": about}));
         }
     }
@@ -237,28 +250,28 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
 /// What members have seen of an alert or of its indicators. A sighting that was corrected is revoked.
 pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
-    let mut answers = alert.responses.iter().filter(|(_, answer)| !answer.sightings.is_empty()).peekable();
-    if answers.peek().is_none() {
+    let mut with_sightings = alert.responses.iter().filter(|(_, response)| !response.sightings.is_empty()).peekable();
+    if with_sightings.peek().is_none() {
         return Vec::new();
     }
-    let mut objects = Objects::of(publication);
-    for (member, answer) in answers {
-        objects.written_by(publisher, *member);
-        for seen in &answer.sightings {
-            let of = seen.of.as_ref().filter(|iid| alert.indicators.iter().any(|known| known.iid == **iid));
+    let mut objects = ObjectListBuilder::for_alert(publication);
+    for (member, response) in with_sightings {
+        objects.set_author(publisher, *member);
+        for sighting in &response.sightings {
+            let of = sighting.of.as_ref().filter(|iid| alert.indicators.iter().any(|candidate| candidate.iid == **iid));
             let of = of.map_or_else(
                 || report_id(alert.id),
                 |iid| format!("indicator--{}", publication.uuid("indicators", iid)),
             );
-            let count = if seen.kind == Some(SightingKind::NotSeen) { Some(0) } else { seen.count };
+            let count = if sighting.kind == Some(SightingKind::NotSeen) { Some(0) } else { sighting.count };
             let fields = json!({
-                "sighting_of_ref": of, "first_seen": seen.first_seen, "last_seen": seen.last_seen, "count": count,
-                "where_sighted_refs": [objects.author], "description": seen.kind,
-                "extensions": extension(json!({"iid": seen.id, "where": seen.place, "source": seen.source})),
+                "sighting_of_ref": of, "first_seen": sighting.first_seen, "last_seen": sighting.last_seen, "count": count,
+                "where_sighted_refs": [objects.author], "description": sighting.kind,
+                "extensions": extension(json!({"iid": sighting.id, "where": sighting.location, "source": sighting.source})),
             });
             objects.is_revoked = publication.is_cancelled()
-                || answer.sightings.iter().any(|later| later.replaces.as_ref() == Some(&seen.id));
-            objects.add("sighting", ("sightings", &format!("{member}/{}", seen.id)), fields);
+                || response.sightings.iter().any(|later| later.replaces.as_ref() == Some(&sighting.id));
+            objects.add("sighting", ("sightings", &format!("{member}/{}", sighting.id)), fields);
         }
     }
     objects.list
@@ -267,16 +280,16 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
 /// A contact: an identity. Of one that has left only the name is told.
 pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) -> Vec<Object> {
     let has_left = contact.status == ContactStatus::Left;
-    let mut objects = Objects::new(contact.id, history, contact.tlp, &[], has_left);
-    objects.written_by(publisher, contact.owner);
+    let mut objects = ObjectListBuilder::new(contact.id, history, contact.tlp, &[], has_left);
+    objects.set_author(publisher, contact.owner);
     let class = match contact.party {
         Some(Party::Person) => "individual",
         Some(Party::Organisation) => "organization",
         Some(Party::Team) | None => "group",
     };
-    let ways =
+    let addresses =
         contact.phones.iter().map(|phone| &*phone.number).chain(contact.emails.iter().map(|email| &*email.address));
-    let ours = json!({
+    let extension_fields = json!({
         "contact": contact.id, "agency": contact.agency, "team": contact.team, "languages": contact.languages,
         "chat": contact.chat, "keys": contact.keys, "valid_until": contact.valid_until, "audience": contact.audience,
     });
@@ -284,7 +297,7 @@ pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) 
         true => json!({"name": format!("ENDED: {}", contact.name), "identity_class": class}),
         false => json!({
             "name": contact.name, "identity_class": class, "roles": [contact.role], "description": contact.note,
-            "contact_information": Vec::from_iter(ways).join("\n"), "extensions": extension(ours),
+            "contact_information": Vec::from_iter(addresses).join("\n"), "extensions": extension(extension_fields),
         }),
     };
     objects.add("identity", ("", ""), fields);

@@ -4,12 +4,12 @@ use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::enums::{ChatService, Party, PhoneUsage};
 use vatra_model::view::ContactView;
 
-use super::{History, Publisher, label, record_uuid, time_to, uri};
+use super::{History, Publisher, encode_uri, record_uuid, timestamp_prefix, tlp_label};
 
 /// Bytes of a line (section 3.2).
 const LINE_BYTES_MAX: usize = 75;
 
-fn text(value: &str) -> String {
+fn escape_text(value: &str) -> String {
     value.replace('\\', "\\\\").replace(',', "\\,").replace(';', "\\;").replace('\r', "").replace('\n', "\\n")
 }
 
@@ -19,21 +19,21 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         Some(Party::Person) => "individual",
         _ => "org",
     };
-    let units =
-        [&Some(publisher.name_of(contact.owner)), &contact.agency, &contact.team].map(|unit| unit.as_deref().map(text));
+    let units = [&Some(publisher.name_of(contact.owner)), &contact.agency, &contact.team]
+        .map(|unit| unit.as_deref().map(escape_text));
     let mut lines = vec![
         "BEGIN:VCARD".to_owned(),
         "VERSION:4.0".to_owned(),
         format!("UID:{}", record_uuid(contact.id).urn()),
         format!("KIND:{kind}"),
-        format!("FN:{}", text(&contact.name)),
+        format!("FN:{}", escape_text(&contact.name)),
         format!("ORG:{}", Vec::from_iter(units.into_iter().flatten()).join(";")),
-        format!("CATEGORIES:{},{}", contact.owner, label(contact.tlp)),
-        format!("REV:{}Z", time_to(19, history.revised()).replace(['-', ':'], "")),
+        format!("CATEGORIES:{},{}", contact.owner, tlp_label(contact.tlp)),
+        format!("REV:{}Z", timestamp_prefix(19, history.last_revision()).replace(['-', ':'], "")),
     ];
     lines.extend(contact.role.map(|role| format!("ROLE:{role}")));
     lines.extend(contact.languages.iter().map(|lang| format!("LANG:{lang}")));
-    lines.extend(contact.tz.iter().map(|zone| format!("TZ:{}", text(zone))));
+    lines.extend(contact.tz.iter().map(|zone| format!("TZ:{}", escape_text(zone))));
     for phone in &contact.phones {
         let kind = match phone.usage {
             Some(PhoneUsage::Fax) => "fax",
@@ -42,22 +42,23 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
             Some(PhoneUsage::Satellite) => "x-satellite",
             Some(PhoneUsage::Voice) | None => "voice",
         };
-        lines.push(format!("TEL;TYPE={kind}:{}", text(&phone.number)));
+        lines.push(format!("TEL;TYPE={kind}:{}", escape_text(&phone.number)));
     }
-    lines.extend(contact.emails.iter().map(|email| format!("EMAIL:{}", text(&email.address))));
+    lines.extend(contact.emails.iter().map(|email| format!("EMAIL:{}", escape_text(&email.address))));
     let by_uri = contact.chat.iter().filter(|chat| matches!(chat.service, ChatService::Xmpp | ChatService::Sip));
-    lines.extend(by_uri.map(|chat| format!("IMPP:{}", uri(&chat.key()))));
-    lines.extend(contact.keys.iter().filter_map(|key| Some(format!("KEY:{}", uri(key.url.as_ref()?)))));
-    lines
-        .extend([&contact.rfc2350, &contact.security_txt].into_iter().flatten().map(|url| format!("URL:{}", uri(url))));
-    lines.extend([format!("NOTE:{}", text(&note(contact))), "END:VCARD".to_owned()]);
-    lines.iter().map(|line| folded(line)).collect()
+    lines.extend(by_uri.map(|chat| format!("IMPP:{}", encode_uri(&chat.key()))));
+    lines.extend(contact.keys.iter().filter_map(|key| Some(format!("KEY:{}", encode_uri(key.url.as_ref()?)))));
+    lines.extend(
+        [&contact.rfc2350, &contact.security_txt].into_iter().flatten().map(|url| format!("URL:{}", encode_uri(url))),
+    );
+    lines.extend([format!("NOTE:{}", escape_text(&note(contact))), "END:VCARD".to_owned()]);
+    lines.iter().map(|line| fold_line(line)).collect()
 }
 
 /// What a caller has to know and no property holds: every address book shows the note.
 fn note(contact: &ContactView) -> String {
-    let until = |end: Option<_>| end.map(|end| format!(", until {}", time_to(10, end))).unwrap_or_default();
-    let mut lines = vec![label(contact.tlp) + &until(contact.valid_until)];
+    let until = |end: Option<_>| end.map(|end| format!(", until {}", timestamp_prefix(10, end))).unwrap_or_default();
+    let mut lines = vec![tlp_label(contact.tlp) + &until(contact.valid_until)];
     for hours in contact.hours.iter().flat_map(|week| &week.0) {
         lines.push(format!(
             "{} {}-{}",
@@ -75,7 +76,7 @@ fn note(contact: &ContactView) -> String {
     lines.join("\n")
 }
 
-fn folded(line: &str) -> String {
+fn fold_line(line: &str) -> String {
     let (mut folded, mut bytes) = (String::new(), 0);
     for character in line.chars() {
         if bytes + character.len_utf8() > LINE_BYTES_MAX {

@@ -11,7 +11,7 @@ use vatra_model::schema::enums::{Action, AlertKind, Certainty, Handling, Sector,
 use vatra_model::schema::{INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::{Class, MemberCode, WallMs};
 
-use crate::import::text::{self, paragraph};
+use crate::import::text::{self, push_paragraph};
 use crate::import::{ImportDefaults, ImportProblem};
 
 /// Bytes of an imported body, of which the closing notes take a part: a change has 64 KiB for everything.
@@ -39,7 +39,7 @@ const TRANSLATIONS_MAX: usize = 4;
 
 /// An item on its way to becoming a draft. Its methods drop what does not fit, and count or name it.
 #[derive(Debug)]
-pub(crate) struct Finding {
+pub(crate) struct DraftBuilder {
     external_id: String,
     pub(crate) kind: AlertKind,
     tlp: Tlp,
@@ -61,8 +61,8 @@ pub(crate) struct Finding {
     classification: BTreeSet<String>,
     references: BTreeMap<String, Reference>,
     vulnerabilities: BTreeSet<String>,
-    indicators: Vec<Ranked>,
-    indicators_unusable: usize,
+    indicators: Vec<RankedIndicator>,
+    invalid_indicators: usize,
     timeline: BTreeMap<String, TimelineEntry>,
     translations: BTreeMap<String, Translation>,
     /// The source gave only a part of the item.
@@ -76,15 +76,15 @@ pub(crate) struct Finding {
 
 /// An indicator with what decides which of two equal ones stays.
 #[derive(Debug)]
-struct Ranked {
+struct RankedIndicator {
     /// Whether it was only observed: an indicator of the same value says more.
     observed: bool,
     indicator: Indicator,
 }
 
-impl Finding {
-    pub(crate) fn new(external_id: &str, kind: AlertKind, severity: Severity, tlp: Tlp) -> Finding {
-        Finding {
+impl DraftBuilder {
+    pub(crate) fn new(external_id: &str, kind: AlertKind, severity: Severity, tlp: Tlp) -> DraftBuilder {
+        DraftBuilder {
             external_id: external_id.to_owned(),
             kind,
             tlp,
@@ -107,7 +107,7 @@ impl Finding {
             references: BTreeMap::new(),
             vulnerabilities: BTreeSet::new(),
             indicators: Vec::new(),
-            indicators_unusable: 0,
+            invalid_indicators: 0,
             timeline: BTreeMap::new(),
             translations: BTreeMap::new(),
             is_partial: false,
@@ -118,31 +118,31 @@ impl Finding {
     }
 
     /// Sets the title; if it must be cut, the body begins with the whole. Call it before the body is filled.
-    pub(crate) fn title(&mut self, title: &str) {
-        let line = text::line(title, LINE_CHARS_MAX);
-        if !line.whole {
-            paragraph(&mut self.body, title);
+    pub(crate) fn set_title(&mut self, title: &str) {
+        let line = text::single_line(title, LINE_CHARS_MAX);
+        if !line.is_complete {
+            push_paragraph(&mut self.body, title);
         }
         self.title = line.text;
     }
 
     /// Adds a sentence to the body's closing notes: what was left out or decided.
-    pub(crate) fn note(&mut self, sentence: &str) {
+    pub(crate) fn add_note(&mut self, sentence: &str) {
         if self.notes.len() < NOTES_BYTES_MAX {
             self.notes.push_str(if self.notes.is_empty() { "" } else { "\n" });
-            self.notes.push_str(&text::line(sentence, NOTES_BYTES_MAX / 4).text);
+            self.notes.push_str(&text::single_line(sentence, NOTES_BYTES_MAX / 4).text);
         }
     }
 
     /// Adds a note that begins with a count, unless it is 0.
-    pub(crate) fn note_count(&mut self, count: usize, what: &str) {
+    pub(crate) fn add_count_note(&mut self, count: usize, text: &str) {
         if count > 0 {
-            self.note(&format!("{count} {what}"));
+            self.add_note(&format!("{count} {text}"));
         }
     }
 
     /// Part of the alert has this label of its own.
-    pub(crate) fn contains(&mut self, label: Tlp) {
+    pub(crate) fn raise_tlp(&mut self, label: Tlp) {
         self.tlp = self.tlp.max(label);
     }
 
@@ -151,25 +151,25 @@ impl Finding {
         self.tlp
     }
 
-    pub(crate) fn reference(&mut self, mut reference: Reference) {
+    pub(crate) fn add_reference(&mut self, mut reference: Reference) {
         let line = |text: Option<String>| {
-            text.map(|text| text::line(&text, LINE_CHARS_MAX).text).filter(|text| !text.is_empty())
+            text.map(|text| text::single_line(&text, LINE_CHARS_MAX).text).filter(|text| !text.is_empty())
         };
         reference.source = line(reference.source);
         reference.id = line(reference.id);
         reference.url = reference.url.map(|url| url.trim().to_owned());
         if reference.check().is_err() {
-            let what = reference.url.or(reference.id).or(reference.source).unwrap_or_default();
-            return self.note(&format!("A reference is no address: {}", text::shown(&what)));
+            let target = reference.url.or(reference.id).or(reference.source).unwrap_or_default();
+            return self.add_note(&format!("A reference is no address: {}", text::excerpt(&target)));
         }
         self.references.entry(reference.key()).or_insert(reference);
     }
 
-    pub(crate) fn vulnerability(&mut self, id: &str) {
+    pub(crate) fn add_vulnerability(&mut self, id: &str) {
         let id = id.trim();
         match check::id("", id) {
             Ok(()) => drop(self.vulnerabilities.insert(id.to_owned())),
-            Err(_) => self.note(&format!("A vulnerability has no usable id: {}", text::shown(id))),
+            Err(_) => self.add_note(&format!("A vulnerability has no usable id: {}", text::excerpt(id))),
         }
     }
 
@@ -178,12 +178,12 @@ impl Finding {
     }
 
     /// Adds a classification code; blanks become underscores, because a code has none.
-    pub(crate) fn classify(&mut self, code: &str) {
+    pub(crate) fn add_classification(&mut self, code: &str) {
         self.classification.insert(code.split_whitespace().collect::<Vec<_>>().join("_"));
     }
 
     /// Adds a country, unless it is no code of two letters.
-    pub(crate) fn country(&mut self, code: &str) {
+    pub(crate) fn add_country(&mut self, code: &str) {
         let code = code.trim().to_ascii_uppercase();
         if check::country("", &code).is_ok() {
             self.countries.insert(code);
@@ -191,44 +191,44 @@ impl Finding {
     }
 
     /// Adds an indicator.
-    pub(crate) fn indicator(&mut self, indicator: Indicator) {
-        self.ranked(indicator, false);
+    pub(crate) fn add_indicator(&mut self, indicator: Indicator) {
+        self.push_ranked(indicator, false);
     }
 
     /// Adds something that was observed. It gives way to an indicator of the same value.
-    pub(crate) fn observed(&mut self, indicator: Indicator) {
-        self.ranked(indicator, true);
+    pub(crate) fn add_observable(&mut self, indicator: Indicator) {
+        self.push_ranked(indicator, true);
     }
 
-    fn ranked(&mut self, indicator: Indicator, observed: bool) {
+    fn push_ranked(&mut self, indicator: Indicator, observed: bool) {
         match indicator.check() {
-            Ok(()) => self.indicators.push(Ranked { observed, indicator }),
-            Err(_) => self.indicators_unusable += 1,
+            Ok(()) => self.indicators.push(RankedIndicator { observed, indicator }),
+            Err(_) => self.invalid_indicators += 1,
         }
     }
 
     /// Adds what the source says of one indicator.
-    pub(crate) fn remark(&mut self, kind: &str, value: &str, remark: &str) {
-        let (value, remark) = (text::line(value, 80).text, text::line(remark, REMARK_CHARS_MAX).text);
+    pub(crate) fn add_remark(&mut self, kind: &str, value: &str, remark: &str) {
+        let (value, remark) = (text::single_line(value, 80).text, text::single_line(remark, REMARK_CHARS_MAX).text);
         if !remark.is_empty() && remark != value {
             self.remarks.insert(format!("\n- {kind} `{value}`: {remark}"));
         }
     }
 
-    pub(crate) fn happened(&mut self, at: WallMs, author: Option<&str>, what: &str) {
-        let author = author.map(|a| text::line(a, LINE_CHARS_MAX).text).filter(|a| !a.is_empty());
-        let text = text::cut(text::clean(what.trim()).into_owned(), TIMELINE_TEXT_BYTES_MAX);
+    pub(crate) fn add_timeline_entry(&mut self, at: WallMs, author: Option<&str>, description: &str) {
+        let author = author.map(|a| text::single_line(a, LINE_CHARS_MAX).text).filter(|a| !a.is_empty());
+        let text = text::truncate(text::sanitize(description.trim()).into_owned(), TIMELINE_TEXT_BYTES_MAX);
         let entry = TimelineEntry { at, author, text };
         self.timeline.insert(entry.key(), entry);
     }
 
     /// Adds the texts in another language.
-    pub(crate) fn translation(&mut self, lang: &str, title: &str, body: Option<&str>) {
-        let title = text::line(title, LINE_CHARS_MAX).text;
+    pub(crate) fn add_translation(&mut self, lang: &str, title: &str, body: Option<&str>) {
+        let title = text::single_line(title, LINE_CHARS_MAX).text;
         if check::language("", lang).is_err() || title.is_empty() {
-            return self.note(&format!("A translation into {} was left out.", text::shown(lang)));
+            return self.add_note(&format!("A translation into {} was left out.", text::excerpt(lang)));
         }
-        let body = body.map(|body| text::cut(text::clean(body.trim()).into_owned(), TRANSLATION_BYTES_MAX));
+        let body = body.map(|body| text::truncate(text::sanitize(body.trim()).into_owned(), TRANSLATION_BYTES_MAX));
         self.translations.insert(lang.to_owned(), Translation { title, body: body.filter(|body| !body.is_empty()) });
     }
 
@@ -238,30 +238,30 @@ impl Finding {
     /// What cannot be mended: no title, an external id that is no id.
     pub(crate) fn finish(mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         if self.title.is_empty() {
-            return Err(ImportProblem::new("title", "the item has no name"));
+            return Err(ImportProblem::new("title", "is missing"));
         }
         if check::token("", &self.external_id, EXTERNAL_ID_BYTES_MAX).is_err() {
-            let detail = format!("is not an id of up to {EXTERNAL_ID_BYTES_MAX} bytes without spaces");
+            let detail = format!("must be 1 to {EXTERNAL_ID_BYTES_MAX} bytes without spaces");
             return Err(ImportProblem::new("id", detail));
         }
         if let (Some(from), Some(until)) = (self.effective, self.expires)
             && until < from
         {
             self.expires = None;
-            self.note("The source's time of expiry lies before its beginning and was left out.");
+            self.add_note("The source's time of expiry lies before its beginning and was left out.");
         }
-        self.add_remarks();
-        let indicators = self.distinct_indicators();
-        self.keep_what_fits();
-        let mut draft = self.fit(defaults)?;
+        self.append_remarks_to_body();
+        let indicators = self.take_distinct_indicators();
+        self.truncate_lists();
+        let mut draft = self.shrink_to_fit(defaults)?;
         draft.indicators = indicators;
         draft.source_partial = self.is_partial;
         draft.source_modified = self.modified;
         Ok(draft)
     }
 
-    fn add_remarks(&mut self) {
-        let found = self.remarks.len();
+    fn append_remarks_to_body(&mut self) {
+        let total = self.remarks.len();
         let mut listed = String::new();
         for remark in std::mem::take(&mut self.remarks) {
             if listed.len() + remark.len() > REMARKS_BYTES_MAX {
@@ -270,16 +270,16 @@ impl Finding {
             listed.push_str(&remark);
         }
         if !listed.is_empty() {
-            paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
+            push_paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
         }
-        self.note_count(found - listed.matches("\n- ").count(), "more remarks on indicators stayed at the source.");
+        self.add_count_note(total - listed.matches("\n- ").count(), "more remarks on indicators stayed at the source.");
     }
 
     /// The indicators, each value once. Those made for automatic detection come first.
-    fn distinct_indicators(&mut self) -> Vec<Indicator> {
+    fn take_distinct_indicators(&mut self) -> Vec<Indicator> {
         let mut ranked = std::mem::take(&mut self.indicators);
         ranked.sort_by(|a, b| {
-            let order = |r: &Ranked| (r.observed, r.indicator.to_ids != Some(true));
+            let order = |r: &RankedIndicator| (r.observed, r.indicator.to_ids != Some(true));
             order(a).cmp(&order(b)).then_with(|| a.indicator.iid.cmp(&b.indicator.iid))
         });
         let (mut ids, mut values) = (BTreeSet::new(), BTreeSet::new());
@@ -292,38 +292,38 @@ impl Finding {
                 None => values.insert((String::new(), i.pattern.clone().unwrap_or_default())),
             })
             .collect();
-        let found = distinct.len() + self.indicators_unusable;
+        let total = distinct.len() + self.invalid_indicators;
         distinct.truncate(INDICATORS_TOTAL_MAX);
-        if distinct.len() < found {
-            self.note(&format!("{} of {found} indicators are here; the source has the others.", distinct.len()));
+        if distinct.len() < total {
+            self.add_note(&format!("{} of {total} indicators are here; the source has the others.", distinct.len()));
         }
         distinct
     }
 
     /// Takes out of the lists what one create cannot hold, and names or counts it.
-    fn keep_what_fits(&mut self) {
-        let found = self.classification.len();
+    fn truncate_lists(&mut self) {
+        let total = self.classification.len();
         self.classification.retain(|code| check::classification("", code).is_ok());
-        drop(beyond(&mut self.classification, CLASSIFICATION_MAX));
-        self.note_count(found - self.classification.len(), "labels of the source were left out.");
-        let more = beyond(&mut self.countries, COUNTRIES_MAX);
-        self.also("Countries", more);
-        let more = beyond(&mut self.vulnerabilities, VULNERABILITIES_MAX);
-        self.also("Vulnerabilities", more);
-        let more = keys_beyond(&mut self.references, REFERENCES_MAX);
-        self.also("References", more);
+        drop(split_off_excess(&mut self.classification, CLASSIFICATION_MAX));
+        self.add_count_note(total - self.classification.len(), "labels of the source were left out.");
+        let more = split_off_excess(&mut self.countries, COUNTRIES_MAX);
+        self.note_overflow("Countries", more);
+        let more = split_off_excess(&mut self.vulnerabilities, VULNERABILITIES_MAX);
+        self.note_overflow("Vulnerabilities", more);
+        let more = split_off_excess_keys(&mut self.references, REFERENCES_MAX);
+        self.note_overflow("References", more);
         // The latest entries say most.
         let early = self.timeline.len().saturating_sub(TIMELINE_MAX);
         for _ in 0..early {
             self.timeline.pop_first();
         }
-        self.note_count(early, "earlier entries of its history stayed at the source.");
-        let more = keys_beyond(&mut self.translations, TRANSLATIONS_MAX);
-        self.also("Translations", more);
+        self.add_count_note(early, "earlier entries of its history stayed at the source.");
+        let more = split_off_excess_keys(&mut self.translations, TRANSLATIONS_MAX);
+        self.note_overflow("Translations", more);
     }
 
     /// Names what is too much for a list; what is too much for the note is counted.
-    fn also(&mut self, what: &str, mut names: Vec<String>) {
+    fn note_overflow(&mut self, list_name: &str, mut names: Vec<String>) {
         if names.is_empty() {
             return;
         }
@@ -334,23 +334,23 @@ impl Finding {
             bytes < NOTES_BYTES_MAX / 4 - 80
         });
         let more = if names.len() < count { format!(" and {} more", count - names.len()) } else { String::new() };
-        self.note(&format!("{what} beyond those listed: {}{more}.", names.join(", ")));
+        self.add_note(&format!("{list_name} beyond those listed: {}{more}.", names.join(", ")));
     }
 
     /// Shortens text, then references, until a create holds everything but the indicators.
-    fn fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
+    fn shrink_to_fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         let mut body_bytes_max = BODY_BYTES_MAX;
         let mut draft = self.without_body(defaults);
         loop {
             draft.body = self.body_with_notes(body_bytes_max);
-            let audience = draft.audience.as_ref().map(|_| vec![any_member().to_string()]);
+            let audience = draft.audience.as_ref().map(|_| vec![placeholder_member().to_string()]);
             let trial = AlertDraft { writers: Vec::new(), audience, ..draft.clone() };
-            match trial.into_create(any_member(), [0; 16]) {
+            match trial.into_create(placeholder_member(), [0; 16]) {
                 Ok(_) => return Ok(draft),
                 Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,
                 Err(_) if !draft.references.is_empty() => {
                     let dropped = draft.references.split_off(draft.references.len() / 2).len();
-                    self.note_count(dropped, "references stayed at the source.");
+                    self.add_count_note(dropped, "references stayed at the source.");
                 }
                 Err(error) => return Err(ImportProblem::new(error.field, error.problem)),
             }
@@ -363,7 +363,7 @@ impl Finding {
             (true, false) => defaults.sectors.iter().copied().collect(),
             (true, true) => BTreeSet::from([Sector::DigitalInfrastructure]),
         };
-        let instruction = text::cut(self.instruction.clone(), INSTRUCTION_BYTES_MAX);
+        let instruction = text::truncate(self.instruction.clone(), INSTRUCTION_BYTES_MAX);
         AlertDraft {
             class: Some(defaults.class.unwrap_or(Class::Bulk)),
             instruction: (!instruction.is_empty()).then_some(instruction),
@@ -390,15 +390,15 @@ impl Finding {
     }
 
     fn body_with_notes(&self, bytes_max: usize) -> Option<String> {
-        let notes = text::cut(self.notes.clone(), NOTES_BYTES_MAX / 2);
-        let mut body = text::cut(self.body.clone(), bytes_max - notes.len().min(bytes_max / 2) - 2);
-        paragraph(&mut body, &notes);
+        let notes = text::truncate(self.notes.clone(), NOTES_BYTES_MAX / 2);
+        let mut body = text::truncate(self.body.clone(), bytes_max - notes.len().min(bytes_max / 2) - 2);
+        push_paragraph(&mut body, &notes);
         (!body.is_empty()).then_some(body)
     }
 }
 
 /// Takes the elements past `count_max` out of a set.
-fn beyond(set: &mut BTreeSet<String>, count_max: usize) -> Vec<String> {
+fn split_off_excess(set: &mut BTreeSet<String>, count_max: usize) -> Vec<String> {
     match set.iter().nth(count_max).cloned() {
         Some(first) => set.split_off(&first).into_iter().collect(),
         None => Vec::new(),
@@ -406,7 +406,7 @@ fn beyond(set: &mut BTreeSet<String>, count_max: usize) -> Vec<String> {
 }
 
 /// Takes the elements past `count_max` out of a map, and gives their keys.
-fn keys_beyond<V>(map: &mut BTreeMap<String, V>, count_max: usize) -> Vec<String> {
+fn split_off_excess_keys<V>(map: &mut BTreeMap<String, V>, count_max: usize) -> Vec<String> {
     match map.keys().nth(count_max).cloned() {
         Some(first) => map.split_off(&first).into_keys().collect(),
         None => Vec::new(),
@@ -414,6 +414,6 @@ fn keys_beyond<V>(map: &mut BTreeMap<String, V>, count_max: usize) -> Vec<String
 }
 
 /// A create is tried only for its size, which does not depend on the owner.
-fn any_member() -> MemberCode {
-    "XX".parse().expect("two letters are a member code")
+fn placeholder_member() -> MemberCode {
+    "XX".parse().expect("XX is a valid member code")
 }

@@ -17,11 +17,11 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::Reference;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
-use crate::import::builder::Finding;
+use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
-use crate::import::text::{line, paragraph};
-use crate::import::{ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, Source, sectors};
+use crate::import::text::{push_paragraph, single_line};
+use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, sectors};
 
 /// The sharing group of CSAF 2.1 that means everybody.
 const PUBLIC_GROUP: &str = "ffffffff-ffff-ffff-ffff-ffffffffffff";
@@ -33,36 +33,36 @@ const REASON_CHARS_MAX: usize = 300;
 /// The documents of a file: one, or a list of them.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
     // No key of a document holds a list of documents.
-    let document = Items::or_whole(bytes, "");
-    let place_after = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("document").map(|problem| Imported::refused(place_after, problem));
-    Reader { documents: document.items.into_iter().enumerate(), end, defaults }
+    let document = Items::from_list_or_single(bytes, "");
+    let end_location = ItemLocation::Item(document.items.len() + 1);
+    let end = document.problem("document").map(|problem| Imported::rejected(end_location, problem));
+    Reader { documents: document.items.into_iter().enumerate(), trailing_problem: end, defaults }
 }
 
 /// A file of documents, read one by one.
 pub(crate) struct Reader<'a> {
     documents: std::iter::Enumerate<std::vec::IntoIter<&'a RawValue>>,
     /// What is wrong with the file, said after its documents.
-    end: Option<Imported>,
+    trailing_problem: Option<Imported>,
     defaults: &'a ImportDefaults,
 }
 
-impl Source for Reader<'_> {
-    fn next_item(&mut self, left_out: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((index, item)) = self.documents.next() else { return self.end.take() };
-        let place = ItemLocation::Item(index + 1);
+impl FormatReader for Reader<'_> {
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
+        let Some((index, item)) = self.documents.next() else { return self.trailing_problem.take() };
+        let location = ItemLocation::Item(index + 1);
         let advisory = match Fields::read(item).and_then(Advisory::new) {
             Ok(advisory) => advisory,
-            Err(problem) => return Some(Imported::refused(place, problem)),
+            Err(problem) => return Some(Imported::rejected(location, problem)),
         };
         let (external_id, source_modified) = (advisory.external_id.clone(), advisory.released());
-        if let Some(reason) = advisory.withdrawn() {
+        if let Some(reason) = advisory.withdrawal_reason() {
             let result = Ok(ImportedItem::Withdrawn { reason: Some(reason) });
-            return Some(Imported { place, external_id, source_modified, result });
+            return Some(Imported { location, external_id, source_modified, result });
         }
-        let found = advisory.finding(self.defaults, left_out);
-        let result = found.and_then(|found| found.finish(self.defaults));
-        Some(Imported::new(place, external_id, source_modified, result))
+        let builder = advisory.build(self.defaults, skipped);
+        let result = builder.and_then(|builder| builder.finish(self.defaults));
+        Some(Imported::new(location, external_id, source_modified, result))
     }
 }
 
@@ -78,10 +78,10 @@ struct Advisory<'a> {
 
 impl<'a> Advisory<'a> {
     fn new(file: Fields<'a>) -> Result<Advisory<'a>, ImportProblem> {
-        let document = file.within("document");
-        let (tracking, publisher) = (document.within("tracking"), document.within("publisher"));
+        let document = file.object("document");
+        let (tracking, publisher) = (document.object("tracking"), document.object("publisher"));
         let Some(id) = tracking.text("id") else {
-            return Err(ImportProblem::new("document.tracking.id", "is missing: this is no CSAF document"));
+            return Err(ImportProblem::new("document.tracking.id", "is missing: not a CSAF document"));
         };
         let namespace = publisher.text("namespace").or_else(|| publisher.text("name")).unwrap_or_default();
         let external_id = format!("csaf:{}:{id}", namespace.trim_end_matches('/'));
@@ -106,64 +106,66 @@ impl<'a> Advisory<'a> {
     }
 
     /// Why it was withdrawn: CSAF 2.1 has categories for it, in 2.0 the title or the last revision says so.
-    fn withdrawn(&self) -> Option<String> {
+    fn withdrawal_reason(&self) -> Option<String> {
         let category = self.document.text("category").unwrap_or_default().to_ascii_lowercase();
         let title = self.document.text("title").unwrap_or_default();
         let last = self.revisions().pop().map(|(_, summary)| summary).unwrap_or_default();
         match category.as_str() {
             "csaf_superseded" => Some(format!("superseded. {last}")),
             "csaf_withdrawn" => Some(last),
-            _ if says_withdrawn(&title) => Some(title.into_owned()),
-            _ if says_withdrawn(&last) => Some(last),
+            _ if announces_withdrawal(&title) => Some(title.into_owned()),
+            _ if announces_withdrawal(&last) => Some(last),
             _ => None,
         }
-        .map(|reason| line(&reason, REASON_CHARS_MAX).text)
+        .map(|reason| single_line(&reason, REASON_CHARS_MAX).text)
     }
 
     /// Who may read it. The text beside the label is for people, but may spell another label.
     fn label(&self) -> Label {
-        let distribution = self.document.within("distribution");
-        let word = distribution.within("tlp").text("label").or_else(|| distribution.text("tlp"));
-        let mut label = Label::of(word.map(|word| label::spelled(&word).unwrap_or_else(|| label::word_of(&word))));
-        label.add(Label::of(distribution.text("text").and_then(|text| label::in_prose(&text))));
+        let distribution = self.document.object("distribution");
+        let word = distribution.object("tlp").text("label").or_else(|| distribution.text("tlp"));
+        let mut label = Label::from_tlp(
+            word.map(|word| label::parse_tlp_tag(&word).unwrap_or_else(|| label::parse_tlp_colour(&word))),
+        );
+        label.merge(Label::from_tlp(distribution.text("text").and_then(|text| label::find_tlp_in_text(&text))));
         if distribution.get("sharing_group").is_some() {
-            let id = distribution.within("sharing_group").text("id").unwrap_or_default();
-            label.narrow = !id.eq_ignore_ascii_case(PUBLIC_GROUP);
+            let id = distribution.object("sharing_group").text("id").unwrap_or_default();
+            label.is_restricted = !id.eq_ignore_ascii_case(PUBLIC_GROUP);
         }
         label
     }
 
-    fn finding(
+    fn build(
         &self,
         defaults: &ImportDefaults,
-        left_out: &mut BTreeMap<String, usize>,
-    ) -> Result<Finding, ImportProblem> {
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Result<DraftBuilder, ImportProblem> {
         let decision = self.label().decide("document.distribution", defaults)?;
         let vulnerabilities = self.file.objects("vulnerabilities");
         let kind = self.kind(!vulnerabilities.is_empty());
-        let mut found = Finding::new(&self.external_id, kind, self.stated_severity(), decision.tlp);
+        let mut builder = DraftBuilder::new(&self.external_id, kind, self.stated_severity(), decision.tlp);
         let title = self.document.text("title").unwrap_or_else(|| "Advisory without a title".into());
         let id = self.tracking.text("id").unwrap_or_default();
-        found.title(&if title.contains(&*id) { title.into_owned() } else { format!("{id}: {title}") });
+        builder.set_title(&if title.contains(&*id) { title.into_owned() } else { format!("{id}: {title}") });
         if let Some(note) = &decision.note {
-            found.note(note);
+            builder.add_note(note);
         }
-        found.lang = self.document.text("lang").map(|lang| lang.into_owned());
-        found.effective = self.tracking.time("initial_release_date").or_else(|| self.released());
-        self.summary(&mut found);
-        let products = products::Products::of(&self.file.within("product_tree"));
-        vulnerabilities::read(&mut found, &vulnerabilities, &products);
-        self.general(&mut found, left_out);
+        builder.lang = self.document.text("lang").map(|lang| lang.into_owned());
+        builder.effective = self.tracking.time("initial_release_date").or_else(|| self.released());
+        self.add_summary(&mut builder);
+        let products = products::Products::from_tree(&self.file.object("product_tree"));
+        vulnerabilities::read(&mut builder, &vulnerabilities, &products);
+        self.add_other_notes(&mut builder, skipped);
         for reference in self.document.objects("references") {
-            external(&mut found, &reference);
+            add_external_reference(&mut builder, &reference);
         }
         for (at, summary) in self.revisions() {
             if let Some(at) = at {
-                found.happened(at, None, &summary);
+                builder.add_timeline_entry(at, None, &summary);
             }
         }
-        self.provenance(&mut found);
-        Ok(found)
+        self.add_provenance(&mut builder);
+        Ok(builder)
     }
 
     fn kind(&self, has_vulnerabilities: bool) -> AlertKind {
@@ -176,35 +178,35 @@ impl<'a> Advisory<'a> {
 
     /// What the publisher calls it, in the words of Red Hat, Microsoft, Cisco and others.
     fn stated_severity(&self) -> Severity {
-        let word = self.document.within("aggregate_severity").text("text").unwrap_or_default().to_ascii_lowercase();
+        let word = self.document.object("aggregate_severity").text("text").unwrap_or_default().to_ascii_lowercase();
         match word.as_str() {
             "critical" | "important" | "high" => Severity::Severe,
             "moderate" | "medium" => Severity::Moderate,
             "low" => Severity::Minor,
-            ours => Severity::find(ours).unwrap_or(Severity::Unknown),
+            other => Severity::find(other).unwrap_or(Severity::Unknown),
         }
     }
 
     /// The summary begins the body.
-    fn summary(&self, found: &mut Finding) {
+    fn add_summary(&self, builder: &mut DraftBuilder) {
         for note in self.notes().filter(|(category, _, _)| SUMMARIES.contains(&category.as_str())) {
-            paragraph(&mut found.body, &note.2);
+            push_paragraph(&mut builder.body, &note.2);
         }
     }
 
     /// The other notes for people end the body; legal ones stay at the source. One of CISA names sectors.
-    fn general(&self, found: &mut Finding, left_out: &mut BTreeMap<String, usize>) {
+    fn add_other_notes(&self, builder: &mut DraftBuilder, skipped: &mut BTreeMap<String, usize>) {
         let mut last = String::new();
         for (category, title, text) in self.notes() {
             if title.eq_ignore_ascii_case("critical infrastructure sectors") {
-                found.sectors.extend(text.split([',', ';']).filter_map(sectors::of_dhs_name));
+                builder.sectors.extend(text.split([',', ';']).filter_map(sectors::from_dhs_name));
             }
             match category.as_str() {
-                "legal_disclaimer" => *left_out.entry(category).or_default() += 1,
+                "legal_disclaimer" => *skipped.entry(category).or_default() += 1,
                 category if SUMMARIES.contains(&category) => {}
                 // Publishers give one title to many paragraphs.
-                _ if title == last || title.is_empty() => paragraph(&mut found.body, &text),
-                _ => paragraph(&mut found.body, &format!("{title}: {text}")),
+                _ if title == last || title.is_empty() => push_paragraph(&mut builder.body, &text),
+                _ => push_paragraph(&mut builder.body, &format!("{title}: {text}")),
             }
             last = title;
         }
@@ -217,47 +219,47 @@ impl<'a> Advisory<'a> {
         notes.map(move |note| (text(&note, "category").to_ascii_lowercase(), text(&note, "title"), text(&note, "text")))
     }
 
-    fn provenance(&self, found: &mut Finding) {
+    fn add_provenance(&self, builder: &mut DraftBuilder) {
         let text = |fields: &Fields<'_>, key: &str| fields.text(key).unwrap_or_default().into_owned();
         let status = text(&self.tracking, "status");
         if !status.is_empty() && status != "final" {
-            found.note(&format!("At its source its status is {status}."));
+            builder.add_note(&format!("At its source its status is {status}."));
         }
-        let (publisher, id) = (text(&self.document.within("publisher"), "name"), text(&self.tracking, "id"));
-        found.note(&format!("Imported from CSAF advisory {id} of {publisher}."));
+        let (publisher, id) = (text(&self.document.object("publisher"), "name"), text(&self.tracking, "id"));
+        builder.add_note(&format!("Imported from CSAF advisory {id} of {publisher}."));
     }
 }
 
 /// Words for the advisory as a whole, and those that may stand around them.
-const ITSELF: [&str; 4] = ["advisory", "document", "bulletin", "notice"];
-const AROUND: [&str; 8] = ["this", "the", "has", "been", "was", "is", "we", "have"];
+const ADVISORY_NOUNS: [&str; 4] = ["advisory", "document", "bulletin", "notice"];
+const FILLER_WORDS: [&str; 8] = ["this", "the", "has", "been", "was", "is", "we", "have"];
 
 /// Whether a text says that the whole advisory was taken back, not a workaround, a statement or one of its vulnerabilities.
 /// In doubt it was not: an advisory that is shown for too long harms less than one that is missing.
-fn says_withdrawn(text: &str) -> bool {
+fn announces_withdrawal(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let mut words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).peekable();
     let mut names_itself = false;
-    while let Some(word) = words.next_if(|word| ITSELF.contains(word) || AROUND.contains(word)) {
-        names_itself |= ITSELF.contains(&word);
+    while let Some(word) = words.next_if(|word| ADVISORY_NOUNS.contains(word) || FILLER_WORDS.contains(word)) {
+        names_itself |= ADVISORY_NOUNS.contains(&word);
     }
     let Some(end) = words.next().filter(|word| matches!(*word, "withdrawn" | "retracted" | "rescinded")) else {
         return false;
     };
-    let behind = text.split_once(end).map_or("", |(_, behind)| behind);
+    let rest = text.split_once(end).map_or("", |(_, rest)| rest);
     // A mark before a title, as "[Withdrawn] ...", or an explanation behind a colon.
-    let stands_alone = !behind.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || behind.starts_with(" -");
-    let says_why = matches!(words.peek(), None | Some(&("by" | "on" | "as" | "because" | "since")));
+    let stands_alone = !rest.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || rest.starts_with(" -");
+    let gives_reason = matches!(words.peek(), None | Some(&("by" | "on" | "as" | "because" | "since")));
     names_itself
         || stands_alone
-        || says_why
-        || words.find(|word| !AROUND.contains(word)).is_some_and(|word| ITSELF.contains(&word))
+        || gives_reason
+        || words.find(|word| !FILLER_WORDS.contains(word)).is_some_and(|word| ADVISORY_NOUNS.contains(&word))
 }
 
 /// Adds a reference of the document or of a vulnerability.
-fn external(found: &mut Finding, reference: &Fields<'_>) {
+fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
     if let Some(url) = reference.text("url") {
         let source = reference.text("summary").map(|summary| summary.into_owned());
-        found.reference(Reference { source, url: Some(url.into_owned()), ..Reference::default() });
+        builder.add_reference(Reference { source, url: Some(url.into_owned()), ..Reference::default() });
     }
 }

@@ -6,7 +6,7 @@ use crate::import::Format;
 pub const DETECT_HEAD_BYTES: usize = 64 * 1024;
 
 /// Strings that are looked at inside the outermost keys.
-const INSIDE_MAX: usize = 64;
+const NESTED_STRINGS_MAX: usize = 64;
 
 /// The format of a file that begins with `head` and is called `name`; `None` when it is none of ours.
 ///
@@ -20,9 +20,10 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     if lower.ends_with(".ndjson") || lower.ends_with(".jsonl") {
         return Some(Format::Ndjson);
     }
-    let outline = Outline::of(head)?;
-    let has = |key: &str| outline.keys.iter().any(|(known, _)| known == key);
-    let value = |key: &str| outline.keys.iter().find(|(known, _)| known == key).and_then(|(_, value)| value.as_deref());
+    let outline = Outline::scan(head)?;
+    let has = |key: &str| outline.keys.iter().any(|(candidate, _)| candidate == key);
+    let value =
+        |key: &str| outline.keys.iter().find(|(candidate, _)| candidate == key).and_then(|(_, value)| value.as_deref());
     let event = ["Event", "Attribute", "Object", "Orgc", "threat_level_id", "event_id", "to_ids", "response"]
         .iter()
         .any(|key| has(key));
@@ -35,12 +36,12 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
         Some(Format::Kev)
     } else if event {
         Some(Format::Misp)
-    } else if has("vulnerabilities") && outline.inside.iter().any(|key| key == "cveID") {
+    } else if has("vulnerabilities") && outline.nested_strings.iter().any(|key| key == "cveID") {
         // The list stands before what names the catalogue, and is longer than the head.
         Some(Format::Kev)
     } else if !outline.is_list && (has("severity") || has("tlp") || has("sectors") || (has("kind") && has("title"))) {
         Some(Format::Ndjson)
-    } else if has("vulnerabilities") && !outline.inside.is_empty() {
+    } else if has("vulnerabilities") && !outline.nested_strings.is_empty() {
         Some(Format::Csaf)
     } else {
         None
@@ -52,19 +53,19 @@ struct Outline {
     is_list: bool,
     keys: Vec<(String, Option<String>)>,
     /// The first strings further inside.
-    inside: Vec<String>,
+    nested_strings: Vec<String>,
 }
 
 impl Outline {
     /// Reads as much as there is; the head may end anywhere.
-    fn of(head: &[u8]) -> Option<Outline> {
+    fn scan(head: &[u8]) -> Option<Outline> {
         let is_list = match head.first()? {
             b'{' => false,
             b'[' => true,
             _ => return None,
         };
         let wanted_depth = 1 + usize::from(is_list);
-        let mut outline = Outline { is_list, keys: Vec::new(), inside: Vec::new() };
+        let mut outline = Outline { is_list, keys: Vec::new(), nested_strings: Vec::new() };
         let (mut depth, mut at) = (0_usize, 0);
         while let Some(&byte) = head.get(at) {
             match byte {
@@ -78,9 +79,12 @@ impl Outline {
                 b'"' => {
                     let end = string_end(head, at + 1);
                     if depth == wanted_depth {
-                        outline.note(&head[at + 1..end.min(head.len())], head.get(end + 1..).unwrap_or_default());
-                    } else if depth > wanted_depth && outline.inside.len() < INSIDE_MAX {
-                        outline.inside.push(String::from_utf8_lossy(&head[at + 1..end.min(head.len())]).into_owned());
+                        outline
+                            .record_string(&head[at + 1..end.min(head.len())], head.get(end + 1..).unwrap_or_default());
+                    } else if depth > wanted_depth && outline.nested_strings.len() < NESTED_STRINGS_MAX {
+                        outline
+                            .nested_strings
+                            .push(String::from_utf8_lossy(&head[at + 1..end.min(head.len())]).into_owned());
                     }
                     at = end;
                 }
@@ -92,7 +96,7 @@ impl Outline {
     }
 
     /// A string is a key when a colon follows, else the value of the last key.
-    fn note(&mut self, string: &[u8], rest: &[u8]) {
+    fn record_string(&mut self, string: &[u8], rest: &[u8]) {
         let text = String::from_utf8_lossy(string).into_owned();
         if rest.trim_ascii_start().first() == Some(&b':') {
             self.keys.push((text, None));
@@ -119,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_are_known_by_their_keys() {
+    fn format_is_detected_from_top_level_keys() {
         let cases: [(&str, &str, Option<Format>); 19] = [
             (r#"{"kind":"threat","title":"x","sev"#, "a.json", Some(Format::Ndjson)),
             ("whatever", "alerts.NDJSON", Some(Format::Ndjson)),

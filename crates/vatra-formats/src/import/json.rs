@@ -13,14 +13,14 @@ pub use self::items::ITEMS_MAX;
 pub(crate) use self::items::Items;
 use self::items::List;
 use crate::import::ImportProblem;
-use crate::import::text::shown;
+use crate::import::text::excerpt;
 use crate::import::timestamps;
 
 /// How deep an item may nest.
 pub const NESTING_MAX: usize = 64;
 
 /// Elements of a list that are looked at.
-pub(crate) const ELEMENTS_SEEN_MAX: usize = 100_000;
+pub(crate) const ELEMENTS_MAX: usize = 100_000;
 /// Fields of one object.
 const FIELDS_MAX: usize = 100_000;
 
@@ -32,23 +32,23 @@ impl<'a> Fields<'a> {
     /// The fields of an item of a file.
     pub(crate) fn read(item: &'a RawValue) -> Result<Fields<'a>, ImportProblem> {
         if is_too_deep(item.get().as_bytes()) {
-            return Err(ImportProblem::new("", format!("nests deeper than {NESTING_MAX} levels")));
+            return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
         }
         serde_json::from_str(item.get()).map_err(|error| {
             // Positions are left out: they count from the item's start.
             let text = error.to_string();
-            ImportProblem::new("", shown(text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what)))
+            ImportProblem::new("", excerpt(text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message)))
         })
     }
 
     /// The object under a key; without fields if there is none.
-    pub(crate) fn within(&self, key: &str) -> Fields<'a> {
-        self.get(key).and_then(inner).unwrap_or_default()
+    pub(crate) fn object(&self, key: &str) -> Fields<'a> {
+        self.get(key).and_then(parse_object).unwrap_or_default()
     }
 
     /// The objects of the list under a key, or the one object that stands there without a list.
     pub(crate) fn objects(&self, key: &str) -> Vec<Fields<'a>> {
-        elements(self.get(key)).0.into_iter().filter_map(inner).collect()
+        elements(self.get(key)).0.into_iter().filter_map(parse_object).collect()
     }
 
     /// The value under a key; the last one if the key repeats, as most programs read it. `None` for null.
@@ -58,7 +58,10 @@ impl<'a> Fields<'a> {
 
     /// All values under a key, for what must not be hidden by repeating it.
     pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &'a RawValue> {
-        self.0.iter().filter(move |(known, value)| known == key && value.get() != "null").map(|(_, value)| *value)
+        self.0
+            .iter()
+            .filter(move |(candidate, value)| candidate == key && value.get() != "null")
+            .map(|(_, value)| *value)
     }
 
     /// Keys and values, in order.
@@ -88,7 +91,7 @@ impl<'a> Fields<'a> {
 
     /// A time, however it is written.
     pub(crate) fn time(&self, key: &str) -> Option<WallMs> {
-        timestamps::read(&self.text(key)?)
+        timestamps::parse(&self.text(key)?)
     }
 }
 
@@ -118,7 +121,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
 }
 
 /// The fields of an object inside an item, whose nesting was checked with the item.
-pub(crate) fn inner(value: &RawValue) -> Option<Fields<'_>> {
+pub(crate) fn parse_object(value: &RawValue) -> Option<Fields<'_>> {
     serde_json::from_str(value.get()).ok()
 }
 
@@ -179,7 +182,7 @@ pub(crate) fn number(text: &str) -> Option<i64> {
 /// The elements of a list inside an item; an object counts as a list of one, anything else as none.
 /// Also how many elements past [`ELEMENTS_SEEN_MAX`] there are.
 pub(crate) fn elements(list: Option<&RawValue>) -> (Vec<&RawValue>, usize) {
-    elements_up_to(list, ELEMENTS_SEEN_MAX)
+    elements_up_to(list, ELEMENTS_MAX)
 }
 
 /// As [`elements`], with another limit.
@@ -191,7 +194,7 @@ pub(crate) fn elements_up_to(list: Option<&RawValue>, count_max: usize) -> (Vec<
             let elements = List { items: &mut items, count_max };
             // A list that was read as a part of a document is good JSON.
             let _ = elements.deserialize(&mut serde_json::Deserializer::from_str(list.get()));
-            (items.items, items.left_out)
+            (items.items, items.excess)
         }
         Some(b'{') => (vec![list], 0),
         _ => (Vec::new(), 0),

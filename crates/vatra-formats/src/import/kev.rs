@@ -11,10 +11,10 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::Reference;
 use vatra_model::schema::enums::{Action, AlertKind, Severity, Tlp};
 
-use crate::import::builder::Finding;
+use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, number};
-use crate::import::text::{paragraph, shown};
-use crate::import::{Catalogue, ImportDefaults, ImportProblem, Imported, ItemLocation, Source, timestamps};
+use crate::import::text::{excerpt, push_paragraph};
+use crate::import::{Catalogue, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
 
 /// What the external ids of entries begin with.
 const PREFIX: &str = "kev:";
@@ -23,115 +23,115 @@ const PREFIX: &str = "kev:";
 pub(crate) struct Reader<'a> {
     entries: std::iter::Enumerate<std::vec::IntoIter<&'a RawValue>>,
     /// What is wrong with the file, said after its entries.
-    end: Option<Imported>,
+    trailing_problem: Option<Imported>,
     released: Option<WallMs>,
     /// Whether the file is the whole catalogue, and no entry of it hides its id.
-    is_whole: bool,
+    is_complete: bool,
     defaults: &'a ImportDefaults,
 }
 
 /// The entries of a catalogue, or of a list of entries.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
-    let document = Items::of_document(bytes, "vulnerabilities");
-    let place_after = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("vulnerabilities").map(|problem| Imported::refused(place_after, problem));
-    let version = document.head("catalogVersion").and_then(|version| timestamps::read(&version.replace('.', "-")));
-    let released = document.head("dateReleased").and_then(timestamps::read).or(version);
+    let document = Items::from_document(bytes, "vulnerabilities");
+    let end_location = ItemLocation::Item(document.items.len() + 1);
+    let end = document.problem("vulnerabilities").map(|problem| Imported::rejected(end_location, problem));
+    let version = document.head("catalogVersion").and_then(|version| timestamps::parse(&version.replace('.', "-")));
+    let released = document.head("dateReleased").and_then(timestamps::parse).or(version);
     // An extract has fewer entries than the catalogue counts, or no head at all.
     let count = document.head("count").and_then(number).and_then(|count| usize::try_from(count).ok());
     let is_catalogue = document.head("catalogVersion").is_some() || released.is_some();
-    let is_whole = is_catalogue && end.is_none() && count.is_none_or(|count| count == document.items.len());
-    Reader { entries: document.items.into_iter().enumerate(), end, released, is_whole, defaults }
+    let is_complete = is_catalogue && end.is_none() && count.is_none_or(|count| count == document.items.len());
+    Reader { entries: document.items.into_iter().enumerate(), trailing_problem: end, released, is_complete, defaults }
 }
 
-impl Source for Reader<'_> {
+impl FormatReader for Reader<'_> {
     fn next_item(&mut self, _: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((index, item)) = self.entries.next() else { return self.end.take() };
-        let place = ItemLocation::Item(index + 1);
-        Some(match entry(item) {
+        let Some((index, item)) = self.entries.next() else { return self.trailing_problem.take() };
+        let location = ItemLocation::Item(index + 1);
+        Some(match parse_entry(item) {
             Ok((entry, cve)) => {
                 let external_id = format!("{PREFIX}{cve}");
-                let result = finding(&entry, &cve, &external_id).finish(self.defaults);
-                Imported::new(place, external_id, self.released, result)
+                let result = build(&entry, &cve, &external_id).finish(self.defaults);
+                Imported::new(location, external_id, self.released, result)
             }
             Err(problem) => {
-                self.is_whole = false;
-                Imported::refused(place, problem)
+                self.is_complete = false;
+                Imported::rejected(location, problem)
             }
         })
     }
 
     fn catalogue(&self) -> Option<Catalogue> {
-        self.is_whole.then_some(Catalogue { prefix: PREFIX, released: self.released })
+        self.is_complete.then_some(Catalogue { prefix: PREFIX, released: self.released })
     }
 }
 
 /// An entry and its CVE number.
-fn entry(item: &RawValue) -> Result<(Fields<'_>, String), ImportProblem> {
+fn parse_entry(item: &RawValue) -> Result<(Fields<'_>, String), ImportProblem> {
     let entry = Fields::read(item)?;
     let cve = entry.text("cveID").ok_or_else(|| ImportProblem::new("cveID", "is missing"))?.to_ascii_uppercase();
     match is_cve(&cve) {
         true => Ok((entry, cve)),
-        false => Err(ImportProblem::new("cveID", format!("is not a CVE number: {:?}", shown(&cve)))),
+        false => Err(ImportProblem::new("cveID", format!("is not a valid CVE ID: {:?}", excerpt(&cve)))),
     }
 }
 
 /// Whether a text is a CVE number such as `CVE-2026-12345`.
 fn is_cve(text: &str) -> bool {
-    let digits = |text: &str, least: usize, most: usize| {
-        (least..=most).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
+    let digits = |text: &str, min: usize, max: usize| {
+        (min..=max).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
     };
     let parts: Vec<&str> = text.split('-').collect();
     matches!(parts[..], ["CVE", year, number] if digits(year, 4, 4) && digits(number, 4, 19))
 }
 
-fn finding(entry: &Fields<'_>, cve: &str, external_id: &str) -> Finding {
-    let known = entry.text("knownRansomwareCampaignUse").is_some_and(|use_| use_.eq_ignore_ascii_case("known"));
-    let severity = if known { Severity::Severe } else { Severity::Moderate };
-    let mut found = Finding::new(external_id, AlertKind::Vulnerability, severity, Tlp::Clear);
-    found.title(&title(entry, cve));
-    paragraph(&mut found.body, &entry.text("shortDescription").unwrap_or_default());
-    if known {
-        paragraph(&mut found.body, "Known to be used in ransomware campaigns.");
+fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
+    let is_ransomware = entry.text("knownRansomwareCampaignUse").is_some_and(|use_| use_.eq_ignore_ascii_case("known"));
+    let severity = if is_ransomware { Severity::Severe } else { Severity::Moderate };
+    let mut builder = DraftBuilder::new(external_id, AlertKind::Vulnerability, severity, Tlp::Clear);
+    builder.set_title(&title(entry, cve));
+    push_paragraph(&mut builder.body, &entry.text("shortDescription").unwrap_or_default());
+    if is_ransomware {
+        push_paragraph(&mut builder.body, "Known to be used in ransomware campaigns.");
     }
-    paragraph(&mut found.instruction, &entry.text("requiredAction").unwrap_or_default());
+    push_paragraph(&mut builder.instruction, &entry.text("requiredAction").unwrap_or_default());
     if let Some(due) = entry.text("dueDate") {
-        paragraph(&mut found.instruction, &format!("Due date set by CISA for US federal agencies: {due}."));
+        push_paragraph(&mut builder.instruction, &format!("Due date set by CISA for US federal agencies: {due}."));
     }
-    found.actions.insert(Action::Patch);
-    found.effective = entry.time("dateAdded");
-    if let (None, Some(text)) = (found.effective, entry.text("dateAdded")) {
-        found.note(&format!("It was listed on a day that cannot be read: {}", shown(&text)));
+    builder.actions.insert(Action::Patch);
+    builder.effective = entry.time("dateAdded");
+    if let (None, Some(text)) = (builder.effective, entry.text("dateAdded")) {
+        builder.add_note(&format!("It was listed on a day that cannot be read: {}", excerpt(&text)));
     }
-    found.vulnerability(cve);
+    builder.add_vulnerability(cve);
     for cwe in entry.texts("cwes") {
-        found.classify(&format!("cwe:{cwe}"));
+        builder.add_classification(&format!("cwe:{cwe}"));
     }
-    notes(&mut found, &entry.text("notes").unwrap_or_default(), cve);
-    found
+    add_notes(&mut builder, &entry.text("notes").unwrap_or_default(), cve);
+    builder
 }
 
 /// Vendor and product, unless the name repeats them anyway.
 fn title(entry: &Fields<'_>, cve: &str) -> String {
     let text = |key| entry.text(key).unwrap_or_default();
     let (vendor, product, name) = (text("vendorProject"), text("product"), text("vulnerabilityName"));
-    let thing = if product.starts_with(&*vendor) { product.into_owned() } else { format!("{vendor} {product}") };
-    match (thing.trim(), &*name) {
+    let affected = if product.starts_with(&*vendor) { product.into_owned() } else { format!("{vendor} {product}") };
+    match (affected.trim(), &*name) {
         ("", "") => cve.to_owned(),
-        (thing, "") => format!("{cve}: {thing}"),
-        (thing, name) if name.starts_with(thing) => format!("{cve}: {name}"),
-        (thing, name) => format!("{cve}: {thing}: {name}"),
+        (affected, "") => format!("{cve}: {affected}"),
+        (affected, name) if name.starts_with(affected) => format!("{cve}: {name}"),
+        (affected, name) => format!("{cve}: {affected}: {name}"),
     }
 }
 
 /// The notes are addresses with spaces and semicolons between them, sometimes with prose around.
-fn notes(found: &mut Finding, notes: &str, cve: &str) {
+fn add_notes(builder: &mut DraftBuilder, notes: &str, cve: &str) {
     let mut prose = String::new();
     for word in notes.split_whitespace() {
         let address = word.trim_matches(['(', ')', ';', ',', '.']);
         if address.starts_with("https://") || address.starts_with("http://") {
             let nvd = address.contains("nvd.nist.gov/vuln/detail/");
-            found.reference(Reference {
+            builder.add_reference(Reference {
                 source: Some(if nvd { "NVD" } else { "CISA KEV" }.to_owned()),
                 url: Some(address.to_owned()),
                 id: nvd.then(|| cve.to_owned()),
@@ -142,5 +142,5 @@ fn notes(found: &mut Finding, notes: &str, cve: &str) {
             prose.push(' ');
         }
     }
-    paragraph(&mut found.body, &prose);
+    push_paragraph(&mut builder.body, &prose);
 }

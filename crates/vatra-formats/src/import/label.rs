@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::schema::enums::{Handling, Tlp};
 
-use crate::import::text::shown;
+use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
 
 /// The strictest label that can be sent to the whole federation.
@@ -12,11 +12,12 @@ const OPEN_MAX: Tlp = Tlp::Green;
 /// Markings that a problem or a note names.
 const MARKINGS_NAMED_MAX: usize = 3;
 
-const NAME_LABEL: &str =
-    "name its readers with --to; if its source lets you share it with all, say so with --unlabelled-tlp clear|green";
-const RELABEL: &str = "name its readers with --to; if its source agrees that you share it with all, import with --relabel-tlp clear|green";
-const RELABEL_MARKED: &str =
-    "ask its source what the marking allows; if you may share the item, import with --relabel-tlp clear|green";
+const REMEDY_UNLABELLED: &str = "specify the recipients with --to, or use --unlabelled-tlp clear|green if the source allows sharing with \
+         all members";
+const REMEDY_TOO_STRICT: &str = "specify the recipients with --to, or use --relabel-tlp clear|green if the source agrees to sharing with all \
+     members";
+const REMEDY_UNKNOWN_MARKING: &str =
+    "ask the source what the marking allows; if you may share the item, use --relabel-tlp clear|green";
 
 /// What the source says about who may read an item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(crate) struct Label {
     /// Its strictest TLP label.
     pub(crate) tlp: Option<Tlp>,
     /// Whether the source gave it to named organisations only.
-    pub(crate) narrow: bool,
+    pub(crate) is_restricted: bool,
     /// Markings whose meaning is not known here. They may say anything, so the item counts as AMBER+STRICT.
     pub(crate) unknown: BTreeSet<String>,
 }
@@ -39,33 +40,33 @@ pub(crate) struct Decision {
 }
 
 impl Label {
-    pub(crate) fn of(tlp: Option<Tlp>) -> Label {
+    pub(crate) fn from_tlp(tlp: Option<Tlp>) -> Label {
         Label { tlp, ..Label::default() }
     }
 
     /// Adds what another marking says; the stricter word counts.
-    pub(crate) fn add(&mut self, other: Label) {
+    pub(crate) fn merge(&mut self, other: Label) {
         self.tlp = self.tlp.max(other.tlp);
-        self.narrow |= other.narrow;
+        self.is_restricted |= other.is_restricted;
         self.unknown.extend(other.unknown);
     }
 
     /// The label that the item must be treated by; `None` without any.
     fn effective(&self) -> Option<Tlp> {
-        match self.narrow || !self.unknown.is_empty() {
+        match self.is_restricted || !self.unknown.is_empty() {
             true => Some(self.tlp.map_or(Tlp::AmberStrict, |tlp| tlp.max(Tlp::AmberStrict))),
             false => self.tlp,
         }
     }
 
     /// Whether a part of an alert may stand in it: it is open, or the importer opens everything.
-    pub(crate) fn lets_in(&self, defaults: &ImportDefaults) -> bool {
+    pub(crate) fn allows_inclusion(&self, defaults: &ImportDefaults) -> bool {
         self.is_open() || defaults.relabel_tlp.is_some()
     }
 
     /// Whether a part is restricted, but no more than the sealed alert that it stands in.
     pub(crate) fn is_covered_by(&self, alert: Tlp) -> bool {
-        !self.narrow && self.unknown.is_empty() && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
+        !self.is_restricted && self.unknown.is_empty() && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
     }
 
     /// Whether it lets the whole federation read; what has no label does, as a part of something that has one.
@@ -80,7 +81,7 @@ impl Label {
             (Some(_), _, Some(chosen)) => {
                 // A new label stands in place of what is too strict; GREEN under an unknown marking stays GREEN.
                 let tlp = self.tlp.filter(|tlp| *tlp <= OPEN_MAX).map_or(chosen, |tlp| tlp.max(chosen));
-                let note = format!("At its source this {}; its importer chose TLP:{}.", self.described(), upper(tlp));
+                let note = format!("At its source this {}; its importer chose TLP:{}.", self.describe(), upper(tlp));
                 Ok(Decision { tlp, note: Some(note) })
             }
             (Some(tlp), _, None) if defaults.audience.is_some() && self.unknown.is_empty() => {
@@ -90,31 +91,34 @@ impl Label {
                 let note = "It had no label at its source and counts as TLP:AMBER+STRICT.".to_owned();
                 Ok(Decision { tlp: Tlp::AmberStrict, note: Some(note) })
             }
-            (Some(_), _, None) => Err(self.refusal(field)),
+            (Some(_), _, None) => Err(self.rejection(field)),
             (None, Some(tlp), _) => {
                 let note = format!("It had no label at its source; its importer chose TLP:{}.", upper(tlp));
                 Ok(Decision { tlp, note: Some(note) })
             }
             (None, None, _) => {
-                let detail = "the item has no TLP label and counts as TLP:AMBER+STRICT";
-                Err(ImportProblem::new(field, detail).caused_by(ProblemCause::Unlabelled).with_remedy(NAME_LABEL))
+                let detail = "the item has no TLP label and is treated as TLP:AMBER+STRICT";
+                Err(ImportProblem::new(field, detail)
+                    .caused_by(ProblemCause::Unlabelled)
+                    .with_remedy(REMEDY_UNLABELLED))
             }
         }
     }
 
-    fn refusal(&self, field: &str) -> ImportProblem {
-        let said = self.described();
-        if self.narrow || self.tlp > Some(OPEN_MAX) {
-            let detail = format!("the item {said}: it needs an explicit audience");
-            return ImportProblem::new(field, detail).caused_by(ProblemCause::TooStrict).with_remedy(RELABEL);
+    fn rejection(&self, field: &str) -> ImportProblem {
+        let description = self.describe();
+        if self.is_restricted || self.tlp > Some(OPEN_MAX) {
+            let detail = format!("the item {description}, so it requires an explicit audience");
+            return ImportProblem::new(field, detail).caused_by(ProblemCause::TooStrict).with_remedy(REMEDY_TOO_STRICT);
         }
-        let detail = format!("the item {said}, which may be stricter: it counts as TLP:AMBER+STRICT");
-        ImportProblem::new(field, detail).caused_by(ProblemCause::UnknownMarking).with_remedy(RELABEL_MARKED)
+        let detail =
+            format!("the item {description}, which may be more restrictive, so it is treated as TLP:AMBER+STRICT");
+        ImportProblem::new(field, detail).caused_by(ProblemCause::UnknownMarking).with_remedy(REMEDY_UNKNOWN_MARKING)
     }
 
     /// What the source says, after "the item".
-    fn described(&self) -> String {
-        let mut said = match (self.tlp, self.narrow) {
+    fn describe(&self) -> String {
+        let mut description = match (self.tlp, self.is_restricted) {
             (Some(tlp), false) => format!("is labelled TLP:{}", upper(tlp)),
             (Some(tlp), true) => {
                 format!("is labelled TLP:{} and kept to named organisations at its source", upper(tlp))
@@ -123,21 +127,21 @@ impl Label {
             (None, false) => "has no TLP label".to_owned(),
         };
         if !self.unknown.is_empty() {
-            let names: Vec<String> = self.unknown.iter().take(MARKINGS_NAMED_MAX).map(|name| shown(name)).collect();
-            said.push_str(&format!(" and carries a marking that is not known here ({}", names.join(", ")));
+            let names: Vec<String> = self.unknown.iter().take(MARKINGS_NAMED_MAX).map(|name| excerpt(name)).collect();
+            description.push_str(&format!(" and carries a marking that is not known here ({}", names.join(", ")));
             match self.unknown.len() - names.len() {
-                0 => said.push(')'),
-                more => said.push_str(&format!(" and {more} more)")),
+                0 => description.push(')'),
+                more => description.push_str(&format!(" and {more} more)")),
             }
         }
-        said
+        description
     }
 }
 
 /// The label that a tag, a STIX label or a marking's name such as `tlp:amber+strict` spells, with any case,
 /// blanks and punctuation around its words. `None` when it is about something else; an unknown word counts as
 /// AMBER+STRICT.
-pub(crate) fn spelled(text: &str) -> Option<Tlp> {
+pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
     let lower = text.trim().to_ascii_lowercase();
     let rest = lower.strip_prefix("tlp")?;
     // `tlpx:red` is no label, `tlp2:red`, `tlpv2:red` and `TLP RED` are.
@@ -146,11 +150,11 @@ pub(crate) fn spelled(text: &str) -> Option<Tlp> {
         return None;
     }
     let word = rest.trim_start_matches(|c: char| !c.is_alphanumeric());
-    if is_chatham_house(&lower) { None } else { Some(word_of(word)) }
+    if is_chatham_house(&lower) { None } else { Some(parse_tlp_colour(word)) }
 }
 
 /// The label of a bare word such as `GREEN` or `amber+strict`; an unknown word counts as AMBER+STRICT.
-pub(crate) fn word_of(word: &str) -> Tlp {
+pub(crate) fn parse_tlp_colour(word: &str) -> Tlp {
     let letters: String = word.chars().filter(char::is_ascii_alphabetic).collect::<String>().to_ascii_lowercase();
     match letters.as_str() {
         "clear" | "white" => Tlp::Clear,
@@ -169,7 +173,7 @@ pub(crate) fn is_chatham_house(tag: &str) -> bool {
 
 /// What a tag or marking of the Permissible Actions Protocol allows, such as `PAP:AMBER`. It restricts what
 /// readers do, not who they are. An unknown word counts as RED.
-pub(crate) fn permissible_actions(text: &str) -> Option<Handling> {
+pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
     let rest = text.trim().to_ascii_lowercase();
     let rest = rest.strip_prefix("pap")?;
     let letters: String = rest.chars().filter(char::is_ascii_alphabetic).collect();
@@ -182,7 +186,7 @@ pub(crate) fn permissible_actions(text: &str) -> Option<Handling> {
 }
 
 /// The strictest label that a statement for people spells somewhere, such as "(TLPv2: TLP:CLEAR)".
-pub(crate) fn in_prose(text: &str) -> Option<Tlp> {
+pub(crate) fn find_tlp_in_text(text: &str) -> Option<Tlp> {
     let lower = text.to_ascii_lowercase();
     let starts = lower.match_indices("tlp:").map(|(at, _)| &lower[at + 4..]);
     starts
@@ -193,7 +197,7 @@ pub(crate) fn in_prose(text: &str) -> Option<Tlp> {
         })
         // `TLPv2: TLP:CLEAR` has the word after the second colon.
         .filter(|word| !word.is_empty() && *word != "tlp")
-        .map(word_of)
+        .map(parse_tlp_colour)
         .max()
 }
 
@@ -205,12 +209,12 @@ fn upper(tlp: Tlp) -> String {
 mod tests {
     use super::*;
 
-    fn label(tlp: Option<Tlp>, narrow: bool) -> Label {
-        Label { tlp, narrow, unknown: BTreeSet::new() }
+    fn label(tlp: Option<Tlp>, is_restricted: bool) -> Label {
+        Label { tlp, is_restricted, unknown: BTreeSet::new() }
     }
 
     #[test]
-    fn only_open_labels_pass_unless_the_importer_decides() {
+    fn restricted_items_are_rejected_unless_relabelled() {
         let strict = ImportDefaults::default();
         let tlp = |label: Label, defaults: &ImportDefaults| label.decide("Tag", defaults).map(|d| d.tlp).ok();
         assert_eq!(tlp(label(Some(Tlp::Green), false), &strict), Some(Tlp::Green));
@@ -219,7 +223,7 @@ mod tests {
         assert_eq!(tlp(label(None, false), &strict), None);
         let unlabelled = ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
         assert_eq!(tlp(label(None, false), &unlabelled), Some(Tlp::Clear));
-        assert_eq!(tlp(label(None, true), &unlabelled), None, "narrow is not unlabelled");
+        assert_eq!(tlp(label(None, true), &unlabelled), None, "a restricted item does not count as unlabelled");
         assert_eq!(tlp(label(Some(Tlp::Red), false), &unlabelled), None);
         let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
         let decision = label(Some(Tlp::Red), false).decide("Tag", &relabel).expect("relabelled");
@@ -229,23 +233,23 @@ mod tests {
     }
 
     #[test]
-    fn a_marking_that_is_not_understood_is_never_taken_for_a_weaker_one() {
+    fn unknown_marking_is_treated_as_restrictive() {
         let marked = |tlp| Label { unknown: ["marking--1".to_owned()].into(), ..label(tlp, false) };
         let problem = marked(Some(Tlp::Green)).decide("m", &ImportDefaults::default()).expect_err("may be stricter");
         assert_eq!(problem.cause, ProblemCause::UnknownMarking);
         assert!(problem.detail.contains("TLP:GREEN and carries a marking that is not known here (marking--1)"));
         assert!(problem.remedy.is_some_and(|remedy| remedy.contains("--relabel-tlp")));
         let unlabelled = ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
-        assert!(marked(None).decide("m", &unlabelled).is_err(), "marked is not unlabelled");
+        assert!(marked(None).decide("m", &unlabelled).is_err(), "a marked item does not count as unlabelled");
         let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
-        let decision = marked(Some(Tlp::Green)).decide("m", &relabel).expect("the importer decided");
-        assert_eq!(decision.tlp, Tlp::Green, "only the unknown marking gives way, not the known label");
+        let decision = marked(Some(Tlp::Green)).decide("m", &relabel).expect("relabelling is enabled");
+        assert_eq!(decision.tlp, Tlp::Green, "relabelling overrides the unknown marking but not the TLP label");
         let amber = marked(Some(Tlp::Amber)).decide("m", &ImportDefaults::default()).expect_err("too strict");
         assert_eq!(amber.cause, ProblemCause::TooStrict);
     }
 
     #[test]
-    fn labels_are_read_in_all_spellings() {
+    fn tlp_spelling_variants_are_parsed() {
         let cases = [
             ("tlp:white", Some(Tlp::Clear)),
             ("TLP:CLEAR", Some(Tlp::Clear)),
@@ -264,10 +268,10 @@ mod tests {
             ("tlpred", None),
         ];
         for (text, tlp) in cases {
-            assert_eq!(spelled(text), tlp, "{text}");
+            assert_eq!(parse_tlp_tag(text), tlp, "{text}");
         }
-        assert_eq!(in_prose("Disclosure is not limited. (TLPv2: TLP:CLEAR)"), Some(Tlp::Clear));
-        assert_eq!(in_prose("This is tlp: amber+strict, not TLP:GREEN."), Some(Tlp::AmberStrict));
-        assert_eq!(in_prose("For everybody."), None);
+        assert_eq!(find_tlp_in_text("Disclosure is not limited. (TLPv2: TLP:CLEAR)"), Some(Tlp::Clear));
+        assert_eq!(find_tlp_in_text("This is tlp: amber+strict, not TLP:GREEN."), Some(Tlp::AmberStrict));
+        assert_eq!(find_tlp_in_text("For everybody."), None);
     }
 }

@@ -23,47 +23,47 @@ use vatra_model::schema::alert_elements::Reference;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::ImportedItem;
-use crate::import::builder::Finding;
-use crate::import::json::{Fields, Items, elements, inner, scalar};
+use crate::import::builder::DraftBuilder;
+use crate::import::json::{Fields, Items, elements, parse_object, scalar};
 use crate::import::label::Label;
-use crate::import::misp::attributes::Contents;
+use crate::import::misp::attributes::EventTopic;
 use crate::import::misp::entries::{Entry, Event};
 use crate::import::misp::tags::Tags;
-use crate::import::text::{paragraph, shown};
-use crate::import::{ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, Source};
+use crate::import::text::{excerpt, push_paragraph};
+use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause};
 
 /// The events of a file: one event, a list of them, or the answer of a search (`response`).
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
-    let document = Items::or_whole(bytes, "response");
-    let place_after = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("response").map(|problem| Imported::refused(place_after, problem));
-    Reader { entries: entries::sort(&document.items).into_iter(), end, defaults }
+    let document = Items::from_list_or_single(bytes, "response");
+    let end_location = ItemLocation::Item(document.items.len() + 1);
+    let end = document.problem("response").map(|problem| Imported::rejected(end_location, problem));
+    Reader { entries: entries::group(&document.items).into_iter(), trailing_problem: end, defaults }
 }
 
 /// A file of events, read one by one.
 pub(crate) struct Reader<'a> {
     entries: std::vec::IntoIter<(ItemLocation, Entry<'a>)>,
     /// What is wrong with the file, said after its events.
-    end: Option<Imported>,
+    trailing_problem: Option<Imported>,
     defaults: &'a ImportDefaults,
 }
 
-impl Source for Reader<'_> {
-    fn next_item(&mut self, left_out: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((place, entry)) = self.entries.next() else { return self.end.take() };
-        Some(match entry.event().and_then(|event| Ok((event_id(&event)?, event))) {
-            Ok((external_id, event)) if event.tags().ours("status") == Some("cancelled") => Imported {
-                place,
+impl FormatReader for Reader<'_> {
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
+        let Some((location, entry)) = self.entries.next() else { return self.trailing_problem.take() };
+        Some(match entry.into_event().and_then(|event| Ok((event_id(&event)?, event))) {
+            Ok((external_id, event)) if event.tags().vatra_value("status") == Some("cancelled") => Imported {
+                location,
                 external_id,
                 source_modified: event.modified(),
                 result: Ok(ImportedItem::Withdrawn { reason: None }),
             },
             Ok((external_id, event)) => {
-                let result = finding(&event, &external_id, self.defaults, left_out);
-                let result = result.and_then(|found| found.finish(self.defaults));
-                Imported::new(place, external_id, event.modified(), result)
+                let result = build(&event, &external_id, self.defaults, skipped);
+                let result = result.and_then(|builder| builder.finish(self.defaults));
+                Imported::new(location, external_id, event.modified(), result)
             }
-            Err(problem) => Imported::refused(place, problem),
+            Err(problem) => Imported::rejected(location, problem),
         })
     }
 }
@@ -71,11 +71,11 @@ impl Source for Reader<'_> {
 /// The external id of an event, or of what a search selected from it.
 fn event_id(event: &Event<'_>) -> Result<String, ImportProblem> {
     let Some(uuid) = event.fields.text("uuid") else {
-        return Err(ImportProblem::new("uuid", "is missing: this is no MISP event"));
+        return Err(ImportProblem::new("uuid", "is missing: not a MISP event"));
     };
     let uuid = uuid.to_ascii_lowercase();
     if !is_uuid(&uuid) {
-        return Err(ImportProblem::new("uuid", format!("is not a UUID: {:?}", shown(&uuid))));
+        return Err(ImportProblem::new("uuid", format!("is not a UUID: {:?}", excerpt(&uuid))));
     }
     Ok(format!("misp:{uuid}{}", if event.is_selection { "/selection" } else { "" }))
 }
@@ -88,50 +88,51 @@ pub(crate) fn is_uuid(text: &str) -> bool {
         })
 }
 
-fn finding(
+fn build(
     event: &Event<'_>,
     external_id: &str,
     defaults: &ImportDefaults,
-    left_out: &mut BTreeMap<String, usize>,
-) -> Result<Finding, ImportProblem> {
+    skipped: &mut BTreeMap<String, usize>,
+) -> Result<DraftBuilder, ImportProblem> {
     let tags = event.tags();
     if let Some(exercise) = &tags.exercise {
-        let detail = format!("the event belongs to an exercise: {}", shown(exercise));
+        let detail = format!("the event belongs to an exercise: {}", excerpt(exercise));
         return Err(ImportProblem::new("Tag", detail).caused_by(ProblemCause::Exercise));
     }
     let mut label = tags.label.clone();
-    label.narrow |= is_narrow(&event.fields);
+    label.is_restricted |= has_restricted_distribution(&event.fields);
     let decision = label.decide("Tag", defaults).map_err(|problem| match problem.cause {
         ProblemCause::Unlabelled if event.is_selection => {
-            let detail = format!("{}; a search for attributes tells no tags of their events", problem.detail);
+            let detail = format!("{}; attribute search results do not include event tags", problem.detail);
             ImportProblem { detail, ..problem }
         }
         _ => problem,
     })?;
-    let severity = tags.ours("severity").and_then(Severity::find).unwrap_or_else(|| severity(event));
-    let mut found = Finding::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity, decision.tlp);
+    let severity = tags.vatra_value("severity").and_then(Severity::find).unwrap_or_else(|| severity(event));
+    let mut builder = DraftBuilder::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity, decision.tlp);
     let uuid = event.fields.text("uuid").unwrap_or_default().to_ascii_lowercase();
-    found.title(&event.fields.text("info").map_or_else(|| format!("MISP event {uuid}"), |info| info.into_owned()));
+    builder
+        .set_title(&event.fields.text("info").map_or_else(|| format!("MISP event {uuid}"), |info| info.into_owned()));
     if let Some(note) = &decision.note {
-        found.note(note);
+        builder.add_note(note);
     }
-    found.is_partial = event.is_selection;
-    found.confidence = tags.confidence;
-    found.sectors.clone_from(&tags.sectors);
-    found.handling.clone_from(&tags.handling);
+    builder.is_partial = event.is_selection;
+    builder.confidence = tags.confidence;
+    builder.sectors.clone_from(&tags.sectors);
+    builder.handling.clone_from(&tags.handling);
     for code in &tags.classification {
-        found.classify(code);
+        builder.add_classification(code);
     }
-    found.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
-    found.onset = event.fields.time("date");
-    reports(&mut found, event, defaults);
-    remarks(&mut found, event, defaults);
-    let contents = attributes::read(&mut found, event, defaults, left_out);
-    if tags.kind.is_none() && contents == Contents::Vulnerabilities {
-        found.kind = AlertKind::Vulnerability;
+    builder.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
+    builder.onset = event.fields.time("date");
+    add_reports(&mut builder, event, defaults);
+    add_analyst_notes(&mut builder, event, defaults);
+    let contents = attributes::read(&mut builder, event, defaults, skipped);
+    if tags.kind.is_none() && contents == EventTopic::Vulnerabilities {
+        builder.kind = AlertKind::Vulnerability;
     }
-    provenance(&mut found, event, &uuid);
-    Ok(found)
+    add_provenance(&mut builder, event, &uuid);
+    Ok(builder)
 }
 
 fn severity(event: &Event<'_>) -> Severity {
@@ -143,61 +144,65 @@ fn severity(event: &Event<'_>) -> Severity {
     }
 }
 
-fn reports(found: &mut Finding, event: &Event<'_>, defaults: &ImportDefaults) {
-    let (mut closed, mut unreadable) = (0, 0);
+fn add_reports(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportDefaults) {
+    let (mut restricted, mut unreadable) = (0, 0);
     for report in elements(event.fields.get("EventReport")).0 {
-        let Some(report) = inner(report) else {
+        let Some(report) = parse_object(report) else {
             unreadable += 1;
             continue;
         };
         if report.is_true("deleted") {
             continue;
         }
-        let label = own_label(&report);
-        if !label.lets_in(defaults) && !label.is_covered_by(found.tlp()) {
-            closed += 1;
+        let label = part_label(&report);
+        if !label.allows_inclusion(defaults) && !label.is_covered_by(builder.tlp()) {
+            restricted += 1;
             continue;
         }
         if let Some(content) = report.text("content") {
             if let Some(name) = report.text("name") {
-                paragraph(&mut found.body, &format!("# {name}"));
+                push_paragraph(&mut builder.body, &format!("# {name}"));
             }
-            paragraph(&mut found.body, &content);
+            push_paragraph(&mut builder.body, &content);
         }
     }
-    found.note_count(closed, "event reports with a stricter distribution were left out.");
-    found.note_count(unreadable, "event reports could not be read.");
+    builder.add_count_note(restricted, "event reports with a stricter distribution were left out.");
+    builder.add_count_note(unreadable, "event reports could not be read.");
 }
 
 /// What analysts noted about the event stands in its timeline.
-fn remarks(found: &mut Finding, event: &Event<'_>, defaults: &ImportDefaults) {
+fn add_analyst_notes(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportDefaults) {
     let notes = event.fields.objects("Note").into_iter().map(|note| (note.text("note").unwrap_or_default(), note));
     let opinions = event.fields.objects("Opinion").into_iter().map(|opinion| {
         let (value, comment) = (opinion.text("opinion"), opinion.text("comment"));
         let text = format!("Opinion, 0 to 100: {}. {}", value.unwrap_or_default(), comment.unwrap_or_default());
         (text.into(), opinion)
     });
-    let mut left_out = 0;
+    let mut omitted = 0;
     for (text, remark) in notes.chain(opinions) {
         match remark.time("created").or_else(|| remark.time("modified")) {
-            Some(at) if own_label(&remark).lets_in(defaults) => {
-                found.happened(at, remark.text("authors").as_deref(), &text);
+            Some(at) if part_label(&remark).allows_inclusion(defaults) => {
+                builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
             }
-            _ => left_out += 1,
+            _ => omitted += 1,
         }
     }
-    found.note_count(left_out, "notes without a time or with a stricter distribution were left out.");
+    builder.add_count_note(omitted, "notes without a time or with a stricter distribution were left out.");
 }
 
-fn provenance(found: &mut Finding, event: &Event<'_>, uuid: &str) {
-    found.reference(Reference { source: Some("MISP".to_owned()), id: Some(uuid.to_owned()), ..Reference::default() });
-    let org = event.fields.within("Orgc").text("name").map(|name| format!(" of {name}")).unwrap_or_default();
+fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
+    builder.add_reference(Reference {
+        source: Some("MISP".to_owned()),
+        id: Some(uuid.to_owned()),
+        ..Reference::default()
+    });
+    let org = event.fields.object("Orgc").text("name").map(|name| format!(" of {name}")).unwrap_or_default();
     match event.is_selection {
-        true => found.note(&format!("A selection of MISP event {uuid}{org}, which may say more.")),
-        false => found.note(&format!("Imported from MISP event {uuid}{org}.")),
+        true => builder.add_note(&format!("A selection of MISP event {uuid}{org}, which may say more.")),
+        false => builder.add_note(&format!("Imported from MISP event {uuid}{org}.")),
     }
     if let Some(extended) = event.fields.text("extends_uuid") {
-        found.note(&format!("It extends MISP event {extended}."));
+        builder.add_note(&format!("It extends MISP event {extended}."));
     }
 }
 
@@ -207,19 +212,20 @@ fn earlier(a: Option<WallMs>, b: Option<WallMs>) -> Option<WallMs> {
 }
 
 /// The label of a part of an event: its tags and its distribution.
-fn own_label(part: &Fields<'_>) -> Label {
-    let mut label = Tags::of(part).label;
-    label.narrow |= is_narrow(part);
+fn part_label(part: &Fields<'_>) -> Label {
+    let mut label = Tags::parse(part).label;
+    label.is_restricted |= has_restricted_distribution(part);
     label
 }
 
 /// Whether an event or a part of it is for its own organisation (distribution 0) or a sharing group (4) only.
 /// A distribution that is not known may be as narrow.
-fn is_narrow(part: &Fields<'_>) -> bool {
-    let mut known = part.all("distribution").filter(|value| value.get() != "\"\"").peekable();
-    if known.peek().is_none() {
+fn has_restricted_distribution(part: &Fields<'_>) -> bool {
+    let mut distributions = part.all("distribution").filter(|value| value.get() != "\"\"").peekable();
+    if distributions.peek().is_none() {
         return part.get("SharingGroup").is_some_and(|group| group.get() != "[]")
             || part.number("sharing_group_id").is_some_and(|id| id != 0);
     }
-    known.any(|value| !matches!(scalar(value).and_then(|text| crate::import::json::number(&text)), Some(1..=3 | 5)))
+    distributions
+        .any(|value| !matches!(scalar(value).and_then(|text| crate::import::json::number(&text)), Some(1..=3 | 5)))
 }

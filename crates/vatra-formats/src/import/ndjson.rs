@@ -4,7 +4,7 @@ use sha2::{Digest as _, Sha256};
 use vatra_model::draft::{AlertDraft, DraftError};
 
 use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
-use crate::import::text::shown;
+use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, Imported, ItemLocation};
 
 /// Bytes that one line may have: an alert with 20,000 indicators takes about half of it.
@@ -18,49 +18,47 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> impl It
     let lines = bytes.split(|&byte| byte == b'\n').enumerate();
     let alerts =
         lines.map(|(index, line)| (ItemLocation::Line(index + 1), line.trim_ascii())).filter(|(_, l)| !l.is_empty());
-    alerts.enumerate().take(ITEMS_MAX + 1).map(move |(index, (place, line))| {
+    alerts.enumerate().take(ITEMS_MAX + 1).map(move |(index, (location, line))| {
         if index == ITEMS_MAX {
-            let detail = format!("this line and all after it were left out, the limit is {ITEMS_MAX} alerts");
-            return Imported::refused(place, ImportProblem::new("", detail));
+            let detail =
+                format!("this line and all following lines were skipped because the limit is {ITEMS_MAX} alerts");
+            return Imported::rejected(location, ImportProblem::new("", detail));
         }
-        match draft(line, defaults) {
+        match parse_line(line, defaults) {
             Ok(draft) => {
                 let external_id = draft.external_id.clone().unwrap_or_default();
-                Imported::new(place, external_id, None, Ok(draft))
+                Imported::new(location, external_id, None, Ok(draft))
             }
-            Err(problem) => Imported::refused(place, problem),
+            Err(problem) => Imported::rejected(location, problem),
         }
     })
 }
 
-fn draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
+fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
     if line.len() > LINE_BYTES_MAX {
         let detail = format!("the line has {} bytes, the limit is {LINE_BYTES_MAX}", line.len());
         return Err(ImportProblem::new("", detail));
     }
     if let Err(error) = std::str::from_utf8(line) {
-        return Err(ImportProblem::new(
-            "",
-            format!("is not UTF-8 from byte {} of the line on", error.valid_up_to() + 1),
-        ));
+        return Err(ImportProblem::new("", format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1)));
     }
     if json::is_too_deep(line) {
-        return Err(ImportProblem::new("", format!("nests deeper than {NESTING_MAX} levels")));
+        return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
     }
-    let read = vatra_model::draft::json::read(line, &[]).and_then(|mut draft: AlertDraft| {
+    let read = vatra_model::draft::json::parse(line, &[]).and_then(|mut draft: AlertDraft| {
         // A file must not reach further than whoever imports it has said.
         if draft.audience.as_ref().zip(defaults.audience.as_ref()).is_some_and(|(own, given)| own != given) {
             return Err(DraftError::new(
                 "audience",
-                "differs from the one given for the whole file",
-                "leave out one of the two",
+                "differs from the audience specified for the whole file",
+                "specify only one of the two",
             ));
         }
         draft.audience = draft.audience.or_else(|| defaults.audience.clone());
         draft.check().map(|()| draft)
     });
     let mut draft = read.map_err(|error| {
-        ImportProblem::new(shown(&error.field), format!("{}; {}", shown_whole(&error.problem), error.remedy))
+        ImportProblem::new(excerpt(&error.field), format!("{}; {}", escape_message(&error.problem), error.remedy))
     })?;
     draft.class = draft.class.or(defaults.class);
     if draft.writers.is_empty() {
@@ -73,7 +71,7 @@ fn draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportPro
 }
 
 /// The text with control characters escaped; `from_json` bounds its length.
-fn shown_whole(text: &str) -> String {
+fn escape_message(text: &str) -> String {
     text.chars().take(512).flat_map(|c| if c.is_control() { c.escape_debug().collect() } else { vec![c] }).collect()
 }
 

@@ -87,8 +87,8 @@ const INDICATOR_TYPES: &[&str] = &[
 ];
 
 /// The STIX pattern of an observable of one of our types, which are those of [`simple_stix`] and of MISP.
-pub(crate) fn of_observable(kind: &str, value: &str) -> Option<String> {
-    of_misp(if matches!(kind, "ipv4-addr" | "ipv6-addr") { "ip-dst" } else { kind }, value)
+pub(crate) fn from_observable(kind: &str, value: &str) -> Option<String> {
+    from_misp(if matches!(kind, "ipv4-addr" | "ipv6-addr") { "ip-dst" } else { kind }, value)
 }
 
 /// The type of a hash, whatever its algorithm is called: `SHA-256`, `sha256`, `SHA_256`.
@@ -111,63 +111,63 @@ pub(crate) fn hash_type(algorithm: &str) -> Option<&'static str> {
 }
 
 /// The STIX pattern of a MISP attribute, where one is well defined.
-pub(crate) fn of_misp(kind: &str, value: &str) -> Option<String> {
-    let one = |path: &str, value: &str| Some(format!("[{path} = {}]", quoted(value)));
+pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
+    let equality = |path: &str, value: &str| Some(format!("[{path} = {}]", quote(value)));
     match kind {
-        "ip-src" | "ip-dst" => one(&format!("{}:value", address_type(value)?), value),
+        "ip-src" | "ip-dst" => equality(&format!("{}:value", address_type(value)?), value),
         "ip-dst|port" | "ip-src|port" => traffic(kind.split('-').nth(1)?.split('|').next()?, value),
-        "domain" | "hostname" => one("domain-name:value", value),
+        "domain" | "hostname" => equality("domain-name:value", value),
         "hostname|port" => {
-            let (host, port) = two(value)?;
+            let (host, port) = split_composite(value)?;
             let port: u16 = port.parse().ok()?;
             Some(format!(
                 "[network-traffic:dst_ref.type = 'domain-name' AND network-traffic:dst_ref.value = {} AND \
                  network-traffic:dst_port = {port}]",
-                quoted(host)
+                quote(host)
             ))
         }
         "domain|ip" => {
-            let (domain, ip) = two(value)?;
+            let (domain, ip) = split_composite(value)?;
             address_type(ip)?;
             Some(format!(
                 "[domain-name:value = {} AND domain-name:resolves_to_refs[*].value = {}]",
-                quoted(domain),
-                quoted(ip)
+                quote(domain),
+                quote(ip)
             ))
         }
-        "url" | "uri" => one("url:value", value),
-        "filename" => one("file:name", value),
-        "email" => one("email-addr:value", value),
-        "email-src" => one("email-message:from_ref.value", value),
-        "email-dst" => one("email-message:to_refs[*].value", value),
-        "email-subject" => one("email-message:subject", value),
-        "mutex" => one("mutex:name", value),
-        "mac-address" => one("mac-addr:value", &value.to_ascii_lowercase()),
-        "regkey" => one("windows-registry-key:key", value),
+        "url" | "uri" => equality("url:value", value),
+        "filename" => equality("file:name", value),
+        "email" => equality("email-addr:value", value),
+        "email-src" => equality("email-message:from_ref.value", value),
+        "email-dst" => equality("email-message:to_refs[*].value", value),
+        "email-subject" => equality("email-message:subject", value),
+        "mutex" => equality("mutex:name", value),
+        "mac-address" => equality("mac-addr:value", &value.to_ascii_lowercase()),
+        "regkey" => equality("windows-registry-key:key", value),
         "regkey|value" => {
-            let (key, data) = two(value)?;
+            let (key, data) = split_composite(value)?;
             Some(format!(
                 "[windows-registry-key:key = {} AND windows-registry-key:values.data = {}]",
-                quoted(key),
-                quoted(data)
+                quote(key),
+                quote(data)
             ))
         }
         "AS" => {
             let number: u32 = value.trim_start_matches(['A', 'S', 'a', 's']).parse().ok()?;
             Some(format!("[autonomous-system:number = {number}]"))
         }
-        "user-agent" => one("network-traffic:extensions.'http-request-ext'.request_header.'User-Agent'", value),
-        "x509-fingerprint-md5" => one("x509-certificate:hashes.MD5", value),
-        "x509-fingerprint-sha1" => one("x509-certificate:hashes.'SHA-1'", value),
-        "x509-fingerprint-sha256" => one("x509-certificate:hashes.'SHA-256'", value),
-        "malware-sample" => of_misp("filename|md5", value),
+        "user-agent" => equality("network-traffic:extensions.'http-request-ext'.request_header.'User-Agent'", value),
+        "x509-fingerprint-md5" => equality("x509-certificate:hashes.MD5", value),
+        "x509-fingerprint-sha1" => equality("x509-certificate:hashes.'SHA-1'", value),
+        "x509-fingerprint-sha256" => equality("x509-certificate:hashes.'SHA-256'", value),
+        "malware-sample" => from_misp("filename|md5", value),
         _ => match kind.strip_prefix("filename|") {
             Some(hash) => {
-                let (name, digest) = two(value)?;
+                let (name, digest) = split_composite(value)?;
                 let hash = hash_name(hash)?;
-                Some(format!("[file:name = {} AND file:hashes.{hash} = {}]", quoted(name), quoted(digest)))
+                Some(format!("[file:name = {} AND file:hashes.{hash} = {}]", quote(name), quote(digest)))
             }
-            None => one(&format!("file:hashes.{}", hash_name(kind)?), value),
+            None => equality(&format!("file:hashes.{}", hash_name(kind)?), value),
         },
     }
 }
@@ -188,16 +188,16 @@ fn hash_name(kind: &str) -> Option<&'static str> {
 }
 
 fn traffic(side: &str, value: &str) -> Option<String> {
-    let (ip, port) = two(value)?;
+    let (ip, port) = split_composite(value)?;
     let (kind, port): (_, u16) = (address_type(ip)?, port.parse().ok()?);
     Some(format!(
         "[network-traffic:{side}_ref.type = '{kind}' AND network-traffic:{side}_ref.value = {} AND \
          network-traffic:{side}_port = {port}]",
-        quoted(ip)
+        quote(ip)
     ))
 }
 
-fn two(value: &str) -> Option<(&str, &str)> {
+fn split_composite(value: &str) -> Option<(&str, &str)> {
     let (left, right) = value.split_once('|')?;
     (!left.is_empty() && !right.is_empty()).then_some((left, right))
 }
@@ -218,15 +218,15 @@ fn address_type(value: &str) -> Option<&'static str> {
 }
 
 /// A STIX string literal (patterning section 9.3).
-pub(crate) fn quoted(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 /// Kind and value of a pattern that is one comparison for equality; `None` for any other.
-pub(crate) fn simple_stix(pattern: &str) -> Option<(&'static str, String)> {
+pub(crate) fn parse_simple_pattern(pattern: &str) -> Option<(&'static str, String)> {
     let inner = pattern.trim().strip_prefix('[')?.strip_suffix(']')?;
     let (path, literal) = inner.split_once('=')?;
-    let value = unquoted(literal.trim())?;
+    let value = unquote(literal.trim())?;
     let kind = match path.trim() {
         "ipv4-addr:value" => "ipv4-addr",
         "ipv6-addr:value" => "ipv6-addr",
@@ -251,7 +251,7 @@ pub(crate) fn simple_stix(pattern: &str) -> Option<(&'static str, String)> {
 }
 
 /// The text of a whole string literal.
-fn unquoted(literal: &str) -> Option<String> {
+fn unquote(literal: &str) -> Option<String> {
     let inner = literal.strip_prefix('\'')?.strip_suffix('\'')?;
     let mut text = String::with_capacity(inner.len());
     let mut chars = inner.chars();
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_become_the_patterns_of_misp_stix() {
+    fn attribute_patterns_match_misp_stix() {
         let cases = [
             ("ip-dst", "198.51.100.7", "[ipv4-addr:value = '198.51.100.7']"),
             ("ip-src", "2001:db8::/32", "[ipv6-addr:value = '2001:db8::/32']"),
@@ -291,24 +291,24 @@ mod tests {
             ("AS", "AS174", "[autonomous-system:number = 174]"),
         ];
         for (kind, value, pattern) in cases {
-            assert_eq!(of_misp(kind, value).as_deref(), Some(pattern), "{kind} {value}");
+            assert_eq!(from_misp(kind, value).as_deref(), Some(pattern), "{kind} {value}");
             assert!(is_indicator(kind), "{kind}");
         }
         for (kind, value) in
             [("ip-dst", "not an address"), ("ip-dst", "1.2.3.4/99"), ("domain|ip", "a|"), ("text", "x")]
         {
-            assert_eq!(of_misp(kind, value), None, "{kind} {value}");
+            assert_eq!(from_misp(kind, value), None, "{kind} {value}");
         }
         assert!(!is_indicator("comment") && !is_indicator("filename|text"));
         assert!(INDICATOR_TYPES.is_sorted());
     }
 
     #[test]
-    fn simple_patterns_give_back_their_value() {
+    fn simple_patterns_round_trip() {
         for (kind, value) in [("domain", "a.example"), ("url", "http://a/?b='c'"), ("sha1", "00"), ("filename", r"a\b")]
         {
-            let pattern = of_misp(kind, value).expect("has a pattern");
-            assert_eq!(simple_stix(&pattern), Some((kind, value.to_owned())));
+            let pattern = from_misp(kind, value).expect("has a pattern");
+            assert_eq!(parse_simple_pattern(&pattern), Some((kind, value.to_owned())));
         }
         for pattern in [
             "[a:b = 'c']",
@@ -319,7 +319,7 @@ mod tests {
             "[url:value != 'a']",
             "[url:value = 'a\\']",
         ] {
-            assert_eq!(simple_stix(pattern), None, "{pattern}");
+            assert_eq!(parse_simple_pattern(pattern), None, "{pattern}");
         }
     }
 }

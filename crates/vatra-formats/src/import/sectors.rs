@@ -4,7 +4,7 @@ use vatra_model::schema::enums::Sector;
 
 /// The sector that a MISP tag names, if it is a sector tag: taxonomies `nis2`, `eu-nis-sector-and-subsectors`
 /// and `dhs-ciip-sectors`, galaxy `sector`, and our own `sector:<name>`.
-pub(crate) fn of_tag(tag: &str) -> Option<Sector> {
+pub(crate) fn from_tag(tag: &str) -> Option<Sector> {
     let lower = tag.trim().to_ascii_lowercase();
     if let Some(name) = lower.strip_prefix("sector:") {
         return Sector::find(name.trim_matches('"'));
@@ -65,7 +65,7 @@ fn dhs(value: &str) -> Option<Sector> {
 }
 
 /// The sector that a name of the US critical infrastructure sectors means, as CISA's advisories write it.
-pub(crate) fn of_dhs_name(name: &str) -> Option<Sector> {
+pub(crate) fn from_dhs_name(name: &str) -> Option<Sector> {
     let lower = name.trim().to_ascii_lowercase();
     let names = [
         ("chemical", Sector::Chemical),
@@ -114,7 +114,7 @@ fn galaxy(value: &str) -> Option<Sector> {
 }
 
 /// The sector that a word of the STIX industry-sector vocabulary (section 10.10) names.
-pub(crate) fn of_stix(word: &str) -> Option<Sector> {
+pub(crate) fn from_stix(word: &str) -> Option<Sector> {
     Some(match word.trim().to_ascii_lowercase().as_str() {
         "energy" | "utilities" => Sector::Energy,
         "transportation" => Sector::Transport,
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sector_tags_of_several_taxonomies_are_known() {
+    fn sector_tags_map_across_taxonomies() {
         let cases = [
             ("nis2:impact-sectors-impacted=\"waste-water\"", Some(Sector::Water)),
             ("dhs-ciip-sectors:DHS-critical-sectors=\"dib\"", Some(Sector::DefenceCivil)),
@@ -157,9 +157,9 @@ mod tests {
             ("energy", None),
         ];
         for (tag, sector) in cases {
-            assert_eq!(of_tag(tag), sector, "{tag}");
+            assert_eq!(from_tag(tag), sector, "{tag}");
         }
-        assert_eq!(of_stix("Defense"), Some(Sector::DefenceCivil));
-        assert_eq!(of_stix("mining"), None);
+        assert_eq!(from_stix("Defense"), Some(Sector::DefenceCivil));
+        assert_eq!(from_stix("mining"), None);
     }
 }

@@ -24,41 +24,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
-use crate::import::builder::Finding;
-use crate::import::json::{Fields, Items, inner};
+use crate::import::builder::DraftBuilder;
+use crate::import::json::{Fields, Items, parse_object};
 use crate::import::stix::bundle::Bundle;
-use crate::import::stix::contents::Contents;
-use crate::import::text::{line, paragraph, shown};
+use crate::import::stix::contents::PartCollector;
+use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
-    ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, ProblemCause, Source, label, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, ProblemCause, label, sectors,
 };
 
 /// Characters of a title made of a description.
 const TITLE_CHARS_MAX: usize = 120;
 
 /// The alerts of a bundle.
-pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn Source + 'a> {
-    let refuse = |problem| Box::new(std::iter::once(Imported::refused(ItemLocation::File, problem)));
-    let document = Items::or_whole(bytes, "objects");
+pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn FormatReader + 'a> {
+    let reject = |problem| Box::new(std::iter::once(Imported::rejected(ItemLocation::File, problem)));
+    let document = Items::from_list_or_single(bytes, "objects");
     if let Some(problem) = document.problem("objects") {
-        return refuse(problem);
+        return reject(problem);
     }
     if let Some(version) = document.head("spec_version").filter(|version| !version.starts_with("2.")) {
-        let detail = format!("is {}: convert the bundle to STIX 2.1", shown(version));
-        return refuse(ImportProblem::new("spec_version", detail));
+        let detail = format!("unsupported version {}; convert the bundle to STIX 2.1", excerpt(version));
+        return reject(ImportProblem::new("spec_version", detail));
     }
     let (bundle, unreadable) = Bundle::new(&document.items, defaults);
     let alerts = bundle.alerts();
-    let refused = |(place, problem)| Imported::refused(ItemLocation::Item(place), problem);
-    let unreadable: Vec<Imported> = unreadable.into_iter().map(refused).collect();
-    let more = document.head("more") == Some("true");
+    let to_rejected = |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
+    let unreadable: Vec<Imported> = unreadable.into_iter().map(to_rejected).collect();
+    let has_more_pages = document.head("more") == Some("true");
     Box::new(Reader {
         bundle,
         unreadable: unreadable.into_iter(),
         alerts: alerts.into_iter(),
-        held: BTreeSet::new(),
+        consumed: BTreeSet::new(),
         is_counted: false,
-        more,
+        has_more_pages,
         defaults,
     })
 }
@@ -69,99 +69,99 @@ struct Reader<'a> {
     unreadable: std::vec::IntoIter<Imported>,
     alerts: std::vec::IntoIter<usize>,
     /// Objects that an alert holds, or that were refused with one.
-    held: BTreeSet<usize>,
+    consumed: BTreeSet<usize>,
     /// Whether those that no alert holds were counted.
     is_counted: bool,
     /// Whether the server that gave these objects has more.
-    more: bool,
+    has_more_pages: bool,
     defaults: &'a ImportDefaults,
 }
 
-impl Source for Reader<'_> {
-    fn next_item(&mut self, left_out: &mut BTreeMap<String, usize>) -> Option<Imported> {
+impl FormatReader for Reader<'_> {
+    fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         if let Some(unreadable) = self.unreadable.next() {
             return Some(unreadable);
         }
         let Some(index) = self.alerts.next() else {
             if !std::mem::replace(&mut self.is_counted, true) {
-                self.count(left_out);
+                self.count_skipped(skipped);
             }
             return None;
         };
-        let place = ItemLocation::Item(self.bundle.objects[index].place);
+        let location = ItemLocation::Item(self.bundle.objects[index].item_number);
         let id = self.bundle.objects[index].id.clone().into_owned();
         if !is_stix_id(&id) {
-            let detail = format!("is not a STIX id: {:?}", shown(&id));
-            return Some(Imported::refused(place, ImportProblem::new("id", detail)));
+            let detail = format!("is not a valid STIX ID: {:?}", excerpt(&id));
+            return Some(Imported::rejected(location, ImportProblem::new("id", detail)));
         }
         let modified = self.bundle.modified(index);
         if self.bundle.objects[index].is_revoked {
-            self.held.insert(index);
+            self.consumed.insert(index);
             let result = Ok(ImportedItem::Withdrawn { reason: None });
-            return Some(Imported { place, external_id: id, source_modified: modified, result });
+            return Some(Imported { location, external_id: id, source_modified: modified, result });
         }
-        let result = self.alert(index, &id);
+        let result = self.build_draft(index, &id);
         let modified = result.as_ref().map_or(modified, |draft| draft.source_modified);
-        Some(Imported::new(place, id, modified, result))
+        Some(Imported::new(location, id, modified, result))
     }
 }
 
 impl Reader<'_> {
-    fn alert(&mut self, index: usize, id: &str) -> Result<AlertDraft, ImportProblem> {
+    fn build_draft(&mut self, index: usize, id: &str) -> Result<AlertDraft, ImportProblem> {
         let object = self.bundle.read(index)?;
         // What is refused is told once, not again for each of its parts.
-        self.held.insert(index);
+        self.consumed.insert(index);
         let refs = ["object_refs", "created_by_ref"].into_iter().flat_map(|key| object.texts(key));
-        self.held.extend(refs.filter_map(|id| self.bundle.find(&id)));
+        self.consumed.extend(refs.filter_map(|id| self.bundle.find(&id)));
         if object.texts("labels").iter().any(|label| is_exercise(label)) {
             let problem = ImportProblem::new("labels", "the object belongs to an exercise");
             return Err(problem.caused_by(ProblemCause::Exercise));
         }
         let kind = &*self.bundle.objects[index].kind;
         let decision = self.bundle.label(&object).decide("object_marking_refs", self.defaults)?;
-        let mut found = Finding::new(id, alert_kind(kind, &object), severity(&object), decision.tlp);
-        found.title(&title(kind, &object));
+        let mut builder = DraftBuilder::new(id, alert_kind(kind, &object), severity(&object), decision.tlp);
+        builder.set_title(&title(kind, &object));
         if let Some(note) = &decision.note {
-            found.note(note);
+            builder.add_note(note);
         }
-        found.handling = self.bundle.handling(&object);
-        common(&mut found, &object);
+        builder.handling = self.bundle.handling(&object);
+        add_common_properties(&mut builder, &object);
         match kind {
-            "indicator" => contents::indicator(&mut found, &object, id),
-            "vulnerability" => contents::vulnerability(&mut found, &object),
+            "indicator" => contents::add_indicator(&mut builder, &object, id),
+            "vulnerability" => contents::add_vulnerability(&mut builder, &object),
             _ => {}
         }
-        let mut contents = Contents::new(&self.bundle, self.defaults, &mut found);
-        contents.read(index, &object)?;
-        self.held.extend(contents.held);
-        found.note(&format!("Imported from STIX {id}."));
-        found.finish(self.defaults)
+        let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
+        contents.collect(index, &object)?;
+        self.consumed.extend(contents.consumed);
+        builder.add_note(&format!("Imported from STIX {id}."));
+        builder.finish(self.defaults)
     }
 
     /// Counts by type what no alert holds. Markings and extensions only describe others, and a relationship is
     /// held when both of its ends are.
-    fn count(&self, left_out: &mut BTreeMap<String, usize>) {
-        for index in self.bundle.current().filter(|index| !self.held.contains(index)) {
+    fn count_skipped(&self, skipped: &mut BTreeMap<String, usize>) {
+        for index in self.bundle.current().filter(|index| !self.consumed.contains(index)) {
             let kind = &*self.bundle.objects[index].kind;
-            let is_held = match kind {
+            let is_included = match kind {
                 "marking-definition" | "extension-definition" => true,
                 "relationship" => self.bundle.read(index).is_ok_and(|relationship| {
                     let end = |key: &str| self.bundle.find(&relationship.text(key)?);
                     [end("source_ref"), end("target_ref")]
                         .iter()
                         .flatten()
-                        .filter(|end| self.held.contains(end))
+                        .filter(|end| self.consumed.contains(end))
                         .count()
                         == 2
                 }),
                 _ => false,
             };
-            if !is_held {
-                *left_out.entry(line(kind, TITLE_CHARS_MAX).text).or_default() += 1;
+            if !is_included {
+                *skipped.entry(single_line(kind, TITLE_CHARS_MAX).text).or_default() += 1;
             }
         }
-        if self.more {
-            left_out.insert("further pages of the server".to_owned(), 1);
+        if self.has_more_pages {
+            skipped.insert("further pages of the server".to_owned(), 1);
         }
     }
 }
@@ -184,11 +184,11 @@ fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
         return named;
     }
     let types = object.texts("report_types");
-    let says = |word: &str| kind == word || types.iter().any(|known| known == word);
+    let has_type = |word: &str| kind == word || types.iter().any(|report_type| report_type == word);
     match kind {
-        _ if says("incident") || kind.ends_with("case-incident") => AlertKind::Incident,
-        _ if says("campaign") => AlertKind::Campaign,
-        _ if says("vulnerability") => AlertKind::Vulnerability,
+        _ if has_type("incident") || kind.ends_with("case-incident") => AlertKind::Incident,
+        _ if has_type("campaign") => AlertKind::Campaign,
+        _ if has_type("vulnerability") => AlertKind::Vulnerability,
         // Requests for information and for takedown.
         _ if kind.ends_with("case-rfi") || kind.ends_with("case-rft") => AlertKind::Request,
         _ => AlertKind::Threat,
@@ -214,8 +214,8 @@ fn severity(object: &Fields<'_>) -> Severity {
 
 /// The first of some properties that the object or an extension of it has.
 fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
-    let extensions = object.within("extensions");
-    let extended = extensions.iter().filter_map(|(_, extension)| inner(extension));
+    let extensions = object.object("extensions");
+    let extended = extensions.iter().filter_map(|(_, extension)| parse_object(extension));
     let all: Vec<Fields<'_>> = std::iter::once(object.clone()).chain(extended).collect();
     keys.iter().find_map(|key| all.iter().find_map(|fields| fields.text(key))).map(|text| text.into_owned())
 }
@@ -224,7 +224,7 @@ fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
 fn title(kind: &str, object: &Fields<'_>) -> String {
     let text = |key: &str| object.text(key).map(|text| text.into_owned());
     let pattern = || text("pattern").map(|pattern| format!("Indicator {pattern}"));
-    let described = || text("description").map(|text| line(&text, TITLE_CHARS_MAX).text);
+    let described = || text("description").map(|text| single_line(&text, TITLE_CHARS_MAX).text);
     let context = || text("context").map(|context| format!("{kind}: {context}"));
     text("name")
         .or_else(pattern)
@@ -233,33 +233,36 @@ fn title(kind: &str, object: &Fields<'_>) -> String {
         .unwrap_or_else(|| format!("{kind} without a name"))
 }
 
-fn common(found: &mut Finding, object: &Fields<'_>) {
-    paragraph(&mut found.body, &object.text("description").unwrap_or_default());
-    paragraph(&mut found.body, &object.text("content").unwrap_or_default());
+fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
+    push_paragraph(&mut builder.body, &object.text("description").unwrap_or_default());
+    push_paragraph(&mut builder.body, &object.text("content").unwrap_or_default());
     if let Some(priority) = property(object, &["priority", "x_opencti_priority"]) {
-        paragraph(&mut found.body, &format!("Priority at its source: {}.", line(&priority, TITLE_CHARS_MAX).text));
+        push_paragraph(
+            &mut builder.body,
+            &format!("Priority at its source: {}.", single_line(&priority, TITLE_CHARS_MAX).text),
+        );
     }
-    found.lang = object.text("lang").map(|lang| lang.into_owned());
-    found.confidence = object.number("confidence").filter(|confidence| (0..=100).contains(confidence));
+    builder.lang = object.text("lang").map(|lang| lang.into_owned());
+    builder.confidence = object.number("confidence").filter(|confidence| (0..=100).contains(confidence));
     let times = ["published", "valid_from", "created"];
-    found.effective = times.iter().find_map(|key| object.time(key));
-    found.onset = object.time("first_seen");
-    found.expires = object.time("valid_until");
+    builder.effective = times.iter().find_map(|key| object.time(key));
+    builder.onset = object.time("first_seen");
+    builder.expires = object.time("valid_until");
     for label in ["labels", "report_types", "indicator_types"].iter().flat_map(|key| object.texts(key)) {
-        classify(found, &label);
+        add_label(builder, &label);
     }
     for reference in object.objects("external_references") {
-        contents::external(found, &reference);
+        contents::add_external_reference(builder, &reference);
     }
 }
 
 /// Sectors and classification of a label; TLP and severity are read elsewhere.
-fn classify(found: &mut Finding, text: &str) {
-    if label::spelled(text).is_some() || text.starts_with("severity:") {
+fn add_label(builder: &mut DraftBuilder, text: &str) {
+    if label::parse_tlp_tag(text).is_some() || text.starts_with("severity:") {
         return;
     }
-    match sectors::of_tag(text) {
-        Some(sector) => drop(found.sectors.insert(sector)),
-        None => found.classify(text),
+    match sectors::from_tag(text) {
+        Some(sector) => drop(builder.sectors.insert(sector)),
+        None => builder.add_classification(text),
     }
 }

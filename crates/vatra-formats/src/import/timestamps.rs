@@ -13,7 +13,7 @@ const MILLIS_BELOW: i64 = 100_000_000_000_000;
 /// The moment that a text names: RFC 3339, also with `+0000`, with a space, without seconds, zone (then UTC) or
 /// clock time (then midnight), or Unix time in seconds, milliseconds or microseconds. `None` for 0, which
 /// stands for no time, and for what is no time from 1970 to 9999.
-pub(crate) fn read(text: &str) -> Option<WallMs> {
+pub(crate) fn parse(text: &str) -> Option<WallMs> {
     let text = text.trim();
     if let Some(at) = WallMs::parse(text) {
         return Some(at);
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_programs_write_them() {
+    fn common_timestamp_notations_are_parsed() {
         let cases = [
             ("2026-11-20T14:06:22Z", "2026-11-20T14:06:22.000Z"),
             ("2026-11-20T14:06:22.000000+0000", "2026-11-20T14:06:22.000Z"),
@@ -80,11 +80,11 @@ mod tests {
             ("1.764576e9", "2025-12-01T08:00:00.000Z"),
         ];
         for (text, at) in cases {
-            assert_eq!(read(text).map(|at| at.to_string()).as_deref(), Some(at), "{text}");
+            assert_eq!(parse(text).map(|at| at.to_string()).as_deref(), Some(at), "{text}");
         }
         for none in ["", "0", "-5", "yesterday", "2026-13-01", "їжак їжак їжак", "99999999999999999999", "nan"]
         {
-            assert_eq!(read(none), None, "{none}");
+            assert_eq!(parse(none), None, "{none}");
         }
     }
 }

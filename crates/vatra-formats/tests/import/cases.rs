@@ -6,7 +6,7 @@ use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::{all, drafts, problems, unlabelled_is_clear};
 
-fn only(bytes: &[u8], format: Format) -> AlertDraft {
+fn single_draft(bytes: &[u8], format: Format) -> AlertDraft {
     assert_eq!(detect(bytes, "x.json"), Some(format));
     let mut drafts = drafts(bytes, format, &ImportDefaults::default());
     assert_eq!(drafts.len(), 1);
@@ -18,8 +18,8 @@ fn values(draft: &AlertDraft) -> Vec<(&str, &str)> {
 }
 
 #[test]
-fn observables_of_a_report_are_its_indicators() {
-    let draft = only(include_bytes!("../../data/cases/stix-report-observables.json"), Format::Stix);
+fn report_observables_become_indicators() {
+    let draft = single_draft(include_bytes!("../../data/cases/stix-report-observables.json"), Format::Stix);
     let hash = "ab".repeat(32);
     let expected = [
         ("domain", "update.example.org"),
@@ -32,8 +32,8 @@ fn observables_of_a_report_are_its_indicators() {
 }
 
 #[test]
-fn a_case_of_opencti_is_one_alert() {
-    let draft = only(include_bytes!("../../data/cases/stix-case-incident.json"), Format::Stix);
+fn opencti_case_becomes_one_alert() {
+    let draft = single_draft(include_bytes!("../../data/cases/stix-case-incident.json"), Format::Stix);
     assert_eq!(draft.title, "Ransomware at a district hospital");
     assert_eq!((draft.kind, draft.severity), (AlertKind::Incident, Severity::Severe));
     assert_eq!(values(&draft), [("ipv4-addr", "203.0.113.90")]);
@@ -42,28 +42,31 @@ fn a_case_of_opencti_is_one_alert() {
 }
 
 #[test]
-fn times_of_misp_are_read_as_floats_and_without_a_colon() {
+fn misp_float_timestamps_and_offsets_without_colon_are_parsed() {
     let text = |at: Option<vatra_model::WallMs>| at.map(|at| at.to_string()).unwrap_or_default();
-    let draft = only(include_bytes!("../../data/cases/misp-float-timestamp.json"), Format::Misp);
+    let draft = single_draft(include_bytes!("../../data/cases/misp-float-timestamp.json"), Format::Misp);
     assert_eq!(text(draft.effective), "2025-12-01T08:01:40.000Z");
-    let draft = only(include_bytes!("../../data/cases/misp-offset-without-colon.json"), Format::Misp);
+    let draft = single_draft(include_bytes!("../../data/cases/misp-offset-without-colon.json"), Format::Misp);
     assert_eq!(text(draft.indicators[0].valid_from), "2026-11-20T14:06:22.000Z");
     assert_eq!(text(draft.indicators[0].valid_until), "2026-11-25T14:06:22.000Z");
 }
 
 #[test]
-fn a_newspaper_article_is_no_vulnerability() {
-    assert_eq!(only(include_bytes!("../../data/cases/misp-link-only.json"), Format::Misp).kind, AlertKind::Threat);
+fn link_only_event_is_not_vulnerability() {
+    assert_eq!(
+        single_draft(include_bytes!("../../data/cases/misp-link-only.json"), Format::Misp).kind,
+        AlertKind::Threat
+    );
 }
 
 #[test]
-fn stix_2_0_is_read() {
-    let draft = only(include_bytes!("../../data/cases/stix20.json"), Format::Stix);
+fn stix_2_0_is_imported() {
+    let draft = single_draft(include_bytes!("../../data/cases/stix20.json"), Format::Stix);
     assert_eq!((draft.title.as_str(), values(&draft)), ("Advisory in STIX 2.0", vec![("ipv4-addr", "203.0.113.63")]));
 }
 
 #[test]
-fn a_search_for_attributes_gives_its_event() {
+fn attribute_search_result_becomes_alert() {
     let bytes = include_bytes!("../../data/cases/misp-attribute-search.json");
     assert_eq!(detect(bytes, "x.json"), Some(Format::Misp));
     let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
@@ -71,7 +74,7 @@ fn a_search_for_attributes_gives_its_event() {
 }
 
 #[test]
-fn a_marking_that_is_not_understood_refuses_with_the_advice_that_fits() {
+fn unknown_marking_is_rejected_with_remedy() {
     let files = [
         (&include_bytes!("../../data/cases/stix-acs-deny-foreign.json")[..], "e0db14f8-210c-5c8a-9b7e-ea4e70b70621"),
         (
@@ -81,17 +84,17 @@ fn a_marking_that_is_not_understood_refuses_with_the_advice_that_fits() {
     ];
     for (bytes, id) in files {
         let mut imported = all(bytes, Format::Stix, &unlabelled_is_clear());
-        assert_eq!(imported.len(), 1, "the parts of a refused report do not stand alone");
+        assert_eq!(imported.len(), 1, "the parts of a rejected report must not become separate alerts");
         let problem = imported.remove(0).result.expect_err("may be stricter than green");
         assert_eq!(problem.cause, ProblemCause::UnknownMarking);
         assert!(problem.detail.contains("TLP:GREEN") && problem.detail.contains(id), "{}", problem.detail);
-        let remedy = problem.remedy.expect("there is a way");
-        assert!(remedy.contains("ask its source") && remedy.contains("--relabel-tlp"), "{remedy}");
+        let remedy = problem.remedy.expect("the problem has a remedy");
+        assert!(remedy.contains("ask the source") && remedy.contains("--relabel-tlp"), "{remedy}");
     }
 }
 
 #[test]
-fn a_newer_state_of_an_item_is_known_as_such() {
+fn updated_item_keeps_external_id_and_changes_draft() {
     let pairs = [
         (
             Format::Kev,
@@ -112,6 +115,6 @@ fn a_newer_state_of_an_item_is_known_as_such() {
         assert!(old[0].source_modified.is_some() && old[0].source_modified <= new[0].source_modified);
         assert_ne!(old[0].result, new[0].result);
     }
-    let draft = only(include_bytes!("../../data/cases/misp-v2.json"), Format::Misp);
+    let draft = single_draft(include_bytes!("../../data/cases/misp-v2.json"), Format::Misp);
     assert_eq!(values(&draft), [("ip-dst", "203.0.113.71")], "a deleted attribute is absent");
 }

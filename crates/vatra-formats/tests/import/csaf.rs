@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
-use crate::{all, drafts, left_out, unlabelled_is_clear};
+use crate::{all, drafts, skipped, unlabelled_is_clear};
 
 const ADVISORY: &[u8] = include_bytes!("../../data/cases/csaf.json");
 
 /// An advisory of a vendor, with some parts of `document` changed.
 fn advisory(changes: Value) -> Value {
-    let mut advisory: Value = serde_json::from_slice(ADVISORY).expect("good JSON");
+    let mut advisory: Value = serde_json::from_slice(ADVISORY).expect("valid JSON");
     for (name, value) in changes.as_object().expect("an object") {
         advisory["document"][name] = value.clone();
     }
@@ -18,7 +18,7 @@ fn advisory(changes: Value) -> Value {
 }
 
 #[test]
-fn an_advisory_becomes_an_alert() {
+fn advisory_becomes_alert() {
     let file = advisory(json!({})).to_string();
     assert_eq!(detect(file.as_bytes(), "psa.json"), Some(Format::Csaf));
     let imported = all(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
@@ -36,7 +36,7 @@ fn an_advisory_becomes_an_alert() {
     assert_eq!(
         draft.instruction.as_deref(),
         Some("Update to version 2 https://pumps.example/2\n\nTake it off the internet"),
-        "each remediation once"
+        "remediations are deduplicated"
     );
     let history: Vec<&str> = draft.timeline.iter().map(|entry| entry.text.as_str()).collect();
     assert_eq!(history, ["First version", "Fix for model B"]);
@@ -49,13 +49,13 @@ fn an_advisory_becomes_an_alert() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
-    assert!(!body.contains("2026-12-01"), "the time of the export is no news");
-    let counts = left_out(file.as_bytes(), Format::Csaf, &ImportDefaults::default());
+    assert!(!body.contains("2026-12-01"), "the export date must not appear in the body");
+    let counts = skipped(file.as_bytes(), Format::Csaf, &ImportDefaults::default());
     assert_eq!(counts, [("legal_disclaimer".to_owned(), 1)]);
 }
 
 #[test]
-fn distribution_decides_who_may_read_it() {
+fn distribution_determines_tlp_outcome() {
     let outcome = |distribution: Value| {
         let file = advisory(json!({"distribution": distribution})).to_string();
         let imported = all(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
@@ -74,7 +74,7 @@ fn distribution_decides_who_may_read_it() {
 }
 
 #[test]
-fn a_withdrawn_advisory_withdraws_its_alert() {
+fn withdrawn_advisory_withdraws_alert() {
     let reason = |changes: Value| {
         let file = advisory(changes).to_string();
         match all(file.as_bytes(), Format::Csaf, &unlabelled_is_clear()).remove(0).result {
@@ -88,32 +88,32 @@ fn a_withdrawn_advisory_withdraws_its_alert() {
         json!({"tracking": {"id": "1", "revision_history": revisions}})
     };
     assert_eq!(reason(history("Withdrawn: not our product")).as_deref(), Some("Withdrawn: not our product"));
-    assert_eq!(reason(history("CVE-2026-1 was withdrawn")), None, "the advisory still holds");
-    for still_holds in [
+    assert_eq!(reason(history("CVE-2026-1 was withdrawn")), None, "the advisory itself is still active");
+    for not_withdrawal in [
         "Fixed a typo",
         "Withdrawn the workaround, which does not help; now rated critical",
         "Retracted statement that firmware 2.0 is not affected",
         "The fix was withdrawn by the vendor",
     ] {
-        assert_eq!(reason(history(still_holds)), None, "{still_holds}");
+        assert_eq!(reason(history(not_withdrawal)), None, "{not_withdrawal}");
     }
-    for taken_back in
+    for withdrawal in
         ["Withdrawn", "This advisory has been withdrawn.", "Retracted by the vendor", "Withdrawn this advisory"]
     {
-        assert_eq!(reason(history(taken_back)).as_deref(), Some(taken_back));
+        assert_eq!(reason(history(withdrawal)).as_deref(), Some(withdrawal));
     }
     assert!(reason(json!({"title": "[Withdrawn] Overflow in a parser"})).is_some());
     assert!(reason(json!({"category": "csaf_withdrawn"})).is_some());
 }
 
 #[test]
-fn odd_values_cost_only_themselves() {
-    let mut odd =
+fn malformed_values_do_not_invalidate_advisory() {
+    let mut malformed =
         advisory(json!({"title": null, "notes": "none", "references": [7, {"url": "no address"}], "lang": 5}));
-    odd["vulnerabilities"][0]["scores"] = json!([{"cvss_v3": {"baseScore": "high"}}, null]);
-    odd["vulnerabilities"][1]["cve"] = Value::Null;
-    odd["product_tree"] = json!([]);
-    let draft = drafts(odd.to_string().as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
+    malformed["vulnerabilities"][0]["scores"] = json!([{"cvss_v3": {"baseScore": "high"}}, null]);
+    malformed["vulnerabilities"][1]["cve"] = Value::Null;
+    malformed["product_tree"] = json!([]);
+    let draft = drafts(malformed.to_string().as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
     assert_eq!((draft.vulnerabilities.len(), draft.severity), (1, Severity::Moderate));
     assert!(draft.body.is_some_and(|body| body.contains("A vulnerability has no number.") && body.contains("- A1")));
 }

@@ -9,7 +9,7 @@ use vatra_model::schema::enums::Tlp;
 
 use crate::{EXTRACTS, KEV, all, problems, unlabelled_is_clear};
 
-fn open_to_everything() -> ImportDefaults {
+fn permissive_defaults() -> ImportDefaults {
     ImportDefaults { relabel_tlp: Some(Tlp::Green), class: Some(Class::Routine), ..unlabelled_is_clear() }
 }
 
@@ -33,16 +33,16 @@ fn check(bytes: &[u8], format: Format, defaults: &ImportDefaults) {
 }
 
 #[test]
-fn a_file_that_is_too_large_is_refused_unread() {
+fn oversized_file_is_rejected_without_parsing() {
     let bytes = vec![b' '; INPUT_BYTES_MAX + 1];
     for format in Format::ALL {
-        let found = problems(&bytes, format, &ImportDefaults::default());
-        assert_eq!(found, [(ItemLocation::File, "has 268435457 bytes, the limit is 268435456".to_owned())]);
+        let reported = problems(&bytes, format, &ImportDefaults::default());
+        assert_eq!(reported, [(ItemLocation::File, "has 268435457 bytes, the limit is 268435456".to_owned())]);
     }
 }
 
 #[test]
-fn deep_nesting_is_refused_in_every_format() {
+fn deep_nesting_is_rejected_in_every_format() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let files = [
         (
@@ -55,16 +55,16 @@ fn deep_nesting_is_refused_in_every_format() {
         (Format::Ndjson, format!(r#"{{"kind":{deep}}}"#)),
     ];
     for (format, file) in files {
-        let found = problems(file.as_bytes(), format, &open_to_everything());
+        let reported = problems(file.as_bytes(), format, &permissive_defaults());
         assert!(
-            found.iter().any(|(_, problem)| problem.contains("nests deeper than 64 levels")),
-            "{format}: {found:?}"
+            reported.iter().any(|(_, problem)| problem.contains("nested deeper than 64 levels")),
+            "{format}: {reported:?}"
         );
     }
 }
 
 #[test]
-fn broken_utf8_ends_a_document_where_it_stands() {
+fn invalid_utf8_keeps_preceding_items() {
     let mut bytes = KEV.to_vec();
     let at = bytes.len() / 2 + bytes[KEV.len() / 2..].iter().position(|&byte| byte == b'V').expect("a letter");
     bytes[at] = 0xff;
@@ -83,7 +83,7 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000), format in format()) {
-        check(&bytes, format, &open_to_everything());
+        check(&bytes, format, &permissive_defaults());
         let _ = detect(&bytes, "x.json");
     }
 
@@ -91,7 +91,7 @@ proptest! {
     fn random_json_like_text_never_panics(text in r#"([\[\]{},:"\\]|"Event"|"objects"|"response"|null|true|-1e9|"[a-z]"){0,200}"#,
         format in format())
     {
-        check(text.as_bytes(), format, &open_to_everything());
+        check(text.as_bytes(), format, &permissive_defaults());
         let _ = detect(text.as_bytes(), "x");
     }
 
@@ -112,23 +112,23 @@ proptest! {
                 _ => { let end = (at + 40).min(bytes.len()); let piece = bytes[at..end].to_vec(); bytes.extend(piece); }
             }
         }
-        check(&bytes, read_as.unwrap_or(own), &open_to_everything());
+        check(&bytes, read_as.unwrap_or(own), &permissive_defaults());
     }
 
     /// Values of the extracts replaced by others, so that the JSON stays whole and the mapping is reached.
     #[test]
-    fn foreign_values_never_make_an_invalid_draft(
+    fn substituted_values_never_produce_invalid_draft(
         which in 0..EXTRACTS.len(), seed in any::<u64>(), words in prop::collection::vec(r"(?s).{0,300}", 1..6),
     ) {
         let (bytes, format) = EXTRACTS[which];
         let mut value: serde_json::Value = serde_json::from_slice(bytes).expect("the extracts are JSON");
         let mut state = seed | 1;
         replace(&mut value, &mut state, &words);
-        check(value.to_string().as_bytes(), format, &open_to_everything());
+        check(value.to_string().as_bytes(), format, &permissive_defaults());
     }
 
     #[test]
-    fn every_cut_gives_a_prefix(which in 0..EXTRACTS.len(), cut in any::<Index>()) {
+    fn truncated_file_yields_prefix_of_items(which in 0..EXTRACTS.len(), cut in any::<Index>()) {
         let (bytes, format) = EXTRACTS[which];
         let whole = all(bytes, format, &unlabelled_is_clear());
         let part = all(&bytes[..cut.index(bytes.len())], format, &unlabelled_is_clear());

@@ -5,7 +5,7 @@ use vatra_formats::{Format, ImportDefaults, ItemLocation, import};
 use vatra_model::Class;
 use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
-use crate::{KEV, all, drafts, good_drafts, problems};
+use crate::{KEV, all, drafts, problems, valid_drafts};
 
 const V1: &[u8] = include_bytes!("../../data/cases/kev-v1.json");
 
@@ -14,7 +14,7 @@ fn catalogue(entries: Value) -> Vec<u8> {
 }
 
 #[test]
-fn an_entry_becomes_an_alert() {
+fn entry_becomes_alert() {
     let drafts = drafts(KEV, Format::Kev, &ImportDefaults::default());
     assert_eq!(drafts.len(), 60);
     let draft = &drafts[0];
@@ -34,7 +34,7 @@ fn an_entry_becomes_an_alert() {
 }
 
 #[test]
-fn ransomware_makes_it_severe_but_not_flash() {
+fn ransomware_entries_are_severe_but_bulk() {
     let drafts = drafts(KEV, Format::Kev, &ImportDefaults::default());
     let severe: Vec<_> = drafts.iter().filter(|draft| draft.severity == Severity::Severe).collect();
     assert_eq!(severe.len(), 5);
@@ -44,7 +44,7 @@ fn ransomware_makes_it_severe_but_not_flash() {
 }
 
 #[test]
-fn the_title_names_the_product_once() {
+fn title_does_not_repeat_vendor_or_product() {
     let entries = json!([
         {"cveID": "CVE-2026-0001", "vendorProject": "Acme", "product": "Acme Router", "vulnerabilityName": "Overflow"},
         {"cveID": "CVE-2026-0002", "vendorProject": "Acme", "product": "Router", "vulnerabilityName": "Acme Router Bug"},
@@ -55,7 +55,7 @@ fn the_title_names_the_product_once() {
 }
 
 #[test]
-fn bad_entries_are_named_and_odd_values_cost_only_themselves() {
+fn invalid_entries_are_reported_and_malformed_values_tolerated() {
     let good = json!({"cveID": "CVE-2026-0001", "vulnerabilityName": "a"});
     let file = catalogue(json!([
         good,
@@ -68,15 +68,15 @@ fn bad_entries_are_named_and_odd_values_cost_only_themselves() {
         {"cveID": "CVE-2026-0004", "dateAdded": "2026-11-20T00:00:00+0000"},
     ]));
     let expected = [
-        (2, "cveID: is not a CVE number: \"CVE-26-1\""),
+        (2, "cveID: is not a valid CVE ID: \"CVE-26-1\""),
         (3, "cveID: is missing"),
         (6, "invalid type: integer `7`, expected an object"),
-        (7, "external_id: kev:CVE-2026-0001 stands at item 1 already"),
+        (7, "external_id: kev:CVE-2026-0001 is a duplicate of item 1"),
     ];
     let expected: Vec<_> =
         expected.into_iter().map(|(item, text)| (ItemLocation::Item(item), text.to_owned())).collect();
     assert_eq!(problems(&file, Format::Kev, &ImportDefaults::default()), expected);
-    let drafts = good_drafts(&file, Format::Kev, &ImportDefaults::default());
+    let drafts = valid_drafts(&file, Format::Kev, &ImportDefaults::default());
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
     assert_eq!(titles, ["CVE-2026-0001: a", "CVE-2026-0002: 7", "CVE-2026-0003: a", "CVE-2026-0004"]);
     assert!(drafts[2].body.as_deref().is_some_and(|body| body.contains("a day that cannot be read: yesterday")));
@@ -84,7 +84,7 @@ fn bad_entries_are_named_and_odd_values_cost_only_themselves() {
 }
 
 #[test]
-fn only_a_whole_catalogue_says_what_left_it() {
+fn catalogue_metadata_requires_complete_file() {
     let catalogue = |bytes: &[u8]| {
         let defaults = ImportDefaults::default();
         let mut importer = import(bytes, Format::Kev, &defaults);
@@ -108,18 +108,18 @@ fn only_a_whole_catalogue_says_what_left_it() {
 }
 
 #[test]
-fn a_catalogue_cut_off_gives_what_came_before() {
+fn truncated_catalogue_yields_preceding_entries() {
     let cut = &KEV[..KEV.len() / 2];
     let imported = all(cut, Format::Kev, &ImportDefaults::default());
     let (last, whole) = imported.split_last().expect("has items");
     assert!(whole.len() > 20 && whole.iter().all(|item| item.result.is_ok()));
-    assert_eq!(last.place, ItemLocation::Item(whole.len() + 1));
-    let problem = last.result.as_ref().expect_err("the file breaks off").to_string();
-    assert!(problem.starts_with("cannot be read further: EOF"), "{problem}");
+    assert_eq!(last.location, ItemLocation::Item(whole.len() + 1));
+    let problem = last.result.as_ref().expect_err("the file is truncated").to_string();
+    assert!(problem.starts_with("invalid JSON: EOF"), "{problem}");
 }
 
 #[test]
-fn a_file_without_entries_is_a_problem() {
-    let found = problems(b"{\"catalogVersion\": \"1\"}", Format::Kev, &ImportDefaults::default());
-    assert_eq!(found, [(ItemLocation::Item(1), "vulnerabilities: is missing".to_owned())]);
+fn missing_vulnerabilities_array_is_reported() {
+    let reported = problems(b"{\"catalogVersion\": \"1\"}", Format::Kev, &ImportDefaults::default());
+    assert_eq!(reported, [(ItemLocation::Item(1), "vulnerabilities: is missing".to_owned())]);
 }

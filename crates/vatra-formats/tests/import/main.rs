@@ -43,14 +43,14 @@ fn all(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<Imported>
 fn drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertDraft> {
     let draft = |imported: Imported| match imported.result {
         Ok(ImportedItem::Alert(draft)) => *draft,
-        Ok(ImportedItem::Withdrawn { .. }) => panic!("{}: withdrawn", imported.place),
-        Err(problem) => panic!("{}: {problem}", imported.place),
+        Ok(ImportedItem::Withdrawn { .. }) => panic!("{}: withdrawn", imported.location),
+        Err(problem) => panic!("{}: {problem}", imported.location),
     };
     import(bytes, format, defaults).map(draft).collect()
 }
 
 /// The drafts of a file, whatever else is in it.
-fn good_drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertDraft> {
+fn valid_drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertDraft> {
     let draft = |imported: Imported| match imported.result {
         Ok(ImportedItem::Alert(draft)) => Some(*draft),
         _ => None,
@@ -59,27 +59,27 @@ fn good_drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<A
 }
 
 /// What a file has that no alert holds, by type.
-fn left_out(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(String, usize)> {
+fn skipped(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(String, usize)> {
     let mut importer = import(bytes, format, defaults);
     importer.by_ref().for_each(drop);
-    importer.left_out().clone().into_iter().collect()
+    importer.skipped().clone().into_iter().collect()
 }
 
 /// The problems of a file, with their places.
 fn problems(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(ItemLocation, String)> {
-    let problem = |imported: Imported| Some((imported.place, imported.result.err()?.to_string()));
+    let problem = |imported: Imported| Some((imported.location, imported.result.err()?.to_string()));
     import(bytes, format, defaults).filter_map(problem).collect()
 }
 
 #[test]
-fn the_extracts_are_known_by_their_heads() {
+fn extract_formats_are_detected() {
     for (bytes, format) in EXTRACTS {
         assert_eq!(detect(&bytes[..bytes.len().min(4096)], "x.json"), Some(format));
     }
 }
 
 #[test]
-fn a_second_import_finds_the_same_alerts() {
+fn repeated_import_is_deterministic() {
     for (bytes, format) in EXTRACTS {
         let first = all(bytes, format, &unlabelled_is_clear());
         assert!(first.iter().all(|imported| imported.result.is_ok() && !imported.external_id.is_empty()));
@@ -88,7 +88,7 @@ fn a_second_import_finds_the_same_alerts() {
 }
 
 #[test]
-fn every_draft_fits_into_one_create_beside_its_indicators() {
+fn drafts_without_indicators_fit_in_one_create() {
     let owner = "UA".parse().expect("a member code");
     for (bytes, format) in EXTRACTS {
         for mut draft in drafts(bytes, format, &unlabelled_is_clear()) {

@@ -6,7 +6,7 @@ use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
 
-use crate::{ALDERAAN, CRUTCH, TELEBOTS, all, drafts, good_drafts, left_out, problems, unlabelled_is_clear};
+use crate::{ALDERAAN, CRUTCH, TELEBOTS, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
 
 const UUID: &str = "5bad1dfe-05bc-4c68-a9f3-50e00a016219";
 
@@ -38,7 +38,7 @@ fn problem(event: &Value, defaults: &ImportDefaults) -> String {
 }
 
 #[test]
-fn a_real_event_becomes_an_alert() {
+fn real_event_becomes_alert() {
     let draft = drafts(TELEBOTS, Format::Misp, &ImportDefaults::default()).remove(0);
     assert_eq!(draft.external_id.as_deref(), Some("misp:58503e2f-4c78-442d-833f-8ad202de0b81"));
     assert_eq!((draft.kind, draft.severity, draft.tlp), (AlertKind::Threat, Severity::Moderate, Tlp::Clear));
@@ -47,7 +47,11 @@ fn a_real_event_becomes_an_alert() {
     assert_eq!((draft.indicators.len(), draft.references.len()), (78, 17));
     assert_eq!(draft.onset.map(|at| at.to_string()).as_deref(), Some("2016-12-13T00:00:00.000Z"));
     assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2016-12-13T18:41:32.000Z"));
-    let server = draft.indicators.iter().find(|i| i.value.as_deref() == Some("93.190.137.212")).expect("is there");
+    let server = draft
+        .indicators
+        .iter()
+        .find(|i| i.value.as_deref() == Some("93.190.137.212"))
+        .expect("the indicator is present");
     assert_eq!(server.pattern.as_deref(), Some("[ipv4-addr:value = '93.190.137.212']"));
     assert_eq!((server.kind.as_str(), server.to_ids), ("ip-dst", Some(true)));
     let body = draft.body.expect("has a body");
@@ -56,21 +60,23 @@ fn a_real_event_becomes_an_alert() {
 }
 
 #[test]
-fn the_unlabelled_needs_a_decision() {
+fn unlabelled_event_requires_default_tlp() {
     for bytes in [ALDERAAN, CRUTCH] {
-        let found = problems(bytes, Format::Misp, &ImportDefaults::default());
-        assert!(found[0].1.starts_with("Tag: the item has no TLP label"), "{}", found[0].1);
+        let reported = problems(bytes, Format::Misp, &ImportDefaults::default());
+        assert!(reported[0].1.starts_with("Tag: the item has no TLP label"), "{}", reported[0].1);
         let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
         assert!(draft.body.is_some_and(|body| body.contains("its importer chose TLP:CLEAR")));
     }
 }
 
 #[test]
-fn restricted_events_are_refused_unless_relabelled() {
+fn restricted_events_are_rejected_unless_relabelled() {
     let amber = event(json!({"Tag": tags(&["tlp:clear", "tlp:amber"])}));
     let sharing_group = event(json!({"distribution": "4"}));
     let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Green), ..unlabelled_is_clear() };
-    assert!(problem(&amber, &unlabelled_is_clear()).contains("is labelled TLP:AMBER: it needs an explicit audience"));
+    assert!(
+        problem(&amber, &unlabelled_is_clear()).contains("is labelled TLP:AMBER, so it requires an explicit audience")
+    );
     assert!(problem(&sharing_group, &unlabelled_is_clear()).contains("kept to named organisations"));
     for event in [amber, sharing_group] {
         let draft = draft(&event, &relabel);
@@ -80,7 +86,7 @@ fn restricted_events_are_refused_unless_relabelled() {
 }
 
 #[test]
-fn restricted_parts_stay_behind_and_are_counted() {
+fn restricted_parts_are_omitted_and_counted() {
     let attribute = |value: &str, more: Value| {
         let mut attribute = json!({"type": "domain", "value": value});
         attribute.as_object_mut().expect("an object").extend(more.as_object().cloned().expect("an object"));
@@ -100,7 +106,7 @@ fn restricted_parts_stay_behind_and_are_counted() {
     let draft = draft(&event, &ImportDefaults::default());
     let values: Vec<_> = draft.indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
     assert_eq!(values, ["green.example", "open.example"]);
-    assert_eq!(draft.tlp, Tlp::Green, "a green part makes the whole green");
+    assert_eq!(draft.tlp, Tlp::Green, "a TLP:GREEN part raises the alert's label");
     let body = draft.body.expect("has a body");
     assert!(body.contains("# s\n\nshown") && !body.contains("secret"));
     assert!(body.contains("3 attributes with a stricter label or distribution were left out."));
@@ -108,7 +114,7 @@ fn restricted_parts_stay_behind_and_are_counted() {
 }
 
 #[test]
-fn exercises_are_refused() {
+fn exercise_events_are_rejected() {
     for tag in ["exercise:locked-shields=\"2024\"", "EXERCISE"] {
         let event = event(json!({"Tag": tags(&["tlp:clear", tag])}));
         assert!(problem(&event, &unlabelled_is_clear()).contains("belongs to an exercise"));
@@ -116,7 +122,7 @@ fn exercises_are_refused() {
 }
 
 #[test]
-fn tags_are_read_for_what_they_mean() {
+fn tags_map_to_draft_fields() {
     let draft = draft(
         &event(json!({"Tag": tags(&[
             "tlp:green", "TLP:EX:CHR", "PAP:RED", "nis2:impact-sectors-impacted=\"energy\"", "rsit:availability=\"outage\"",
@@ -132,7 +138,7 @@ fn tags_are_read_for_what_they_mean() {
 }
 
 #[test]
-fn all_indicators_of_a_large_event_arrive() {
+fn large_event_keeps_indicators_up_to_limit() {
     let attributes = |count: usize| -> Vec<Value> {
         (0..count).map(|n| json!({"type": "domain", "value": format!("{n}.example"), "to_ids": n >= 4000})).collect()
     };
@@ -146,7 +152,7 @@ fn all_indicators_of_a_large_event_arrive() {
 }
 
 #[test]
-fn large_texts_still_fit_into_one_create() {
+fn large_texts_are_truncated_to_fit_one_create() {
     let attributes: Vec<Value> = (0..200)
         .map(|n| json!({"type": "yara", "value": format!("rule r{n} {}", "x".repeat(4000))}))
         .chain([json!({"type": "comment", "value": "ї".repeat(60_000)})])
@@ -162,7 +168,7 @@ fn large_texts_still_fit_into_one_create() {
 }
 
 #[test]
-fn values_that_are_no_values_are_counted() {
+fn invalid_attributes_are_counted() {
     let draft = draft(
         &event(json!({
             "Attribute": [7, {"type": "domain"}, {"type": "link", "value": "no address"}, {"type": "size-in-bytes", "value": 5},
@@ -187,7 +193,7 @@ fn values_that_are_no_values_are_counted() {
 }
 
 #[test]
-fn lists_and_answers_are_read_event_by_event() {
+fn arrays_and_search_responses_yield_one_item_per_event() {
     let other = event(json!({"uuid": UUID.replace('5', "6")}));
     let broken = event(json!({"uuid": "not-a-uuid"}));
     let events = json!([{"Event": event(json!({}))}, other, {"Event": broken}, {"Object": 7}]);
@@ -200,7 +206,7 @@ fn lists_and_answers_are_read_event_by_event() {
 }
 
 #[test]
-fn events_are_found_in_every_wrapper() {
+fn events_are_unwrapped_from_all_wrappers() {
     let event = event(json!({}));
     for file in [
         event.clone(),
@@ -219,27 +225,30 @@ fn events_are_found_in_every_wrapper() {
 }
 
 #[test]
-fn labels_are_found_wherever_and_however_they_are_written() {
-    let refused = |changes: Value, part: &str| {
+fn restrictions_are_detected_in_all_encodings() {
+    let assert_rejected = |changes: Value, part: &str| {
         let detail = problem(&event(changes.clone()), &unlabelled_is_clear());
         assert!(detail.contains(part), "{changes}: {detail}");
     };
-    refused(json!({"Tag": null, "EventTag": [{"Tag": {"name": "tlp:red"}}]}), "TLP:RED");
-    refused(json!({"Tag": ["TLP : Amber "]}), "TLP:AMBER");
-    refused(json!({"Tag": {"name": "tlp:amber+strict"}}), "TLP:AMBER+STRICT");
-    refused(json!({"Tag": tags(&["tlp:clear", "iep2-policy:tlp=\"red\""])}), "TLP:RED");
-    refused(json!({"Tag": tags(&["tlp:clear", "de-vs:Einstufung=\"GEHEIM\""])}), "not known here (de-vs:Einstufung");
-    for narrow in [json!("0"), json!(4.0), json!(" 4 "), json!("my organisation"), json!([1]), json!(9)] {
-        refused(json!({"distribution": narrow}), "kept to named organisations");
+    assert_rejected(json!({"Tag": null, "EventTag": [{"Tag": {"name": "tlp:red"}}]}), "TLP:RED");
+    assert_rejected(json!({"Tag": ["TLP : Amber "]}), "TLP:AMBER");
+    assert_rejected(json!({"Tag": {"name": "tlp:amber+strict"}}), "TLP:AMBER+STRICT");
+    assert_rejected(json!({"Tag": tags(&["tlp:clear", "iep2-policy:tlp=\"red\""])}), "TLP:RED");
+    assert_rejected(
+        json!({"Tag": tags(&["tlp:clear", "de-vs:Einstufung=\"GEHEIM\""])}),
+        "not known here (de-vs:Einstufung",
+    );
+    for restricted in [json!("0"), json!(4.0), json!(" 4 "), json!("my organisation"), json!([1]), json!(9)] {
+        assert_rejected(json!({"distribution": restricted}), "kept to named organisations");
     }
-    refused(json!({"SharingGroup": {"name": "x"}}), "kept to named organisations");
+    assert_rejected(json!({"SharingGroup": {"name": "x"}}), "kept to named organisations");
     let open =
         draft(&event(json!({"distribution": 3.0, "Tag": tags(&["tlp:white", "PAP : AMBER"])})), &unlabelled_is_clear());
     assert_eq!((open.tlp, &open.handling[..]), (Tlp::Clear, &[Handling::PapAmber][..]));
 }
 
 #[test]
-fn attributes_of_a_search_are_grouped_by_event() {
+fn search_attributes_are_grouped_by_event() {
     let attribute = |value: &str, event: &str, more: Value| {
         let mut attribute = json!({"type": "domain", "value": value, "timestamp": "1763600000", "event_id": "1",
             "Event": {"id": "1", "info": event, "uuid": UUID.replace('5', if event == "A" { "6" } else { "7" })}});
@@ -248,24 +257,24 @@ fn attributes_of_a_search_are_grouped_by_event() {
     };
     let green = json!({"Tag": [{"name": "tlp:green", "inherited": 1}]});
     let own = json!({"Tag": [{"name": "tlp:clear"}]});
-    let found =
+    let results =
         [attribute("1.example", "A", green), attribute("2.example", "B", own), attribute("3.example", "A", json!({}))];
-    let file = json!({"response": {"Attribute": found}}).to_string();
+    let file = json!({"response": {"Attribute": results}}).to_string();
     let imported = all(file.as_bytes(), Format::Misp, &ImportDefaults::default());
     assert_eq!(imported.len(), 2);
-    assert!(imported[0].external_id.ends_with("/selection"), "the whole event has an alert of its own");
+    assert!(imported[0].external_id.ends_with("/selection"), "a selection must not share the complete event's ID");
     assert_eq!(imported[0].source_modified.map(|at| at.to_string()).as_deref(), Some("2025-11-20T00:53:20.000Z"));
-    let problem = imported[1].result.as_ref().expect_err("the label of an attribute says nothing of its event");
+    let problem = imported[1].result.as_ref().expect_err("an attribute's own label does not apply to its event");
     assert_eq!(problem.cause, ProblemCause::Unlabelled);
-    let drafts = good_drafts(file.as_bytes(), Format::Misp, &ImportDefaults::default());
+    let drafts = valid_drafts(file.as_bytes(), Format::Misp, &ImportDefaults::default());
     assert_eq!((drafts[0].title.as_str(), drafts[0].indicators.len(), drafts[0].tlp), ("A", 2, Tlp::Green));
-    let lost = json!([{"type": "domain", "value": "a.example"}]).to_string();
-    let problem = all(lost.as_bytes(), Format::Misp, &unlabelled_is_clear()).remove(0).result.expect_err("no event");
+    let orphan = json!([{"type": "domain", "value": "a.example"}]).to_string();
+    let problem = all(orphan.as_bytes(), Format::Misp, &unlabelled_is_clear()).remove(0).result.expect_err("no event");
     assert!(problem.remedy.is_some_and(|remedy| remedy.contains("search for events")));
 }
 
 #[test]
-fn a_vulnerability_event_names_one() {
+fn vulnerability_kind_requires_only_vulnerability_attributes() {
     let kind = |attributes: Value| draft(&event(json!({"Attribute": attributes})), &ImportDefaults::default()).kind;
     let cve = json!({"type": "vulnerability", "value": "CVE-2026-1"});
     let link = json!({"type": "link", "value": "https://news.example/1"});
@@ -276,7 +285,7 @@ fn a_vulnerability_event_names_one() {
 }
 
 #[test]
-fn what_analysts_added_is_told_or_counted() {
+fn analyst_data_is_imported_or_counted() {
     let event = event(json!({
         "Note": [{"note": "Seen in Kaunas too", "authors": "Desk", "created": "2026-11-21 10:00:00"}],
         "Attribute": [{"type": "domain", "value": "a.example", "Sighting": [{"type": "0"}, {"type": "1"}]}],
@@ -291,6 +300,6 @@ fn what_analysts_added_is_told_or_counted() {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
     let file = json!({"Event": event}).to_string();
-    let counts = left_out(file.as_bytes(), Format::Misp, &ImportDefaults::default());
+    let counts = skipped(file.as_bytes(), Format::Misp, &ImportDefaults::default());
     assert_eq!(counts, [("ShadowAttribute".to_owned(), 1), ("Sighting".to_owned(), 2)]);
 }

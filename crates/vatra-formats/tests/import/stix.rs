@@ -5,7 +5,7 @@ use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, ProblemC
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 
-use crate::{C2, POISON_IVY, all, drafts, good_drafts, left_out, problems, unlabelled_is_clear};
+use crate::{C2, POISON_IVY, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
 
 const CLEAR: &str = "marking-definition--94868c89-83c2-464b-929b-a1a8aa3c8487";
 const GREEN_TLP1: &str = "marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da";
@@ -45,7 +45,7 @@ fn bundle(objects: Value) -> Vec<u8> {
 fn alert_of(item: ImportedItem) -> AlertDraft {
     match item {
         ImportedItem::Alert(draft) => *draft,
-        ImportedItem::Withdrawn { .. } => panic!("it was withdrawn"),
+        ImportedItem::Withdrawn { .. } => panic!("expected an alert, found a withdrawal"),
     }
 }
 
@@ -54,14 +54,18 @@ fn read(objects: Value) -> Vec<AlertDraft> {
 }
 
 #[test]
-fn a_real_report_becomes_one_alert() {
+fn real_report_becomes_one_alert() {
     let drafts = drafts(POISON_IVY, Format::Stix, &unlabelled_is_clear());
-    assert_eq!(drafts.len(), 1, "everything in it belongs to the report");
+    assert_eq!(drafts.len(), 1, "every object belongs to the report");
     let draft = &drafts[0];
     assert_eq!(draft.external_id.as_deref(), Some("report--f2b63e80-b523-4747-a069-35c002c690db"));
     assert_eq!(draft.title, "Poison Ivy: Assessing Damage and Extracting Intelligence");
     assert_eq!((draft.indicators.len(), draft.vulnerabilities.len()), (25, 6));
-    let address = draft.indicators.iter().find(|i| i.value.as_deref() == Some("219.76.208.163")).expect("is there");
+    let address = draft
+        .indicators
+        .iter()
+        .find(|i| i.value.as_deref() == Some("219.76.208.163"))
+        .expect("the indicator is present");
     assert_eq!(address.kind, "ipv4-addr");
     assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2013-08-21T00:00:00.000Z"));
     assert!(draft.instruction.as_deref().is_some_and(|text| text.starts_with("Calamine is a set of free tools")));
@@ -69,7 +73,7 @@ fn a_real_report_becomes_one_alert() {
 }
 
 #[test]
-fn indicators_of_malware_are_one_alert_with_what_to_do() {
+fn malware_with_indicators_and_course_of_action_becomes_one_alert() {
     let drafts = drafts(C2, Format::Stix, &unlabelled_is_clear());
     let ids: Vec<_> = drafts.iter().filter_map(|draft| draft.external_id.as_deref()).collect();
     assert_eq!(ids, ["malware--fdd60b30-b67c-41e3-b0b9-f01faf20d111"]);
@@ -79,7 +83,7 @@ fn indicators_of_malware_are_one_alert_with_what_to_do() {
 }
 
 #[test]
-fn objects_that_no_report_refers_to_stand_alone() {
+fn uncontained_objects_become_separate_alerts() {
     let kinds: Vec<AlertKind> = read(json!([
         object("campaign", 1, json!({"first_seen": "2026-01-01T00:00:00Z"})),
         object(
@@ -98,7 +102,7 @@ fn objects_that_no_report_refers_to_stand_alone() {
 }
 
 #[test]
-fn a_report_takes_in_what_it_refers_to() {
+fn report_includes_referenced_objects() {
     let refs = [id("indicator", 2), id("vulnerability", 3), id("identity", 4), id("location", 5), id("tool", 6)];
     let drafts = read(json!([
         object(
@@ -135,7 +139,7 @@ fn a_report_takes_in_what_it_refers_to() {
 }
 
 #[test]
-fn markings_of_all_kinds_decide_the_label() {
+fn all_marking_encodings_determine_tlp() {
     let own = "marking-definition--00000000-0000-4000-8000-000000000077";
     let definition = |value: Value| {
         let mut marking = json!({"type": "marking-definition", "spec_version": "2.1", "id": own});
@@ -154,7 +158,7 @@ fn markings_of_all_kinds_decide_the_label() {
     let custom = definition(json!({"definition_type": "tlp", "definition": {"tlp": "green"}}));
     assert_eq!(label(json!({"object_marking_refs": [own]}), Some(custom)), Ok(Tlp::Green));
     let extended = json!({"extensions": {"extension-definition--1": {"tlp_2_0": "red"}}});
-    let refused = [
+    let rejected = [
         (json!({"object_marking_refs": [CLEAR, AMBER_STRICT]}), None, "TLP:AMBER+STRICT"),
         (json!({"object_marking_refs": [CLEAR, own]}), None, "not known here (marking-definition--"),
         (json!({"object_marking_refs": [CLEAR, 7]}), None, "not known here (7)"),
@@ -168,14 +172,14 @@ fn markings_of_all_kinds_decide_the_label() {
         (json!({"labels": ["tlp:amber"]}), None, "TLP:AMBER"),
         (json!({"object_marking_refs": []}), None, "has no TLP label"),
     ];
-    for (markings, definition, part) in refused {
+    for (markings, definition, part) in rejected {
         let detail = label(markings.clone(), definition).expect_err("too strict");
         assert!(detail.contains(part), "{markings}: {detail}");
     }
 }
 
 #[test]
-fn strict_and_withdrawn_parts_of_a_report_are_left_out_and_counted() {
+fn restricted_and_revoked_parts_are_omitted_and_counted() {
     let refs = [id("indicator", 2), id("indicator", 3), id("indicator", 4), id("indicator", 5), id("indicator", 6)];
     let drafts = read(json!([
         object("report", 1, json!({"object_refs": refs})),
@@ -197,7 +201,7 @@ fn strict_and_withdrawn_parts_of_a_report_are_left_out_and_counted() {
 }
 
 #[test]
-fn the_newest_version_counts() {
+fn newest_object_version_wins() {
     let drafts = read(json!([
         object("report", 1, json!({"name": "new", "modified": "2026-11-20T09:00:00.5Z", "object_refs": []})),
         object(
@@ -212,7 +216,7 @@ fn the_newest_version_counts() {
 }
 
 #[test]
-fn what_cannot_become_an_alert_is_named() {
+fn invalid_and_revoked_objects_are_reported() {
     let file = bundle(json!([
         object("report", 1, json!({"revoked": true, "modified": "2026-11-21T09:00:00Z"})),
         indicator(2, json!({"labels": ["exercise:locked-shields"]})),
@@ -220,35 +224,38 @@ fn what_cannot_become_an_alert_is_named() {
         indicator(4, json!({"id": "kev:CVE-2026-1"})),
         indicator(5, json!({"name": "", "confidence": 900})),
     ]));
-    let found = problems(&file, Format::Stix, &ImportDefaults::default());
+    let reported = problems(&file, Format::Stix, &ImportDefaults::default());
     let expected = [
         (3, "id: is missing"),
         (2, "labels: the object belongs to an exercise"),
-        (4, "id: is not a STIX id: \"kev:CVE-2026-1\""),
+        (4, "id: is not a valid STIX ID: \"kev:CVE-2026-1\""),
     ];
     let expected: Vec<_> =
         expected.into_iter().map(|(item, text)| (ItemLocation::Item(item), text.to_owned())).collect();
-    assert_eq!(found, expected);
+    assert_eq!(reported, expected);
     let mut all = all(&file, Format::Stix, &ImportDefaults::default());
     let draft = alert_of(all.pop().expect("has items").result.expect("an indicator has its pattern as title"));
     assert_eq!((draft.title.as_str(), draft.confidence), ("Indicator [domain-name:value = '5.example']", None));
-    let withdrawn = all.iter().find(|item| item.external_id == id("report", 1)).expect("is told");
+    let withdrawn = all.iter().find(|item| item.external_id == id("report", 1)).expect("the withdrawal is reported");
     assert_eq!(withdrawn.result, Ok(ImportedItem::Withdrawn { reason: None }));
     assert_eq!(withdrawn.source_modified.map(|at| at.to_string()).as_deref(), Some("2026-11-21T09:00:00.000Z"));
 }
 
 #[test]
-fn whole_files_are_refused_when_nothing_in_them_can_be_trusted() {
-    let refused = |bytes: &[u8]| problems(bytes, Format::Stix, &unlabelled_is_clear()).remove(0);
-    let (place, problem) = refused(&POISON_IVY[..POISON_IVY.len() / 2]);
-    assert_eq!(place, ItemLocation::File);
-    assert!(problem.starts_with("cannot be read further: EOF"), "{problem}");
+fn truncated_or_unsupported_bundle_is_rejected_entirely() {
+    let first_problem = |bytes: &[u8]| problems(bytes, Format::Stix, &unlabelled_is_clear()).remove(0);
+    let (location, problem) = first_problem(&POISON_IVY[..POISON_IVY.len() / 2]);
+    assert_eq!(location, ItemLocation::File);
+    assert!(problem.starts_with("invalid JSON: EOF"), "{problem}");
     let old = json!({"type": "bundle", "spec_version": "1.2", "objects": []}).to_string();
-    assert_eq!(refused(old.as_bytes()).1, "spec_version: is 1.2: convert the bundle to STIX 2.1");
+    assert_eq!(
+        first_problem(old.as_bytes()).1,
+        "spec_version: unsupported version 1.2; convert the bundle to STIX 2.1"
+    );
 }
 
 #[test]
-fn objects_are_found_in_every_wrapper() {
+fn objects_are_unwrapped_from_all_wrappers() {
     let objects =
         || json!([object("report", 1, json!({"object_refs": [id("indicator", 2)]})), indicator(2, json!({}))]);
     let nested = json!({"type": "bundle", "id": id("bundle", 2), "objects": objects()});
@@ -271,11 +278,15 @@ fn objects_are_found_in_every_wrapper() {
         assert_eq!(all(nothing.as_bytes(), Format::Stix, &ImportDefaults::default()), [], "{nothing}");
     }
     let page = json!({"more": true, "next": "2", "objects": objects()}).to_string();
-    assert_eq!(left_out(page.as_bytes(), Format::Stix, &ImportDefaults::default()).len(), 1, "the server has more");
+    assert_eq!(
+        skipped(page.as_bytes(), Format::Stix, &ImportDefaults::default()).len(),
+        1,
+        "further pages are reported"
+    );
 }
 
 #[test]
-fn what_relationships_join_belongs_together() {
+fn related_objects_are_grouped_into_one_alert() {
     let relationship = |number: u32, kind: &str, source: &str, target: &str, changes: Value| {
         let mut relationship = object("relationship", number, changes);
         for (key, value) in [("relationship_type", kind), ("source_ref", source), ("target_ref", target)] {
@@ -299,15 +310,15 @@ fn what_relationships_join_belongs_together() {
         relationship(15, "originates-from", &malware, &id("location", 8), json!({})),
     ]));
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
-    assert_eq!(titles, ["malware 1", "indicator 3", "indicator 4"], "strict and withdrawn relationships join nothing");
+    assert_eq!(titles, ["malware 1", "indicator 3", "indicator 4"], "restricted and revoked relationships are ignored");
     let values: Vec<_> = drafts[0].indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
     assert_eq!(values, ["2.example", "00ff"]);
-    assert_eq!(drafts[0].countries, ["UA"], "where it comes from is not where it strikes");
+    assert_eq!(drafts[0].countries, ["UA"], "the country of origin is not an affected country");
 }
 
 #[test]
-fn an_open_indicator_of_secret_malware_is_not_lost() {
-    let drafts = good_drafts(
+fn open_indicator_of_restricted_malware_becomes_separate_alert() {
+    let drafts = valid_drafts(
         &bundle(json!([
             object("malware", 1, json!({"object_marking_refs": [AMBER_STRICT]})),
             indicator(2, json!({})),
@@ -326,7 +337,7 @@ fn an_open_indicator_of_secret_malware_is_not_lost() {
 }
 
 #[test]
-fn sightings_opinions_and_translations_come_along() {
+fn sightings_opinions_and_translations_are_imported() {
     let sighting = json!({"sighting_of_ref": id("indicator", 1), "count": 3.0, "first_seen": "2026-11-21T10:00:00Z",
         "where_sighted_refs": [OWNER], "observed_data_refs": [id("observed-data", 4)]});
     let observed = json!({"objects": {
@@ -349,17 +360,20 @@ fn sightings_opinions_and_translations_come_along() {
         object("opinion", 6, json!({"object_refs": [id("report", 77)], "opinion": "agree"})),
     ]));
     let draft = drafts(&file, Format::Stix, &ImportDefaults::default()).remove(0);
-    let said: Vec<_> = draft.timeline.iter().map(|e| (e.author.as_deref(), e.text.as_str())).collect();
-    assert_eq!(said, [(Some("CERT A"), "Opinion: agree. Same here"), (Some("CERT A"), "Sighted, 3.0 times.")]);
+    let timeline_entries: Vec<_> = draft.timeline.iter().map(|e| (e.author.as_deref(), e.text.as_str())).collect();
+    assert_eq!(
+        timeline_entries,
+        [(Some("CERT A"), "Opinion: agree. Same here"), (Some("CERT A"), "Sighted, 3.0 times.")]
+    );
     let values: Vec<_> = draft.indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
     assert_eq!(values, ["1.example", "198.51.100.9", "198.51.100.9|443"]);
     assert_eq!(draft.translations["uk"].title, "Адреса");
     assert!(draft.body.is_some_and(|body| body.contains("- process: x.exe -q")));
-    assert_eq!(left_out(&file, Format::Stix, &ImportDefaults::default()), [("opinion".to_owned(), 1)]);
+    assert_eq!(skipped(&file, Format::Stix, &ImportDefaults::default()), [("opinion".to_owned(), 1)]);
 }
 
 #[test]
-fn markings_of_opencti_are_understood() {
+fn opencti_markings_are_recognised() {
     let own = "marking-definition--00000000-0000-4000-8000-000000000077";
     let outcome = |definition: Value| {
         let mut marking = json!({"type": "marking-definition", "spec_version": "2.1", "id": own, "extensions":
@@ -385,7 +399,7 @@ fn markings_of_opencti_are_understood() {
 }
 
 #[test]
-fn the_order_of_objects_and_other_reports_change_nothing() {
+fn draft_is_independent_of_object_order_and_other_reports() {
     let report = |number: u32, refs: [u32; 2]| {
         object("report", number, json!({"object_refs": refs.map(|number| id("indicator", number))}))
     };
@@ -398,7 +412,7 @@ fn the_order_of_objects_and_other_reports_change_nothing() {
 }
 
 #[test]
-fn odd_values_cost_only_themselves() {
+fn malformed_values_do_not_invalidate_report() {
     let file = format!(
         r#"{{"type": "bundle", "objects": [{{"type": "report", "id": "{}", "name": "a", "name": "b", "labels": null,
             "confidence": "85", "published": "2026-11-20 08:00:00+0000", "object_refs": ["{}", null, 7],
@@ -407,19 +421,19 @@ fn odd_values_cost_only_themselves() {
         id("report", 1),
         id("indicator", 2),
     );
-    let draft = good_drafts(file.as_bytes(), Format::Stix, &ImportDefaults::default()).remove(0);
+    let draft = valid_drafts(file.as_bytes(), Format::Stix, &ImportDefaults::default()).remove(0);
     assert_eq!((draft.title.as_str(), draft.confidence, draft.references.len()), ("b", Some(85), 1));
     assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2026-11-20T08:00:00.000Z"));
     assert_eq!(problems(file.as_bytes(), Format::Stix, &ImportDefaults::default()).len(), 3);
 }
 
 #[test]
-fn endless_references_end() {
+fn excessive_references_exhaust_parsing_budget() {
     // 200 reports that all refer to the same large objects: reading each part anew would take very long.
     let large: Vec<Value> = (0..100).map(|n| indicator(n, json!({"x": "x".repeat(20_000)}))).collect();
     let refs: Vec<String> = (0..100).map(|n| id("indicator", n)).collect();
     let reports = (0..200).map(|n| object("report", n, json!({"object_refs": refs})));
     let file = bundle(large.into_iter().chain(reports).collect());
-    let found = problems(&file, Format::Stix, &ImportDefaults::default());
-    assert!(!found.is_empty() && found.iter().all(|(_, problem)| problem.contains("would take too long")));
+    let reported = problems(&file, Format::Stix, &ImportDefaults::default());
+    assert!(!reported.is_empty() && reported.iter().all(|(_, problem)| problem.contains("would take too long")));
 }

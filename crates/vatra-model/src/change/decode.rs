@@ -8,7 +8,7 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    Change, ChangeError, Create, Edit, LogOpen, LogSealing, Naming, Op, PreviousLog, RecordKind, SectionId, Value,
+    Change, ChangeError, Create, Edit, IdSource, LogOpen, LogSealing, Op, PreviousLog, RecordKind, SectionId, Value,
 };
 use crate::cbor;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
@@ -22,11 +22,11 @@ const CHANGE_KEYS_MAX: usize = 64;
 
 /// The known keys of a change's map, before they are fitted together.
 #[derive(Default)]
-pub(super) struct Parts {
+pub(super) struct RawChange {
     kind: Option<u64>,
     record_kind: Option<RecordKind>,
     writers: Option<Vec<MemberCode>>,
-    naming: Option<Naming>,
+    id_source: Option<IdSource>,
     ops: Option<Vec<Op>>,
     record: Option<RecordId>,
     section: Option<SectionId>,
@@ -37,12 +37,12 @@ pub(super) struct Parts {
     previous: Option<PreviousLog>,
     wraps: Option<Vec<u8>>,
     head: Option<Vec<u8>>,
-    newer: bool,
+    has_unknown_kind: bool,
 }
 
-impl Parts {
-    pub(super) fn read(d: &mut Decoder<'_>) -> Result<Parts, ChangeError> {
-        let mut parts = Parts::default();
+impl RawChange {
+    pub(super) fn read(d: &mut Decoder<'_>) -> Result<RawChange, ChangeError> {
+        let mut parts = RawChange::default();
         let mut seen = 0_u64;
         for _ in 0..cbor::map(d, "keys", CHANGE_KEYS_MAX)? {
             let key = cbor::unsigned(d, "a key")?;
@@ -63,13 +63,13 @@ impl Parts {
             KEY_KIND => {
                 let number = cbor::unsigned(d, "record kind")?;
                 self.record_kind = u8::try_from(number).ok().and_then(RecordKind::from_u8);
-                self.newer |= self.record_kind.is_none();
+                self.has_unknown_kind |= self.record_kind.is_none();
             }
             KEY_WRITERS => self.writers = Some(read_writers(d)?),
-            KEY_NONCE => self.naming = Some(Naming::Nonce(cbor::fixed(d, "nonce")?)),
+            KEY_NONCE => self.id_source = Some(IdSource::Nonce(cbor::fixed(d, "nonce")?)),
             KEY_EXTERNAL => {
                 let text = cbor::text(d, "external id", EXTERNAL_ID_BYTES_MAX)?;
-                self.naming = Some(Naming::External(text.to_owned()));
+                self.id_source = Some(IdSource::External(text.to_owned()));
             }
             KEY_OPS => self.ops = Some(read_ops(d)?),
             KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
@@ -85,7 +85,7 @@ impl Parts {
             KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
             KEY_AUDIENCE => self.audience = Some(AudienceId(cbor::fixed(d, "audience")?)),
             KEY_PREVIOUS => self.previous = Some(read_previous(d)?),
-            _ => cbor::skip(d, "a value of a newer version")?,
+            _ => cbor::skip(d, "an unknown value")?,
         }
         Ok(())
     }
@@ -93,11 +93,11 @@ impl Parts {
     pub(super) fn into_change(self) -> Result<Change, ChangeError> {
         let missing = |what| ChangeError::Missing { what };
         match self.kind.ok_or(missing("type"))? {
-            TYPE_CREATE if self.newer => Ok(Change::Unknown { kind: TYPE_CREATE }),
+            TYPE_CREATE if self.has_unknown_kind => Ok(Change::Unknown { kind: TYPE_CREATE }),
             TYPE_CREATE => Ok(Change::Create(Create {
                 kind: self.record_kind.ok_or(missing("record kind"))?,
                 writers: self.writers.ok_or(missing("writers"))?,
-                naming: self.naming.ok_or(missing("nonce or external id"))?,
+                id_source: self.id_source.ok_or(missing("nonce or external id"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
                 audience: None,
             })),
@@ -175,7 +175,7 @@ fn read_op(d: &mut Decoder<'_>) -> Result<Op, ChangeError> {
     if parts == 0 {
         return Err(ChangeError::Malformed { what: "an op" });
     }
-    let code = cbor::unsigned(d, "an op's number")?;
+    let code = cbor::unsigned(d, "an op code")?;
     let field = |d: &mut Decoder<'_>| cbor::text(d, "a field name", FIELD_NAME_BYTES_MAX).map(str::to_owned);
     let key = |d: &mut Decoder<'_>| cbor::text(d, "a set key", SET_KEY_BYTES_MAX).map(str::to_owned);
     Ok(match (code, parts) {
@@ -184,7 +184,7 @@ fn read_op(d: &mut Decoder<'_>) -> Result<Op, ChangeError> {
         (OP_REMOVE, 3) => Op::Remove { set: field(d)?, key: key(d)? },
         _ => {
             for _ in 1..parts {
-                cbor::skip(d, "an op of a newer version")?;
+                cbor::skip(d, "an unknown op")?;
             }
             Op::Unknown { code }
         }

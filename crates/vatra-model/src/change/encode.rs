@@ -4,26 +4,26 @@ use minicbor::Encoder;
 
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
-use super::{Create, Edit, LogOpen, Naming, Op, SectionId, Value};
+use super::{Create, Edit, IdSource, LogOpen, Op, SectionId, Value};
 
-pub(super) type Written = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
+pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
 
-pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create) -> Written {
+pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create) -> EncodeResult {
     e.map(5)?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
     e.u64(KEY_KIND)?.u8(create.kind as u8)?;
     e.u64(KEY_WRITERS)?.array(create.writers.len() as u64)?;
     for writer in &create.writers {
         e.str(writer.as_str())?;
     }
-    match &create.naming {
-        Naming::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
-        Naming::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
+    match &create.id_source {
+        IdSource::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
+        IdSource::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
     };
     encode_ops(e, &create.ops)
 }
 
-pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> Written {
+pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> EncodeResult {
     let section = match edit.section {
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
@@ -40,7 +40,7 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> Written {
     encode_ops(e, &edit.ops)
 }
 
-pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> Written {
+pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
     e.map(4 + u64::from(open.previous.is_some()) + 2 * u64::from(open.sealing.is_some()))?
         .u64(KEY_TYPE)?
         .u64(TYPE_OPEN)?;
@@ -57,7 +57,7 @@ pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> Written {
     Ok(())
 }
 
-fn encode_ops(e: &mut Writer<'_>, ops: &[Op]) -> Written {
+fn encode_ops(e: &mut Writer<'_>, ops: &[Op]) -> EncodeResult {
     e.u64(KEY_OPS)?.array(ops.len() as u64)?;
     for op in ops {
         match op {
@@ -80,10 +80,10 @@ fn encode_ops(e: &mut Writer<'_>, ops: &[Op]) -> Written {
     Ok(())
 }
 
-fn encode_value(e: &mut Writer<'_>, value: &Value) -> Written {
+fn encode_value(e: &mut Writer<'_>, value: &Value) -> EncodeResult {
     match value {
         Value::Null => e.null()?,
-        Value::Bool(yes) => e.bool(*yes)?,
+        Value::Bool(flag) => e.bool(*flag)?,
         Value::Int(number) => e.i64(*number)?,
         Value::Text(text) => e.str(text)?,
     };

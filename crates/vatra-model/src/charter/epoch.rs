@@ -113,41 +113,44 @@ impl CharterEpoch {
     /// [`CharterError::Rule`] with the first broken rule.
     pub fn check(&self) -> Result<(), CharterError> {
         let rule = |problem: String| Err(CharterError::Rule { epoch: self.epoch, problem });
-        let named = |name: &str| {
+        let is_valid_name = |name: &str| {
             !name.is_empty() && name.len() <= CHARTER_NAME_BYTES_MAX && !name.chars().any(char::is_control)
         };
-        if !named(&self.federation) {
-            return rule(format!("the federation's name must be 1 to {CHARTER_NAME_BYTES_MAX} printable bytes"));
+        if !is_valid_name(&self.federation) {
+            return rule(format!("the federation name must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"));
         }
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
-            return rule(format!("{} members, allowed are 1 to {MEMBERS_MAX}", self.members.len()));
+            return rule(format!("the epoch has {} members, but must have 1 to {MEMBERS_MAX}", self.members.len()));
         }
         if !self.members.is_sorted_by(|a, b| a.code < b.code) {
-            return rule("members must be sorted by code and each named once".into());
+            return rule("members must be sorted by code and free of duplicates".into());
         }
         for (index, member) in self.members.iter().enumerate() {
-            if !named(&member.name) {
+            if !is_valid_name(&member.name) {
                 return rule(format!(
-                    "the name of {} must be 1 to {CHARTER_NAME_BYTES_MAX} printable bytes",
+                    "the name of {} must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text",
                     member.code
                 ));
             }
             if Public::new(&member.root.0).is_err() {
-                return rule(format!("the root key of {} is not an acceptable Ed25519 key", member.code));
+                return rule(format!("the root key of {} is not a valid Ed25519 key", member.code));
             }
             if self.members[..index].iter().any(|other| other.root == member.root) {
-                return rule(format!("the root key of {} is another member's too", member.code));
+                return rule(format!("the root key of {} is also used by another member", member.code));
             }
             let long = member.addresses.iter().any(|address| address.len() > 256);
             if member.addresses.len() > MEMBER_ADDRESSES_MAX || long {
-                return rule(format!("the addresses of {} exceed {MEMBER_ADDRESSES_MAX} of 256 bytes", member.code));
+                return rule(format!(
+                    "{} may have at most {MEMBER_ADDRESSES_MAX} addresses of up to 256 bytes each",
+                    member.code
+                ));
             }
         }
         if self.full_members().next().is_none() {
-            return rule("there is no full member".into());
+            return rule("the epoch must have at least one full member".into());
         }
-        if self.revocations.len() > REVOCATIONS_MAX || !self.revocations.is_sorted_by(|a, b| a.place() < b.place()) {
-            return rule(format!("revocations must be sorted by key and member, at most {REVOCATIONS_MAX}"));
+        if self.revocations.len() > REVOCATIONS_MAX || !self.revocations.is_sorted_by(|a, b| a.scope() < b.scope()) {
+            return rule(format!("an epoch may have at most {REVOCATIONS_MAX} revocations, sorted by key and member"));
         }
         self.check_groups().or_else(rule)?;
         if let Some(Retention { seconds, waived }) = &self.retention
@@ -155,25 +158,30 @@ impl CharterEpoch {
                 || !waived.is_sorted_by(|a, b| a < b)
                 || waived.iter().any(|code| self.member(*code).is_none()))
         {
-            return rule("retention needs a time, and waives members of this epoch, sorted and each once".into());
+            return rule(
+                "the retention period must be positive, and waived members must be in this epoch, sorted and free \
+                 of duplicates"
+                    .into(),
+            );
         }
         self.revocations.iter().try_for_each(|revocation| revocation.check().or_else(rule))
     }
 
     fn check_groups(&self) -> Result<(), String> {
         if self.groups.len() > GROUPS_MAX {
-            return Err(format!("{} groups, allowed are {GROUPS_MAX}", self.groups.len()));
+            return Err(format!("the epoch has {} groups, but the maximum is {GROUPS_MAX}", self.groups.len()));
         }
         for (name, group) in &self.groups {
             let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             let is_reserved = ["all", "federation"].iter().any(|word| word.eq_ignore_ascii_case(name));
             if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) || !is_plain || is_reserved {
                 return Err(format!(
-                    "a group's name is 1 to {GROUP_NAME_BYTES_MAX} letters, digits and '-', and not all or federation"
+                    "a group name must be 1 to {GROUP_NAME_BYTES_MAX} letters, digits or '-', and must not be \
+                         'all' or 'federation'"
                 ));
             }
-            if let Some(stranger) = group.members().iter().find(|code| self.member(**code).is_none()) {
-                return Err(format!("the group {name} names {stranger}, which is no member"));
+            if let Some(unknown) = group.members().iter().find(|code| self.member(**code).is_none()) {
+                return Err(format!("group {name} contains {unknown}, which is not a member"));
             }
         }
         Ok(())
@@ -226,7 +234,7 @@ impl CharterEpoch {
             }
             Ok(())
         })();
-        written.expect("writing to memory does not fail");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -259,7 +267,7 @@ impl CharterEpoch {
     }
 }
 
-pub(super) fn exactly(d: &mut Decoder<'_>, what: &'static str, count: usize) -> Result<(), CharterError> {
+pub(super) fn expect_array(d: &mut Decoder<'_>, what: &'static str, count: usize) -> Result<(), CharterError> {
     if cbor::array(d, what, count)? == count { Ok(()) } else { Err(CharterError::Malformed { what }) }
 }
 
@@ -271,7 +279,7 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
     let malformed = || CharterError::Malformed { what: "group" };
     let mut groups = BTreeMap::new();
     for _ in 0..cbor::array(d, "groups", GROUPS_MAX)? {
-        exactly(d, "group", 2)?;
+        expect_array(d, "group", 2)?;
         let name = cbor::text(d, "group name", GROUP_NAME_BYTES_MAX)?.to_owned();
         let codes: Result<Vec<_>, _> = (0..cbor::array(d, "group", MEMBERS_MAX)?).map(|_| decode_code(d)).collect();
         if groups.insert(name, Audience::try_from(codes?).map_err(|_| malformed())?).is_some() {
@@ -282,7 +290,7 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
 }
 
 fn decode_retention(d: &mut Decoder<'_>) -> Result<Retention, CharterError> {
-    exactly(d, "retention", 2)?;
+    expect_array(d, "retention", 2)?;
     let seconds = d.u32().map_err(|_| CharterError::Malformed { what: "retention" })?;
     let waived =
         (0..cbor::array(d, "waived members", MEMBERS_MAX)?).map(|_| decode_code(d)).collect::<Result<_, _>>()?;
@@ -290,7 +298,7 @@ fn decode_retention(d: &mut Decoder<'_>) -> Result<Retention, CharterError> {
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
-    exactly(d, "member", 6)?;
+    expect_array(d, "member", 6)?;
     let code = decode_code(d)?;
     let name = cbor::text(d, "member name", CHARTER_NAME_BYTES_MAX)?.to_owned();
     let role = match cbor::unsigned(d, "member role")? {
@@ -311,11 +319,11 @@ impl Revocation {
     /// Checks the bounds; the error says what is wrong.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.last_valid.len() > REVOCATION_LOGS_MAX {
-            return Err(format!("a revocation names at most {REVOCATION_LOGS_MAX} logs"));
+            return Err(format!("a revocation may list at most {REVOCATION_LOGS_MAX} logs"));
         }
         if self.name.len() > CHARTER_NAME_BYTES_MAX || self.name.chars().any(char::is_control) {
             return Err(format!(
-                "the name of a revoked node must be printable, at most {CHARTER_NAME_BYTES_MAX} bytes"
+                "the name of a revoked node must be at most {CHARTER_NAME_BYTES_MAX} bytes of printable text"
             ));
         }
         Ok(())
@@ -323,7 +331,7 @@ impl Revocation {
 
     /// What revocations of one epoch are sorted by, and told apart.
     #[must_use]
-    pub fn place(&self) -> (NodeKey, Option<MemberCode>) {
+    pub fn scope(&self) -> (NodeKey, Option<MemberCode>) {
         (self.key, self.only_of)
     }
 
@@ -350,7 +358,7 @@ impl Revocation {
         let key = NodeKey(cbor::fixed(d, "revoked key")?);
         let mut last_valid = Vec::new();
         for _ in 0..cbor::array(d, "revoked logs", REVOCATION_LOGS_MAX)? {
-            exactly(d, "revoked log", 3)?;
+            expect_array(d, "revoked log", 3)?;
             last_valid.push((
                 LogId(cbor::fixed(d, "revoked log")?),
                 Seq(cbor::unsigned(d, "last valid seq")?),
@@ -403,7 +411,7 @@ impl SignedEpoch {
     /// The same of an encoded epoch, of which nothing else is looked at.
     pub(super) fn hash_of(bytes: &[u8]) -> Result<[u8; 32], CharterError> {
         let mut d = Decoder::new(bytes);
-        exactly(&mut d, "signed epoch", 2)?;
+        expect_array(&mut d, "signed epoch", 2)?;
         let body = d.bytes().map_err(|_| CharterError::Malformed { what: "body" })?;
         Ok(Sha256::digest(body).into())
     }
@@ -450,7 +458,7 @@ impl SignedEpoch {
             }
             Ok(())
         })();
-        written.expect("writing to memory does not fail");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -460,11 +468,11 @@ impl SignedEpoch {
     /// [`CharterError::Malformed`] or [`CharterError::Rule`].
     pub fn decode(bytes: &[u8]) -> Result<SignedEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        exactly(&mut d, "signed epoch", 2)?;
+        expect_array(&mut d, "signed epoch", 2)?;
         let body = d.bytes().map_err(|_| CharterError::Malformed { what: "body" })?.to_vec();
         let mut signatures = BTreeMap::new();
         for _ in 0..cbor::array(&mut d, "signatures", MEMBERS_MAX)? {
-            exactly(&mut d, "signature", 2)?;
+            expect_array(&mut d, "signature", 2)?;
             signatures.insert(RootKey(cbor::fixed(&mut d, "root key")?), cbor::fixed(&mut d, "signature")?);
         }
         if d.position() != bytes.len() {

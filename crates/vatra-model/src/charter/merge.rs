@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::Decoder;
 use minicbor::data::Type;
 
-use super::own_revocation::Room;
+use super::own_revocation::Insertion;
 use super::rekey::Rekey;
 use super::{
     CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, CharterEpoch, CharterError, OWN_REVOCATIONS_MAX, OwnRevocation,
@@ -21,17 +21,17 @@ const FAILURES_MAX: usize = 4;
 
 /// What comes of another copy of a charter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Merged {
+pub struct MergeOutcome {
     /// What both say together, if that is more than this one did.
     pub charter: Option<Charter>,
     /// The other copy lacks something that is known here.
-    pub is_news_there: bool,
+    pub peer_is_behind: bool,
     /// The first epoch that is another one there, if both go on from a common one and neither can take the other's place.
     pub diverged: Option<u64>,
 }
 
 /// A charter with nothing of it looked at.
-struct Parts<'b> {
+struct RawCharter<'b> {
     epochs: Vec<&'b [u8]>,
     own: Vec<OwnRevocation>,
     rekeys: Vec<Rekey>,
@@ -46,21 +46,21 @@ impl Charter {
         let parts = split(bytes)?;
         let mut epochs = parts.epochs.into_iter();
         let first = epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?;
-        let mut charter = Charter::found(SignedEpoch::decode(first)?)?;
+        let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
         parts.rekeys.into_iter().try_for_each(|rekey| charter.add_rekey(rekey))?;
         for own in parts.own {
             // One that was taken in stays in force when a later epoch gives the member another root key.
-            let named = charter.epochs.iter().rev().filter_map(|epoch| epoch.epoch.member(own.member));
-            let mut verified = named.map(|member| own.verify(charter.founding_hash(), member));
-            let problem = "the charter does not name it".to_owned();
+            let listings = charter.epochs.iter().rev().filter_map(|epoch| epoch.epoch.member(own.member));
+            let mut verified = listings.map(|member| own.verify(charter.founding_hash(), member));
+            let problem = "the member is not in the charter".to_owned();
             let first = verified.next().unwrap_or(Err(CharterError::Own { member: own.member, problem }));
             first.or_else(|error| if verified.any(|result| result.is_ok()) { Ok(()) } else { Err(error) })?;
-            match charter.room_for(&own) {
-                Room::There => charter.add_own(own),
-                Room::NotNeeded => {}
-                Room::Full => {
-                    return Err(CharterError::Malformed { what: "more revocations of one member than may be" });
+            match charter.insertion_for(&own) {
+                Insertion::Allowed => charter.add_own(own),
+                Insertion::Redundant => {}
+                Insertion::Full => {
+                    return Err(CharterError::Malformed { what: "too many unilateral revocations by one member" });
                 }
             }
         }
@@ -77,13 +77,13 @@ impl Charter {
     ///
     /// # Errors
     /// [`CharterError`] names the epoch and what does not hold.
-    pub fn merged(&self, bytes: &[u8]) -> Result<Merged, CharterError> {
+    pub fn merged(&self, bytes: &[u8]) -> Result<MergeOutcome, CharterError> {
         let theirs = split(bytes)?;
-        let (mut charter, diverged) = self.continued_by(&theirs.epochs)?;
+        let (mut charter, diverged) = self.extended_with(&theirs.epochs)?;
         let mut failures: BTreeMap<MemberCode, usize> = BTreeMap::new();
         for own in &theirs.own {
             let failed = failures.entry(own.member).or_default();
-            let is_wanted = *failed < FAILURES_MAX && charter.room_for(own) == Room::There;
+            let is_wanted = *failed < FAILURES_MAX && charter.insertion_for(own) == Insertion::Allowed;
             if is_wanted && charter.revoke(own.clone()).is_err() {
                 *failed += 1;
             }
@@ -97,16 +97,16 @@ impl Charter {
                 *failed += 1;
             }
         }
-        let is_news_there = charter.rekeys.iter().any(|rekey| !theirs.rekeys.contains(rekey))
+        let peer_is_behind = charter.rekeys.iter().any(|rekey| !theirs.rekeys.contains(rekey))
             || theirs.epochs.len() < charter.epochs.len()
             || charter.own.iter().any(|own| !theirs.own.contains(own));
         let charter = Some(charter).filter(|charter| charter.state_hash() != self.state_hash());
-        Ok(Merged { charter, is_news_there, diverged })
+        Ok(MergeOutcome { charter, peer_is_behind, diverged })
     }
 
     /// This charter with the epochs of another copy that go on from it, and the first epoch that is another one there if
     /// that keeps them apart.
-    fn continued_by(&self, theirs: &[&[u8]]) -> Result<(Charter, Option<u64>), CharterError> {
+    fn extended_with(&self, theirs: &[&[u8]]) -> Result<(Charter, Option<u64>), CharterError> {
         let mut differing = None;
         for (ours, theirs) in self.epochs.iter().zip(theirs) {
             if SignedEpoch::hash_of(theirs)? != ours.hash() {
@@ -128,7 +128,7 @@ impl Charter {
             // Those who decide under our newest epoch must have agreed to what follows the other one. A founder is the only
             // voter of the first epoch, and whoever steals its key would rule all who are still at the second.
             let (have, need) = charter.epochs[known + 1].votes(self.current())?;
-            if have < need || !charter.keeps(self.current()) {
+            if have < need || !charter.preserves(self.current()) {
                 return Ok((self.clone(), differing));
             }
             charter.keep_valid_rekeys(self.rekeys.clone());
@@ -139,27 +139,29 @@ impl Charter {
     /// The charter as it was before its newest epoch.
     fn without_newest(&self) -> Result<Charter, CharterError> {
         let mut epochs = self.epochs[..self.epochs.len() - 1].iter().cloned();
-        let mut charter = Charter::found(epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?)?;
+        let mut charter =
+            Charter::from_first_epoch(epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?)?;
         epochs.try_for_each(|epoch| charter.extend(epoch))?;
         self.own.iter().for_each(|own| charter.add_own(own.clone()));
         Ok(charter)
     }
 
     /// Whether whoever an epoch names may still have written, and what it revokes is revoked.
-    fn keeps(&self, epoch: &CharterEpoch) -> bool {
-        let names = |root| self.epochs.iter().flat_map(|epoch| &epoch.epoch.members).any(|member| member.root == root);
-        epoch.members.iter().all(|member| names(member.root) && self.log_role(member.code) <= member.role)
-            && epoch.revocations.iter().all(|revocation| self.ended.covers(revocation, revocation.only_of))
+    fn preserves(&self, epoch: &CharterEpoch) -> bool {
+        let lists_root =
+            |root| self.epochs.iter().flat_map(|epoch| &epoch.epoch.members).any(|member| member.root == root);
+        epoch.members.iter().all(|member| lists_root(member.root) && self.log_role(member.code) <= member.role)
+            && epoch.revocations.iter().all(|revocation| self.revoked.covers(revocation, revocation.only_of))
     }
 }
 
 /// The parts of a charter, with no signature looked at.
-fn split(bytes: &[u8]) -> Result<Parts<'_>, CharterError> {
+fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
     if bytes.len() > CHARTER_BYTES_MAX {
         return Err(CharterError::Malformed { what: "too long" });
     }
     let mut d = Decoder::new(bytes);
-    let mut parts = Parts { epochs: Vec::new(), own: Vec::new(), rekeys: Vec::new() };
+    let mut parts = RawCharter { epochs: Vec::new(), own: Vec::new(), rekeys: Vec::new() };
     for _ in 0..cbor::array(&mut d, "epochs", CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX))? {
         match d.datatype() {
             Ok(Type::Bytes) if parts.own.is_empty() && parts.rekeys.is_empty() => {

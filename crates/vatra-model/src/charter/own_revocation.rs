@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{CharterMember, Revocation, decode_code, exactly};
+use super::epoch::{CharterMember, Revocation, decode_code, expect_array};
 use super::{CharterError, OWN_REVOCATIONS_MAX};
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -46,7 +46,7 @@ impl OwnRevocation {
         let bytes = signed_bytes(founding, self.member, &self.revocation);
         let verified =
             Public::new(&member.root.0).and_then(|key| key.verify(LABEL_REVOCATION, &bytes, &self.signature));
-        let problem = "it is not signed by the root key that the charter gives the member".to_owned();
+        let problem = "it is not signed by the member's root key in the charter".to_owned();
         verified.map_err(|_| CharterError::Own { member: self.member, problem })
     }
 
@@ -74,7 +74,7 @@ impl OwnRevocation {
     }
 
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<OwnRevocation, CharterError> {
-        exactly(d, "own revocation", 3)?;
+        expect_array(d, "own revocation", 3)?;
         let member = decode_code(d)?;
         let revocation = Revocation::decode(d)?;
         revocation.check().map_err(|problem| CharterError::Own { member, problem })?;
@@ -90,32 +90,32 @@ fn signed_bytes(founding: [u8; 32], member: MemberCode, revocation: &Revocation)
         e.array(3)?.bytes(&founding)?.str(member.as_str())?;
         revocation.encode(&mut e)
     })();
-    written.expect("writing to memory does not fail");
+    written.expect("writing to a Vec cannot fail");
     bytes
 }
 
 /// What a list has to do with one more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum Insertion {
     /// It would be news.
-    There,
+    Allowed,
     /// It says nothing new.
-    NotNeeded,
+    Redundant,
     /// Its member has as many as may be.
     Full,
 }
 
-pub(super) fn room(list: &[OwnRevocation], own: &OwnRevocation) -> Room {
-    if list.iter().any(|known| own == known || own.is_covered_by(known)) {
-        return Room::NotNeeded;
+pub(super) fn check_insertion(list: &[OwnRevocation], own: &OwnRevocation) -> Insertion {
+    if list.iter().any(|existing| own == existing || own.is_covered_by(existing)) {
+        return Insertion::Redundant;
     }
-    let stays = |known: &&OwnRevocation| known.member == own.member && !known.is_covered_by(own);
-    if list.iter().filter(stays).count() < OWN_REVOCATIONS_MAX { Room::There } else { Room::Full }
+    let stays = |existing: &&OwnRevocation| existing.member == own.member && !existing.is_covered_by(own);
+    if list.iter().filter(stays).count() < OWN_REVOCATIONS_MAX { Insertion::Allowed } else { Insertion::Full }
 }
 
 /// Adds one to a list that is in order and has none that another makes needless.
 pub(super) fn add(list: &mut Vec<OwnRevocation>, own: OwnRevocation) {
-    list.retain(|known| !known.is_covered_by(&own));
-    let place = list.partition_point(|known| known.order(&own).is_lt());
-    list.insert(place, own);
+    list.retain(|existing| !existing.is_covered_by(&own));
+    let index = list.partition_point(|existing| existing.order(&own).is_lt());
+    list.insert(index, own);
 }

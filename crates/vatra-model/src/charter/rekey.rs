@@ -6,7 +6,7 @@
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{decode_code, exactly};
+use super::epoch::{decode_code, expect_array};
 use super::{Charter, CharterError, CharterMember, REKEYS_MAX};
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -26,8 +26,8 @@ impl Charter {
     /// The key to which records for a member are sealed now; `None` if the epoch in force does not name the member.
     #[must_use]
     pub fn sealing_key(&self, member: MemberCode) -> Option<[u8; 32]> {
-        let named = self.current().member(member)?;
-        Some(self.rekeys_of(member).next_back().map_or(named.sealing, |rekey| rekey.sealing))
+        let listed = self.current().member(member)?;
+        Some(self.rekeys_of(member).next_back().map_or(listed.sealing, |rekey| rekey.sealing))
     }
 
     /// Whether a sealing key is or was a member's.
@@ -38,7 +38,7 @@ impl Charter {
 
     /// All sealing keys that a member has or had.
     pub fn sealing_keys(&self, member: MemberCode) -> impl Iterator<Item = [u8; 32]> {
-        self.rekeys_of(member).map(|rekey| rekey.sealing).chain(self.naming(member).map(|named| named.sealing))
+        self.rekeys_of(member).map(|rekey| rekey.sealing).chain(self.listings(member).map(|listed| listed.sealing))
     }
 
     /// Replaces a member's sealing key. The time orders it after one that this copy of the charter has not heard of.
@@ -61,18 +61,18 @@ impl Charter {
     /// Takes a statement in, unless it is known or older than all that are kept.
     pub(super) fn add_rekey(&mut self, rekey: Rekey) -> Result<(), CharterError> {
         let member = rekey.member;
-        let Err(place) = self.rekeys.binary_search(&rekey) else { return Ok(()) };
+        let Err(index) = self.rekeys.binary_search(&rekey) else { return Ok(()) };
         let oldest = self.rekeys.partition_point(|known| known.member < member);
         let is_full = self.rekeys_of(member).count() >= REKEYS_MAX;
-        if is_full && place == oldest {
+        if is_full && index == oldest {
             return Ok(());
         }
-        let root = self.naming(member).next().and_then(|named| Public::new(&named.root.0).ok());
+        let root = self.listings(member).next().and_then(|listed| Public::new(&listed.root.0).ok());
         let bytes = rekey.signed_bytes(self.founding_hash());
         if root.is_none_or(|root| root.verify(LABEL_REKEY, &bytes, &rekey.signature).is_err()) {
             return Err(CharterError::Rekey { member });
         }
-        self.rekeys.insert(place, rekey);
+        self.rekeys.insert(index, rekey);
         if is_full {
             self.rekeys.remove(oldest);
         }
@@ -93,7 +93,7 @@ impl Charter {
     }
 
     /// A member as epochs name it, the newest first.
-    fn naming(&self, member: MemberCode) -> impl Iterator<Item = &CharterMember> {
+    fn listings(&self, member: MemberCode) -> impl Iterator<Item = &CharterMember> {
         self.epochs.iter().rev().filter_map(move |epoch| epoch.epoch.member(member))
     }
 }
@@ -117,10 +117,10 @@ impl Rekey {
     }
 
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Rekey, CharterError> {
-        exactly(d, "new sealing key", 4)?;
+        expect_array(d, "new sealing key", 4)?;
         Ok(Rekey {
             member: decode_code(d)?,
-            number: cbor::unsigned(d, "number of a sealing key")?,
+            number: cbor::unsigned(d, "key rotation number")?,
             sealing: cbor::fixed(d, "sealing key")?,
             signature: cbor::fixed(d, "signature")?,
         })

@@ -10,7 +10,7 @@ fn root(seed: u8) -> Secret {
 
 fn member(code: &str, seed: u8, role: MemberRole) -> CharterMember {
     CharterMember {
-        code: code.parse().expect("a code"),
+        code: code.parse().expect("valid member code"),
         name: format!("Centre of {code}"),
         role,
         root: root(seed).root_key(),
@@ -37,7 +37,7 @@ fn founding() -> CharterEpoch {
 }
 
 fn signed(epoch: CharterEpoch, seeds: &[u8]) -> SignedEpoch {
-    let mut epoch = SignedEpoch::draft(epoch).expect("a good epoch");
+    let mut epoch = SignedEpoch::draft(epoch).expect("valid epoch");
     for &seed in seeds {
         epoch.sign(&root(seed));
     }
@@ -45,24 +45,28 @@ fn signed(epoch: CharterEpoch, seeds: &[u8]) -> SignedEpoch {
 }
 
 #[test]
-fn more_than_half_of_the_full_members_must_sign() {
+fn founding_epoch_requires_majority_of_full_members() {
     let threshold = |have| Err(CharterError::Threshold { epoch: 1, have, need: 2 });
-    assert_eq!(Charter::found(signed(founding(), &[])).map(|_| ()), threshold(0));
-    assert_eq!(Charter::found(signed(founding(), &[1])).map(|_| ()), threshold(1));
-    assert_eq!(Charter::found(signed(founding(), &[1, 4, 9])).map(|_| ()), threshold(1), "observers have no vote");
-    assert!(Charter::found(signed(founding(), &[1, 3])).is_ok());
+    assert_eq!(Charter::from_first_epoch(signed(founding(), &[])).map(|_| ()), threshold(0));
+    assert_eq!(Charter::from_first_epoch(signed(founding(), &[1])).map(|_| ()), threshold(1));
+    assert_eq!(
+        Charter::from_first_epoch(signed(founding(), &[1, 4, 9])).map(|_| ()),
+        threshold(1),
+        "observers have no vote"
+    );
+    assert!(Charter::from_first_epoch(signed(founding(), &[1, 3])).is_ok());
 }
 
 #[test]
-fn the_current_members_decide_the_next_epoch() {
-    let mut charter = Charter::found(signed(founding(), &[1, 2])).expect("enough votes");
+fn next_epoch_requires_majority_of_current_members() {
+    let mut charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     let next = CharterEpoch {
         epoch: 2,
         previous: charter.hash(),
         members: vec![member("EE", 7, MemberRole::Member), member("UA", 1, MemberRole::Member)],
         ..founding()
     };
-    assert!(charter.extend(signed(next.clone(), &[7, 1])).is_err(), "newcomers have no vote yet");
+    assert!(charter.extend(signed(next.clone(), &[7, 1])).is_err(), "new members cannot vote on their own admission");
     let skipping = CharterEpoch { epoch: 3, ..next.clone() };
     assert!(charter.extend(signed(skipping, &[1, 2])).is_err());
     let unchained = CharterEpoch { previous: [1; 32], ..next.clone() };
@@ -73,7 +77,7 @@ fn the_current_members_decide_the_next_epoch() {
 }
 
 #[test]
-fn signatures_are_collected_in_copies() {
+fn signatures_from_separate_copies_merge() {
     let mut one = signed(founding(), &[1]);
     let two = signed(founding(), &[3]);
     one.merge(&two).expect("the same epoch");
@@ -83,18 +87,18 @@ fn signatures_are_collected_in_copies() {
 }
 
 #[test]
-fn every_flipped_byte_is_refused() {
-    let charter = Charter::found(signed(founding(), &[1, 2])).expect("enough votes");
+fn bit_flip_in_any_byte_is_rejected() {
+    let charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     let bytes = charter.encode();
-    for place in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[place] ^= 1;
-        assert!(Charter::decode(&damaged).is_err(), "byte {place}");
+    for offset in 0..bytes.len() {
+        let mut corrupt = bytes.clone();
+        corrupt[offset] ^= 1;
+        assert!(Charter::decode(&corrupt).is_err(), "byte {offset}");
     }
 }
 
 #[test]
-fn rules_are_checked() {
+fn invalid_member_lists_are_rejected() {
     let twice = CharterEpoch {
         members: vec![member("LT", 2, MemberRole::Member), member("LT", 3, MemberRole::Member)],
         ..founding()
@@ -110,19 +114,19 @@ fn rules_are_checked() {
 }
 
 #[test]
-fn only_unrevoked_nodes_of_members_are_admitted() {
+fn only_unrevoked_member_nodes_are_admitted() {
     let node = |code: &str, signer: u8| {
         let certificate = NodeCertificate {
-            member: code.parse().expect("a code"),
+            member: code.parse().expect("valid member code"),
             site: "main".into(),
             node: "main-1".into(),
             key: root(99).node_key(),
             not_before: WallMs(0),
             serial: 1,
         };
-        certificate.sign(&root(signer)).expect("good names")
+        certificate.sign(&root(signer)).expect("valid names")
     };
-    let mut charter = Charter::found(signed(founding(), &[1, 2])).expect("enough votes");
+    let mut charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     assert_eq!(charter.admit(&node("UA", 1)), Ok(MemberRole::Member));
     assert_eq!(charter.admit(&node("NATO", 4)), Ok(MemberRole::Observer));
     assert!(matches!(charter.admit(&node("UA", 2)), Err(AdmitError::Certificate(_))));
@@ -150,20 +154,20 @@ fn only_unrevoked_nodes_of_members_are_admitted() {
     };
     charter.extend(signed(without_pl, &[1, 2])).expect("enough votes");
     assert!(matches!(charter.admit(&node("PL", 3)), Err(AdmitError::UnknownMember(_))));
-    assert_eq!(charter.admit_log(&node("PL", 3)), Ok(MemberRole::Member), "what it wrote stays readable");
+    assert_eq!(charter.admit_log(&node("PL", 3)), Ok(MemberRole::Member), "entries of a former member stay readable");
     assert!(charter.admit_log(&node("PL", 2)).is_err());
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter));
 }
 
 fn two_of_three() -> Charter {
-    Charter::found(signed(founding(), &[1, 2])).expect("enough votes")
+    Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes")
 }
 
 fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpoch {
     let mut epoch = CharterEpoch {
         epoch: charter.current().epoch + 1,
         previous: charter.hash(),
-        revocations: charter.own_for_epoch(),
+        revocations: charter.own_revocations_for_epoch(),
         ..charter.current().clone()
     };
     change(&mut epoch);
@@ -175,40 +179,41 @@ fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
     let last_valid = last.map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32]))).into_iter().collect();
     let revocation = Revocation { key: root(99).node_key(), name: "kyiv-2 of UA".into(), only_of: None, last_valid };
     let founding = two_of_three().founding_hash();
-    OwnRevocation::sign(founding, "UA".parse().expect("a code"), revocation, &root(root_seed)).expect("short")
+    OwnRevocation::sign(founding, "UA".parse().expect("valid member code"), revocation, &root(root_seed))
+        .expect("within limits")
 }
 
 #[test]
-fn a_member_revokes_its_own_nodes_alone_and_nobody_elses() {
+fn unilateral_revocation_affects_only_own_logs() {
     let mut charter = two_of_three();
-    let (key, log, ua) = (root(99).node_key(), LogId([1; 16]), "UA".parse().expect("a code"));
+    let (key, log, ua) = (root(99).node_key(), LogId([1; 16]), "UA".parse().expect("valid member code"));
     assert!(matches!(charter.revoke(own(2, 1, Some(4))), Err(CharterError::Own { .. })), "signed by another root");
     assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(true));
-    assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(false), "the same again");
-    assert_eq!(charter.revoke(own(1, 1, Some(9))), Ok(false), "an end never goes up");
+    assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(false), "a duplicate is redundant");
+    assert_eq!(charter.revoke(own(1, 1, Some(9))), Ok(false), "a log end never moves forward");
     assert!(charter.is_revoked(ua, &key));
-    assert_eq!(charter.end_of(ua, &key, &log).map(|end| end.place()), Some(5));
-    let pl = "PL".parse().expect("a code");
-    assert!(!charter.is_revoked(pl, &key), "PL may have certified the key too, and UA does not speak for PL");
+    assert_eq!(charter.log_end(ua, &key, &log).map(|end| end.height()), Some(5));
+    let pl = "PL".parse().expect("valid member code");
+    assert!(!charter.is_revoked(pl, &key), "UA's revocation must not affect PL, which may have certified the same key");
     assert_eq!(charter.current().epoch, 1);
     assert_ne!(charter.state_hash(), two_of_three().state_hash());
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter.clone()));
 
     let epoch = next(&charter, |_| {});
-    assert_eq!(epoch.revocations.len(), 1, "the next epoch takes it in");
+    assert_eq!(epoch.revocations.len(), 1, "the next epoch incorporates the revocation");
     charter.extend(signed(epoch, &[1, 2])).expect("enough votes");
     assert!(charter.own_revocations().is_empty() && charter.is_revoked(ua, &key));
-    assert!(!charter.is_revoked(pl, &key), "an epoch that takes it in speaks for UA's logs alone, too");
-    assert_eq!(charter.end_of(ua, &key, &log).map(|end| end.place()), Some(5));
+    assert!(!charter.is_revoked(pl, &key), "the incorporated revocation still affects only UA's logs");
+    assert_eq!(charter.log_end(ua, &key, &log).map(|end| end.height()), Some(5));
 }
 
 #[test]
-fn copies_say_the_same_together_in_whatever_order_they_meet() {
+fn charter_merge_is_order_independent() {
     let founded = two_of_three();
     let with = |revocations: &[OwnRevocation]| {
         let mut charter = founded.clone();
         for own in revocations {
-            charter.revoke(own.clone()).expect("signed by its root");
+            charter.revoke(own.clone()).expect("signed by the member's root");
         }
         charter
     };
@@ -219,12 +224,12 @@ fn copies_say_the_same_together_in_whatever_order_they_meet() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let mut charter = founded.clone();
         for copy in order {
-            let merged = charter.merged(&copies[copy].encode()).expect("of one federation");
+            let merged = charter.merged(&copies[copy].encode()).expect("same federation");
             charter = merged.charter.unwrap_or(charter);
         }
         for copy in &copies {
-            let again = charter.merged(&copy.encode()).expect("of one federation");
-            assert_eq!((again.charter, again.is_news_there, again.diverged), (None, true, None));
+            let again = charter.merged(&copy.encode()).expect("same federation");
+            assert_eq!((again.charter, again.peer_is_behind, again.diverged), (None, true, None));
         }
         ends.push(charter);
     }
@@ -233,35 +238,35 @@ fn copies_say_the_same_together_in_whatever_order_they_meet() {
 
 /// By mistake enough members sign two epochs of one number.
 #[test]
-fn of_two_epochs_the_one_that_goes_on_takes_the_place_of_the_other_unless_something_would_be_lost() {
+fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
     let founded = two_of_three();
     let extended = |charter: &Charter, change: &dyn Fn(&mut CharterEpoch)| {
         let mut longer = charter.clone();
         longer.extend(signed(next(charter, change), &[1, 2, 3])).expect("enough votes");
         longer
     };
-    let takes = |epoch: &mut CharterEpoch, code: &str, seed: u8| {
+    let admit = |epoch: &mut CharterEpoch, code: &str, seed: u8| {
         epoch.members.push(member(code, seed, MemberRole::Member));
         epoch.members.sort_by_key(|member| member.code);
     };
-    let with_ee = extended(&founded, &|epoch| takes(epoch, "EE", 7));
-    let with_fi = extended(&founded, &|epoch| takes(epoch, "FI", 8));
-    let split = with_ee.merged(&with_fi.encode()).expect("of one federation");
+    let with_ee = extended(&founded, &|epoch| admit(epoch, "EE", 7));
+    let with_fi = extended(&founded, &|epoch| admit(epoch, "FI", 8));
+    let split = with_ee.merged(&with_fi.encode()).expect("same federation");
     assert_eq!((split.charter, split.diverged), (None, Some(2)));
 
     let without = extended(&with_fi, &|_| {});
-    let still_split = with_ee.merged(&without.encode()).expect("of one federation");
-    assert_eq!((still_split.charter, still_split.diverged), (None, Some(2)), "what EE wrote would be lost");
-    let whole = extended(&with_fi, &|epoch| takes(epoch, "EE", 7));
-    let healed = with_ee.merged(&whole.encode()).expect("of one federation");
+    let still_split = with_ee.merged(&without.encode()).expect("same federation");
+    assert_eq!((still_split.charter, still_split.diverged), (None, Some(2)), "EE's entries would be lost");
+    let whole = extended(&with_fi, &|epoch| admit(epoch, "EE", 7));
+    let healed = with_ee.merged(&whole.encode()).expect("same federation");
     assert_eq!((healed.charter, healed.diverged), (Some(whole), None));
 }
 
 /// The founder alone signs the first two epochs. Whoever steals its root key can sign others, but not take over a member.
 #[test]
-fn a_stolen_founders_key_does_not_rule_those_who_have_the_second_epoch() {
+fn stolen_founder_key_cannot_replace_second_epoch() {
     let alone = CharterEpoch { members: vec![member("UA", 1, MemberRole::Member)], ..founding() };
-    let founded = Charter::found(signed(alone, &[1])).expect("it is the only voter");
+    let founded = Charter::from_first_epoch(signed(alone, &[1])).expect("the founder is the only voter");
     let extended = |charter: &Charter, members: Vec<CharterMember>, signers: &[u8]| {
         let mut longer = charter.clone();
         longer.extend(signed(next(charter, |epoch| epoch.members = members), signers)).expect("enough votes");
@@ -271,14 +276,14 @@ fn a_stolen_founders_key_does_not_rule_those_who_have_the_second_epoch() {
     let crowd = [vec![member("AA", 7, MemberRole::Member), member("BB", 8, MemberRole::Member)], founding().members];
     let rival = extended(&founded, crowd.concat(), &[1]);
     let taken_over = extended(&rival, vec![member("UA", 1, MemberRole::Member)], &[1, 7, 8]);
-    let merged = ours.merged(&taken_over.encode()).expect("of one federation");
+    let merged = ours.merged(&taken_over.encode()).expect("same federation");
     assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
 }
 
 #[test]
-fn a_members_newest_sealing_key_counts_until_its_root_key_is_replaced() {
+fn newest_sealing_key_applies_until_root_key_is_replaced() {
     let lt = "LT".parse().unwrap();
-    let base = Charter::found(signed(founding(), &[1, 2])).unwrap();
+    let base = Charter::from_first_epoch(signed(founding(), &[1, 2])).unwrap();
     let [older, newer] = [7, 8].map(|key| {
         let mut charter = base.clone();
         charter.rekey(lt, [key; 32], &root(2), WallMs(key.into())).unwrap();

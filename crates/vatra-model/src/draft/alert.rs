@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::audience::{self, Audience};
-use crate::change::{Create, Naming, RecordKind, Value};
+use crate::change::{Create, IdSource, RecordKind, Value};
 use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
@@ -18,7 +18,7 @@ use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
 use crate::schema::alert_elements::{
     Attachment, Element, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
-use crate::schema::check::{self, Checked};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
@@ -177,7 +177,7 @@ impl AlertDraft {
 
     /// A draft of what the core of an alert shows, with the indicators that the view has.
     #[must_use]
-    pub fn of(alert: AlertView) -> AlertDraft {
+    pub fn from_view(alert: AlertView) -> AlertDraft {
         AlertDraft {
             audience: alert.audience.as_ref().map(Audience::codes),
             class: Some(alert.class).filter(|class| *class != alert.severity.class()),
@@ -213,7 +213,7 @@ impl AlertDraft {
     /// # Errors
     /// The first field that is unknown, missing or not acceptable.
     pub fn from_json(bytes: &[u8]) -> Result<AlertDraft, DraftError> {
-        let draft: AlertDraft = json::read(bytes, &[])?;
+        let draft: AlertDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
     }
@@ -222,19 +222,19 @@ impl AlertDraft {
     ///
     /// # Errors
     /// The first field that is not acceptable.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;
         if self.sectors.is_empty() {
-            return Err(DraftError::new("sectors", "is empty", "name at least one sector"));
+            return Err(DraftError::new("sectors", "is empty", "specify at least one sector"));
         }
         check::count("sectors", self.sectors.len(), ELEMENTS_MAX)?;
         match &self.exercise {
-            Some(name) => drop(Exercise::named(name)?),
+            Some(name) => drop(Exercise::from_name(name)?),
             None if self.title.starts_with(TITLE_PREFIX) => {
                 return Err(DraftError::new(
                     "title",
-                    "begins with EXERCISE, but the alert is real",
-                    "name its exercise, or word it otherwise",
+                    "begins with EXERCISE, but the alert does not belong to an exercise",
+                    "specify the exercise, or change the title",
                 ));
             }
             None => audience::check_names(self.audience.as_deref(), self.tlp)?,
@@ -247,7 +247,7 @@ impl AlertDraft {
         self.check_lists()
     }
 
-    fn check_texts(&self) -> Checked {
+    fn check_texts(&self) -> CheckResult {
         check::optional(&self.body, |text| check::text("body", text, BODY_BYTES_MAX))?;
         check::optional(&self.instruction, |text| check::text("instruction", text, BODY_BYTES_MAX))?;
         check::optional(&self.lang, |text| check::language("lang", text))?;
@@ -258,7 +258,7 @@ impl AlertDraft {
         self.confidence.as_ref().map_or(Ok(()), |c| check::number("confidence", c, &0, &CONFIDENCE_MAX))
     }
 
-    fn check_lists(&self) -> Checked {
+    fn check_lists(&self) -> CheckResult {
         check::each("countries", &self.countries, |text| check::country("", text))?;
         check::each("classification", &self.classification, |text| check::classification("", text))?;
         check::count("handling", self.handling.len(), ELEMENTS_MAX)?;
@@ -281,8 +281,8 @@ impl AlertDraft {
     /// What tells this state of the alert from others that its source may give it: a hash of all that it says.
     #[must_use]
     pub fn source_state(&self) -> SourceState {
-        let said = AlertDraft { source_modified: None, source_partial: false, ..self.clone() };
-        let hash = Sha256::digest(write_element(&said));
+        let content = AlertDraft { source_modified: None, source_partial: false, ..self.clone() };
+        let hash = Sha256::digest(write_element(&content));
         SourceState { hash: hex::encode(&hash[..8]), number: 1, modified_at: self.source_modified }
     }
 
@@ -296,8 +296,8 @@ impl AlertDraft {
         if creates.parts.is_empty() {
             return Ok(creates.alert);
         }
-        let problem = format!("has {count} elements, which one change cannot hold");
-        Err(DraftError::new("indicators", problem, "publish it with its parts"))
+        let problem = format!("has {count} elements, which do not fit in one change");
+        Err(DraftError::new("indicators", problem, "publish the alert together with its parts"))
     }
 
     /// The creates of this alert and its parts by a node of `owner`. The nonce must be random; it is not used when the
@@ -308,26 +308,26 @@ impl AlertDraft {
     pub fn into_creates(self, owner: MemberCode, nonce: [u8; 16]) -> Result<AlertCreates, DraftError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
-        let exercise = self.exercise.as_deref().map(Exercise::named).transpose()?;
+        let exercise = self.exercise.as_deref().map(Exercise::from_name).transpose()?;
         if exercise.is_some() && self.audience.is_none() {
             return Err(DraftError::new("exercise", "has no members", "start it with `vatra exercise start`"));
         }
-        let audience = Audience::of_draft(self.audience, &writers)?.map(|audience| audience.within(exercise));
+        let audience = Audience::from_draft(self.audience, &writers)?.map(|audience| audience.with_exercise(exercise));
         let mut ops = Ops::with_capacity(16);
-        ops.word("kind", Some(self.kind.as_str()));
+        ops.enum_value("kind", Some(self.kind.as_str()));
         ops.text("title", Some(self.title));
-        ops.word("severity", Some(self.severity.as_str()));
-        ops.word("tlp", Some(self.tlp.as_str()));
+        ops.enum_value("severity", Some(self.severity.as_str()));
+        ops.enum_value("tlp", Some(self.tlp.as_str()));
         ops.keys("sectors", self.sectors.iter().map(ToString::to_string));
-        ops.word("class", self.class.map(Class::as_str));
+        ops.enum_value("class", self.class.map(Class::as_str));
         ops.text("body", self.body);
         ops.text("instruction", self.instruction);
         ops.text("lang", self.lang);
         for (lang, translation) in self.translations {
             ops.element("translations", lang, &translation);
         }
-        ops.word("urgency", self.urgency.map(Urgency::as_str));
-        ops.word("certainty", self.certainty.map(Certainty::as_str));
+        ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
+        ops.enum_value("certainty", self.certainty.map(Certainty::as_str));
         if let Some(confidence) = self.confidence {
             ops.set("confidence", Value::Int(confidence));
         }
@@ -348,12 +348,12 @@ impl AlertDraft {
         if let Some(state) = state {
             ops.element("source_states", state.hash.clone(), &state);
         }
-        let naming = self.external_id.map_or(Naming::Nonce(nonce), Naming::External);
-        split_create(owner, Create { kind: RecordKind::Alert, writers, naming, ops: ops.into_all(), audience })
+        let id_source = self.external_id.map_or(IdSource::Nonce(nonce), IdSource::External);
+        split_create(owner, Create { kind: RecordKind::Alert, writers, id_source, ops: ops.into_all(), audience })
     }
 }
 
-pub(super) fn check_translation(lang: &str, translation: &Translation) -> Checked {
+pub(super) fn check_translation(lang: &str, translation: &Translation) -> CheckResult {
     check::language("", lang)
         .and_then(|()| translation.check())
         .map_err(|error| error.within(lang).within("translations"))
@@ -369,5 +369,9 @@ pub(super) fn writers_with(owner: MemberCode, mut writers: Vec<MemberCode>) -> R
     if writers.contains(&owner) {
         return Ok(writers);
     }
-    Err(DraftError::new("writers", format!("does not contain {owner}, which makes the record"), format!("add {owner}")))
+    Err(DraftError::new(
+        "writers",
+        format!("must include {owner}, the member that creates the record"),
+        format!("add {owner}"),
+    ))
 }

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::change::{Op, Value};
 use crate::class::Class;
 use crate::draft::alert::check_translation;
-use crate::draft::ops::{OPS_MAX, Ops, check_fit, portions, time_value};
-use crate::draft::parts::{AlertChanges, HeldPart, patch_indicators};
+use crate::draft::ops::{OPS_MAX, Ops, check_fit, split_batches, time_value};
+use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::{MemberCode, RecordId};
 use crate::schema::alert_elements::{Attachment, Element, Indicator, Reference, TimelineEntry, Translation};
-use crate::schema::check::{self, Checked};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::string_schemas::{Country, Id, Language, Line, ListOrChange, Text};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
@@ -129,12 +129,12 @@ pub struct AlertPatch {
 }
 
 /// What to do instead of patching what cannot change.
-const FIXED: &[(&str, &str)] = &[
-    ("kind", "it cannot change; publish a new alert that supersedes this one"),
-    ("writers", "they cannot change; publish a new alert that supersedes this one"),
-    ("external_id", "it cannot change; publish a new alert that supersedes this one"),
-    ("audience", "it cannot change; readdress the alert"),
-    ("exercise", "it cannot change; publish a new alert in the right realm"),
+const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
+    ("kind", "this field is immutable; publish a new alert that supersedes this one"),
+    ("writers", "this field is immutable; publish a new alert that supersedes this one"),
+    ("external_id", "this field is immutable; publish a new alert that supersedes this one"),
+    ("audience", "this field is immutable; readdress the alert"),
+    ("exercise", "this field is immutable; publish a new alert in the intended realm"),
 ];
 
 impl AlertPatch {
@@ -143,7 +143,7 @@ impl AlertPatch {
     /// # Errors
     /// The first field that is unknown or not acceptable.
     pub fn from_json(bytes: &[u8]) -> Result<AlertPatch, DraftError> {
-        let patch: AlertPatch = json::read(bytes, FIXED)?;
+        let patch: AlertPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
         patch.check()?;
         Ok(patch)
     }
@@ -158,7 +158,7 @@ impl AlertPatch {
     ///
     /// # Errors
     /// The first field that is not acceptable.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         for (field, cleared) in [
             ("title", self.title == Patched::Clear),
             ("severity", self.severity == Patched::Clear),
@@ -166,7 +166,7 @@ impl AlertPatch {
             ("status", self.status == Patched::Clear),
         ] {
             if cleared {
-                return Err(DraftError::new(field, "cannot be cleared", "give it a value or leave it out"));
+                return Err(DraftError::new(field, "cannot be cleared", "provide a value or omit the field"));
             }
         }
         let new = |patched: &Patched<String>| patched.as_new().cloned();
@@ -184,13 +184,13 @@ impl AlertPatch {
         self.check_lists()
     }
 
-    fn check_lists(&self) -> Checked {
+    fn check_lists(&self) -> CheckResult {
         if self.sectors == SetPatch::Exactly(Vec::new()) {
-            return Err(DraftError::new("sectors", "is empty", "name at least one sector"));
+            return Err(DraftError::new("sectors", "is empty", "specify at least one sector"));
         }
         if matches!(&self.timeline, SetPatch::Change { remove, .. } if !remove.is_empty()) {
-            let problem = "takes entries out, but a timeline only grows";
-            return Err(DraftError::new("timeline", problem, "add an entry that corrects the other"));
+            let problem = "is append-only, so entries cannot be removed";
+            return Err(DraftError::new("timeline", problem, "add an entry with the correction"));
         }
         check::each("countries", self.countries.added(), |text| check::country("", text))?;
         check::each("classification", self.classification.added(), |text| check::classification("", text))?;
@@ -221,9 +221,11 @@ impl AlertPatch {
         match <[Vec<Op>; 1]>::try_from(changes.core) {
             Ok([ops]) if changes.parts.is_empty() => Ok(ops),
             Err(none) if none.is_empty() => Ok(Vec::new()),
-            _ => {
-                Err(DraftError::new("indicators", "has more elements than one change can hold", "patch its parts too"))
-            }
+            _ => Err(DraftError::new(
+                "indicators",
+                "has more elements than fit in one change",
+                "patch the alert together with its parts",
+            )),
         }
     }
 
@@ -236,15 +238,15 @@ impl AlertPatch {
         self,
         member: MemberCode,
         view: &AlertView,
-        parts: &[HeldPart],
+        parts: &[StoredPart],
     ) -> Result<AlertChanges, DraftError> {
         self.check_growth(view)?;
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
-        ops.patched("severity", self.severity, |word| Value::Text(word.to_string()));
-        ops.patched("tlp", self.tlp, |word| Value::Text(word.to_string()));
-        ops.patched("status", self.status, |word| Value::Text(word.to_string()));
-        ops.patched("class", self.class, |word| Value::Text(word.to_string()));
+        ops.patched("severity", self.severity, |value| Value::Text(value.to_string()));
+        ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
+        ops.patched("status", self.status, |value| Value::Text(value.to_string()));
+        ops.patched("class", self.class, |value| Value::Text(value.to_string()));
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);
@@ -254,8 +256,8 @@ impl AlertPatch {
                 None => ops.remove("translations", lang),
             }
         }
-        ops.patched("urgency", self.urgency, |word| Value::Text(word.to_string()));
-        ops.patched("certainty", self.certainty, |word| Value::Text(word.to_string()));
+        ops.patched("urgency", self.urgency, |value| Value::Text(value.to_string()));
+        ops.patched("certainty", self.certainty, |value| Value::Text(value.to_string()));
         ops.patched("confidence", self.confidence, Value::Int);
         ops.patched("effective", self.effective, time_value);
         ops.patched("onset", self.onset, time_value);
@@ -276,10 +278,10 @@ impl AlertPatch {
         let mut indicators = Vec::new();
         let parts = patch_indicators(member, view, parts, &self.indicators, &mut indicators)?;
         core.extend(indicators);
-        Ok(AlertChanges { core: portions(core, OPS_MAX), parts })
+        Ok(AlertChanges { core: split_batches(core, OPS_MAX), parts })
     }
 
-    fn check_growth(&self, view: &AlertView) -> Checked {
+    fn check_growth(&self, view: &AlertView) -> CheckResult {
         let grown = |patch: usize, exact: bool, now: usize| if exact { patch } else { patch + now };
         let exact = matches!(self.references, SetPatch::Exactly(_));
         let references = grown(self.references.added().len(), exact, view.references.len());
@@ -287,14 +289,14 @@ impl AlertPatch {
     }
 }
 
-fn texts<T: ToString>(words: &[T]) -> Vec<String> {
-    words.iter().map(ToString::to_string).collect()
+fn texts<T: ToString>(values: &[T]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
 }
 
 fn texts_of<T: ToString>(patch: &SetPatch<T>) -> SetPatch<String> {
     match patch {
         SetPatch::Keep => SetPatch::Keep,
-        SetPatch::Exactly(words) => SetPatch::Exactly(texts(words)),
+        SetPatch::Exactly(values) => SetPatch::Exactly(texts(values)),
         SetPatch::Change { add, remove } => SetPatch::Change { add: texts(add), remove: remove.clone() },
     }
 }

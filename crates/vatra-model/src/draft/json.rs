@@ -6,17 +6,17 @@ use serde_path_to_error::Segment;
 
 use crate::draft::DraftError;
 
-const OBJECT_HINT: &str = "send one JSON object in UTF-8";
+const OBJECT_HINT: &str = "send a single JSON object in UTF-8";
 
 /// Reads one JSON object; an error names the field.
 ///
 /// # Errors
 /// The first field that is unknown, missing or of another type. `remedies` are hints for fields that people often send
 /// in vain.
-pub fn read<T: DeserializeOwned + JsonSchema>(bytes: &[u8], remedies: &[(&str, &str)]) -> Result<T, DraftError> {
+pub fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8], remedies: &[(&str, &str)]) -> Result<T, DraftError> {
     // A list would be taken for the fields in their order; nobody means that.
     if bytes.trim_ascii_start().first() == Some(&b'[') {
-        return Err(DraftError::new("", "must be one JSON object, not a list", OBJECT_HINT));
+        return Err(DraftError::new("", "must be a single JSON object, not an array", OBJECT_HINT));
     }
     serde_json::from_slice(bytes).map_err(|error| explain::<T>(bytes, error, remedies))
 }
@@ -28,8 +28,8 @@ fn explain<T: DeserializeOwned + JsonSchema>(
     remedies: &[(&str, &str)],
 ) -> DraftError {
     if !error.is_data() {
-        let place = format!("is not JSON: {error}");
-        return DraftError::new("", place, OBJECT_HINT);
+        let problem = format!("is not valid JSON: {error}");
+        return DraftError::new("", problem, OBJECT_HINT);
     }
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let (path, message, bounds) = match serde_path_to_error::deserialize::<_, T>(&mut reader) {
@@ -54,49 +54,49 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         // The reader may or may not have entered the field.
         let field =
             if outer == field || outer.ends_with(&format!(".{field}")) { outer.into() } else { joined(outer, field) };
-        return DraftError::new(field, "is not a known field", hint.unwrap_or(format!("known are {known}")));
+        return DraftError::new(field, "is not a known field", hint.unwrap_or(format!("valid fields are {known}")));
     }
     if let Some(field) = quoted_after(message, "duplicate field ") {
         return DraftError::new(joined(outer, field), "is a duplicate field", "send it once");
     }
-    DraftError::new(outer, said_of_field(message, &bounds.unwrap_or_default()), "correct the value")
+    DraftError::new(outer, describe_problem(message, &bounds.unwrap_or_default()), "correct the value")
 }
 
 /// A reader's message as a sentence whose subject is the field, in words of JSON.
-fn said_of_field(message: &str, bounds: &str) -> String {
+fn describe_problem(message: &str, bounds: &str) -> String {
     if message.starts_with("must ") {
         return message.to_owned();
     }
     let (found, expected) = message.split_once(", expected ").unwrap_or((message, ""));
-    if let Some(word) = quoted_after(found, "unknown variant ") {
-        return format!("must be {}, not {word:?}", expected.replace('`', ""));
+    if let Some(variant) = quoted_after(found, "unknown variant ") {
+        return format!("must be {}, not {variant:?}", expected.replace('`', ""));
     }
     if found.starts_with("invalid length ") && expected.starts_with("struct ") {
-        return "must be an object, not a list".to_owned();
+        return "must be an object, not an array".to_owned();
     }
     match ["invalid type: ", "invalid value: "].iter().find_map(|prefix| found.strip_prefix(prefix)) {
         Some(found) if !expected.is_empty() => {
-            format!("must be {}{bounds}, not {}", json_word(expected), json_word(found))
+            format!("must be {}{bounds}, not {}", json_term(expected), json_term(found))
         }
-        _ => format!("is not acceptable: {message}"),
+        _ => format!("is invalid: {message}"),
     }
 }
 
 /// What serde calls a value or its type, as people who write JSON call it.
-fn json_word(word: &str) -> &str {
-    if let Some(value) = word.strip_suffix('`').and_then(|word| word.split('`').nth(1)) {
+fn json_term(term: &str) -> &str {
+    if let Some(value) = term.strip_suffix('`').and_then(|term| term.split('`').nth(1)) {
         return value;
     }
-    match word.split_once(' ').map_or(word, |(first, _)| first) {
+    match term.split_once(' ').map_or(term, |(first, _)| first) {
         "struct" | "map" => "an object",
-        "sequence" => "a list",
-        "string" => "a text",
-        "i64" | "u64" | "u32" | "u16" | "u8" | "usize" => "a whole number",
+        "sequence" => "an array",
+        "string" => "a string",
+        "i64" | "u64" | "u32" | "u16" | "u8" | "usize" => "an integer",
         "f64" => "a number",
-        _ => match word {
+        _ => match term {
             "a map" => "an object",
-            "a sequence" => "a list",
-            "a string" | "a borrowed string" => "a text",
+            "a sequence" => "an array",
+            "a string" | "a borrowed string" => "a string",
             "a boolean" => "true or false",
             other => other,
         },

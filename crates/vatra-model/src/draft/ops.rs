@@ -8,7 +8,7 @@ use crate::change::{Op, Value};
 use crate::draft::{DraftError, Patched, SetPatch};
 use crate::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use crate::schema::alert_elements::{Keyed, write_element};
-use crate::schema::check::Checked;
+use crate::schema::check::CheckResult;
 use crate::time::WallMs;
 
 /// Bytes of a change that are not ops: type, writers, naming, deps.
@@ -38,9 +38,9 @@ impl Ops {
         }
     }
 
-    pub(super) fn word(&mut self, field: &str, word: Option<&'static str>) {
-        if let Some(word) = word {
-            self.set(field, Value::Text(word.to_owned()));
+    pub(super) fn enum_value(&mut self, field: &str, name: Option<&'static str>) {
+        if let Some(name) = name {
+            self.set(field, Value::Text(name.to_owned()));
         }
     }
 
@@ -66,7 +66,7 @@ impl Ops {
                 && let Some(first) = seen.insert(key.clone(), index)
             {
                 let field = format!("{set}[{index}]");
-                return Err(DraftError::new(field, format!("repeats {set}[{first}]"), "leave one of them out"));
+                return Err(DraftError::new(field, format!("is a duplicate of {set}[{first}]"), "remove one of them"));
             }
             self.0.push(Op::Add { set: set.to_owned(), key, value: Value::Text(write_element(item)) });
         }
@@ -91,12 +91,12 @@ impl Ops {
     }
 
     /// A set of a patch whose elements are keys, given what the set holds now.
-    pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, now: &[String]) {
+    pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, current: &[String]) {
         let (add, remove) = match patch {
             SetPatch::Keep => return,
             SetPatch::Exactly(new) => {
-                let remove = now.iter().filter(|key| !new.contains(key)).cloned().collect();
-                (new.into_iter().filter(|key| !now.contains(key)).collect(), remove)
+                let remove = current.iter().filter(|key| !new.contains(key)).cloned().collect();
+                (new.into_iter().filter(|key| !current.contains(key)).collect(), remove)
             }
             SetPatch::Change { add, remove } => (add, remove),
         };
@@ -107,7 +107,12 @@ impl Ops {
     }
 
     /// A set of a patch whose elements have content, given what the set holds now.
-    pub(super) fn patched_elements<T>(&mut self, set: &str, patch: &SetPatch<T>, now: &[T]) -> Result<(), DraftError>
+    pub(super) fn patched_elements<T>(
+        &mut self,
+        set: &str,
+        patch: &SetPatch<T>,
+        current: &[T],
+    ) -> Result<(), DraftError>
     where
         T: Keyed + PartialEq,
     {
@@ -115,12 +120,12 @@ impl Ops {
             SetPatch::Keep => Ok(()),
             SetPatch::Change { add, remove } => {
                 for key in remove {
-                    self.remove(set, T::key_meant(key));
+                    self.remove(set, T::normalize_key(key));
                 }
                 self.elements(set, add)
             }
             SetPatch::Exactly(new) => {
-                let mut missing: BTreeMap<String, &T> = now.iter().map(|item| (item.key(), item)).collect();
+                let mut missing: BTreeMap<String, &T> = current.iter().map(|item| (item.key(), item)).collect();
                 let kept_before = self.0.len();
                 self.elements(set, new)?;
                 // Unchanged elements need no op; those that the list lacks go.
@@ -154,37 +159,41 @@ impl Ops {
 }
 
 /// Whether one change holds these ops.
-pub(super) fn check_fit(ops: &[Op]) -> Checked {
+pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
     if ops.len() > OPS_MAX {
-        let problem = format!("has {} values, one change holds {OPS_MAX}", ops.len());
-        return Err(DraftError::new("", problem, "send some of them now and add the rest with further patches"));
+        let problem = format!("has {} values, but the maximum per change is {OPS_MAX}", ops.len());
+        return Err(DraftError::new("", problem, "send fewer values and add the rest in later patches"));
     }
     let bytes: usize = ops.iter().map(op_bytes).sum();
     if bytes > CHANGE_OPS_BYTES {
-        let problem = format!("has {bytes} bytes in all, one change holds {CHANGE_OPS_BYTES}");
-        return Err(DraftError::new("", problem, "shorten it, attach a file or add the rest with further patches"));
+        let problem = format!("has {bytes} bytes in total, but the maximum per change is {CHANGE_OPS_BYTES}");
+        return Err(DraftError::new(
+            "",
+            problem,
+            "shorten the content, attach a file, or add the rest in later patches",
+        ));
     }
     Ok(())
 }
 
 /// Ops in their order, cut so that each portion fits into one change and has at most `count_max`.
-pub(super) fn portions(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
-    let mut portions: Vec<Vec<Op>> = Vec::new();
+pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
+    let mut batches: Vec<Vec<Op>> = Vec::new();
     let mut bytes = 0;
     for op in ops {
-        let more = op_bytes(&op);
-        match portions.last_mut() {
-            Some(last) if last.len() < count_max && bytes + more <= CHANGE_OPS_BYTES => {
-                bytes += more;
+        let size = op_bytes(&op);
+        match batches.last_mut() {
+            Some(last) if last.len() < count_max && bytes + size <= CHANGE_OPS_BYTES => {
+                bytes += size;
                 last.push(op);
             }
             _ => {
-                bytes = more;
-                portions.push(vec![op]);
+                bytes = size;
+                batches.push(vec![op]);
             }
         }
     }
-    portions
+    batches
 }
 
 pub(super) fn time_value(at: WallMs) -> Value {

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audience::Audience;
 use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Value, record_id};
-use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, portions};
+use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
 use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
-use crate::part::{NamedPart, PartName};
+use crate::part::{PartName, PartRef};
 use crate::schema::alert_elements::{Indicator, Keyed, write_element};
 use crate::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use crate::view::{AlertView, PartView};
@@ -47,7 +47,7 @@ pub struct AlertChanges {
 
 /// A part of an alert as it is held, with what it has taken of the room of a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldPart {
+pub struct StoredPart {
     /// The part.
     pub view: PartView,
     /// Bytes of all its changes so far.
@@ -56,12 +56,12 @@ pub struct HeldPart {
     pub changes: usize,
 }
 
-impl HeldPart {
+impl StoredPart {
     /// A part with its create and no edit.
     #[must_use]
-    pub fn unedited(view: PartView) -> HeldPart {
-        let bytes = view.indicators.iter().map(|indicator| op_bytes(&add(indicator))).sum();
-        HeldPart { view, bytes, changes: 1 }
+    pub fn unedited(view: PartView) -> StoredPart {
+        let bytes = view.indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum();
+        StoredPart { view, bytes, changes: 1 }
     }
 }
 
@@ -78,12 +78,12 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     // Parts say too which state of its source the alert follows, so that a later one is compared with all of it.
     let source = others.iter().find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES)).cloned();
     let mut bytes = PARTS_BYTES + others.iter().map(op_bytes).sum::<usize>();
-    let room = OPS_MAX.saturating_sub(others.len() + 1).min(INDICATORS_FIRST);
+    let capacity = OPS_MAX.saturating_sub(others.len() + 1).min(INDICATORS_FIRST);
     let fits = |op: &&Op| {
         bytes += op_bytes(op);
         bytes <= CHANGE_OPS_BYTES
     };
-    let first = indicators.iter().take(room).take_while(fits).count();
+    let first = indicators.iter().take(capacity).take_while(fits).count();
     let rest = indicators.split_off(first);
     alert.ops = others;
     alert.ops.extend(indicators);
@@ -91,7 +91,7 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     let mut counts = Vec::new();
     let mut parts = new_parts(&alert.writers, alert.audience.as_ref(), record, &mut counts, rest)?;
     parts.iter_mut().for_each(|part| part.ops.extend(source.clone()));
-    alert.ops.push(name_parts(owner, &counts));
+    alert.ops.push(part_counts_op(owner, &counts));
     check_fit(&alert.ops)?;
     Ok(AlertCreates { alert, parts })
 }
@@ -106,19 +106,19 @@ fn new_parts(
     indicators: Vec<Op>,
 ) -> Result<Vec<Create>, DraftError> {
     let mut parts = Vec::new();
-    for ops in portions(indicators, INDICATORS_MAX) {
+    for ops in split_batches(indicators, INDICATORS_MAX) {
         counts.push(count_of(ops.len()));
         let number = u16::try_from(counts.len()).ok().filter(|number| usize::from(*number) <= PARTS_MAX);
         let Some(number) = number else {
-            let problem = format!("take more than the {PARTS_MAX} parts that an alert may have");
-            let remedy = "publish another alert with the rest, or attach them as a file";
+            let problem = format!("need more than the maximum of {PARTS_MAX} parts per alert");
+            let remedy = "publish the remaining indicators in another alert, or attach them as a file";
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
-        let naming = PartName { alert, number }.naming();
+        let id_source = PartName { alert, number }.id_source();
         parts.push(Create {
             kind: RecordKind::Part,
             writers: writers.to_vec(),
-            naming,
+            id_source,
             ops,
             audience: audience.cloned(),
         });
@@ -126,7 +126,7 @@ fn new_parts(
     Ok(parts)
 }
 
-fn name_parts(owner: MemberCode, counts: &[u32]) -> Op {
+fn part_counts_op(owner: MemberCode, counts: &[u32]) -> Op {
     let value = Value::Text(write_element(&counts));
     Op::Add { set: PARTS.to_owned(), key: owner.to_string(), value }
 }
@@ -135,30 +135,30 @@ fn count_of(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-fn add(indicator: &Indicator) -> Op {
+fn add_op(indicator: &Indicator) -> Op {
     Op::Add { set: INDICATORS.to_owned(), key: indicator.key(), value: Value::Text(write_element(indicator)) }
 }
 
 /// The core of an alert or one of its parts, as a patch leaves it so far.
-struct Holder<'a> {
+struct Shard<'a> {
     /// The part; `None` for the core.
-    part: Option<(NamedPart, &'a HeldPart)>,
+    part: Option<(PartRef, &'a StoredPart)>,
     indicators: BTreeMap<&'a str, &'a Indicator>,
     ops: Vec<Op>,
     /// Bytes of the ops, and of what was there before.
     bytes: usize,
     /// Nothing of it counts any more.
-    is_left: bool,
+    is_retired: bool,
 }
 
-impl<'a> Holder<'a> {
-    fn new(part: Option<(NamedPart, &'a HeldPart)>, indicators: &'a [Indicator]) -> Holder<'a> {
+impl<'a> Shard<'a> {
+    fn new(part: Option<(PartRef, &'a StoredPart)>, indicators: &'a [Indicator]) -> Shard<'a> {
         let bytes = match &part {
-            Some((_, held)) => held.bytes,
-            None => indicators.iter().map(|indicator| op_bytes(&add(indicator))).sum(),
+            Some((_, stored)) => stored.bytes,
+            None => indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum(),
         };
         let indicators = indicators.iter().map(|indicator| (indicator.iid.as_str(), indicator)).collect();
-        Holder { part, indicators, ops: Vec::new(), bytes, is_left: false }
+        Shard { part, indicators, ops: Vec::new(), bytes, is_retired: false }
     }
 
     fn push(&mut self, op: Op) {
@@ -168,7 +168,7 @@ impl<'a> Holder<'a> {
 
     /// Adds or replaces an indicator.
     fn put(&mut self, indicator: &'a Indicator) {
-        self.push(add(indicator));
+        self.push(add_op(indicator));
         self.indicators.insert(&indicator.iid, indicator);
     }
 
@@ -179,11 +179,11 @@ impl<'a> Holder<'a> {
     }
 
     /// Whether there is room for so many bytes more: in the core as in one change, in a part as in its section.
-    fn has_room(&self, more: usize) -> bool {
+    fn has_capacity(&self, more: usize) -> bool {
         match &self.part {
             None => self.bytes + more <= CHANGE_OPS_BYTES,
-            Some((_, held)) => {
-                let changes = held.changes + 1 + self.ops.len() / INDICATORS_MAX;
+            Some((_, stored)) => {
+                let changes = stored.changes + 1 + self.ops.len() / INDICATORS_MAX;
                 self.bytes + more <= SECTION_BYTES_MAX && changes < SECTION_CHANGES_MAX
             }
         }
@@ -194,7 +194,7 @@ impl<'a> Holder<'a> {
 pub(super) fn patch_indicators(
     member: MemberCode,
     alert: &AlertView,
-    held: &[HeldPart],
+    stored: &[StoredPart],
     patch: &SetPatch<Indicator>,
     core: &mut Vec<Op>,
 ) -> Result<Vec<Change>, DraftError> {
@@ -202,49 +202,49 @@ pub(super) fn patch_indicators(
         return Ok(Vec::new());
     }
     Ops::default().elements(INDICATORS, patch.added())?;
-    let named = alert.named_parts();
-    let mut holders = vec![Holder::new(None, &alert.indicators)];
-    for part in &named {
-        let found = held.iter().find(|held| held.view.id == part.id);
-        holders.extend(found.map(|held| Holder::new(Some((*part, held)), &held.view.indicators)));
+    let referenced = alert.active_parts();
+    let mut shards = vec![Shard::new(None, &alert.indicators)];
+    for part in &referenced {
+        let found = stored.iter().find(|stored| stored.view.id == part.id);
+        shards.extend(found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators)));
     }
     let mut counts = alert.parts.clone();
     let mut touched = BTreeSet::new();
-    if holders.len() <= named.len() {
-        check_missing(alert, &holders, patch)?;
+    if shards.len() <= referenced.len() {
+        check_missing(alert, &shards, patch)?;
         if matches!(patch, SetPatch::Exactly(_)) {
             // What has not arrived is not in the list either.
-            for part in named.iter().filter(|part| held.iter().all(|held| held.view.id != part.id)) {
-                leave(&mut counts, &mut touched, part);
+            for part in referenced.iter().filter(|part| stored.iter().all(|stored| stored.view.id != part.id)) {
+                retire(&mut counts, &mut touched, part);
             }
         }
     }
-    let mut new = apply(&mut holders, patch, named.is_empty());
-    for holder in &mut holders {
-        let Some((part, _)) = &holder.part else { continue };
-        if !holder.ops.is_empty() && (holder.indicators.is_empty() || !holder.has_room(0)) {
+    let mut new = apply(&mut shards, patch, referenced.is_empty());
+    for shard in &mut shards {
+        let Some((part, _)) = &shard.part else { continue };
+        if !shard.ops.is_empty() && (shard.indicators.is_empty() || !shard.has_capacity(0)) {
             // What a full part still holds moves.
-            leave(&mut counts, &mut touched, part);
-            new.extend(holder.indicators.values());
-            holder.is_left = true;
+            retire(&mut counts, &mut touched, part);
+            new.extend(shard.indicators.values());
+            shard.is_retired = true;
         }
     }
-    let rest = place(&mut holders, new, named.is_empty());
-    let total: usize = holders.iter().filter(|holder| !holder.is_left).map(|holder| holder.indicators.len()).sum();
+    let rest = fill_shards(&mut shards, new, referenced.is_empty());
+    let total: usize = shards.iter().filter(|shard| !shard.is_retired).map(|shard| shard.indicators.len()).sum();
     check::count(INDICATORS, total + rest.len(), INDICATORS_TOTAL_MAX)?;
 
     let mut changes = Vec::new();
-    for holder in holders.into_iter().filter(|holder| !holder.is_left && !holder.ops.is_empty()) {
-        let count = count_of(holder.indicators.len());
-        let Some((part, held)) = holder.part else {
-            core.extend(holder.ops);
+    for shard in shards.into_iter().filter(|shard| !shard.is_retired && !shard.ops.is_empty()) {
+        let count = count_of(shard.indicators.len());
+        let Some((part, stored)) = shard.part else {
+            core.extend(shard.ops);
             continue;
         };
-        if let Some(known) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
-            *known = count;
+        if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
+            *slot = count;
         }
         touched.insert(part.owner);
-        let deps: Vec<_> = held.view.version.iter().copied().take(CHANGE_DEPS_MAX).collect();
+        let deps: Vec<_> = stored.view.version.iter().copied().take(CHANGE_DEPS_MAX).collect();
         let edit = |ops| {
             Change::Edit(Edit {
                 record: part.id,
@@ -254,73 +254,73 @@ pub(super) fn patch_indicators(
                 audience: alert.audience.clone(),
             })
         };
-        changes.extend(portions(holder.ops, OPS_MAX).into_iter().map(edit));
+        changes.extend(split_batches(shard.ops, OPS_MAX).into_iter().map(edit));
     }
     if !rest.is_empty() {
         let own = counts.entry(member).or_default();
         let creates =
-            new_parts(&alert.writers, alert.audience.as_ref(), alert.id, own, rest.into_iter().map(add).collect())?;
+            new_parts(&alert.writers, alert.audience.as_ref(), alert.id, own, rest.into_iter().map(add_op).collect())?;
         changes.extend(creates.into_iter().map(Change::Create));
         touched.insert(member);
     }
     // Also where the numbers are as before: whoever rests on the core learns that the indicators have changed.
-    let names = touched.iter().filter_map(|owner| Some(name_parts(*owner, counts.get(owner)?)));
+    let names = touched.iter().filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
     core.splice(0..0, names);
     Ok(changes)
 }
 
 /// A part is read no more.
-fn leave(counts: &mut BTreeMap<MemberCode, Vec<u32>>, touched: &mut BTreeSet<MemberCode>, part: &NamedPart) {
-    if let Some(known) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
-        *known = 0;
+fn retire(counts: &mut BTreeMap<MemberCode, Vec<u32>>, touched: &mut BTreeSet<MemberCode>, part: &PartRef) {
+    if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
+        *slot = 0;
         touched.insert(part.owner);
     }
 }
 
 /// An indicator to be taken out that is not found may stand in a part that has not arrived.
-fn check_missing(alert: &AlertView, holders: &[Holder<'_>], patch: &SetPatch<Indicator>) -> check::Checked {
+fn check_missing(alert: &AlertView, shards: &[Shard<'_>], patch: &SetPatch<Indicator>) -> check::CheckResult {
     let SetPatch::Change { remove, .. } = patch else { return Ok(()) };
-    let is_held = |key: &String| holders.iter().any(|holder| holder.indicators.contains_key(key.as_str()));
-    let Some(unknown) = remove.iter().position(|key| !is_held(key)) else { return Ok(()) };
-    let held: usize = holders.iter().map(|holder| holder.indicators.len()).sum();
-    let missing = alert.indicators_total.saturating_sub(held as u64);
-    let problem = format!("is not among the indicators held here, of which {missing} have not arrived yet");
-    Err(DraftError::new(format!("{INDICATORS}.remove[{unknown}]"), problem, "try again when they have"))
+    let is_stored = |key: &String| shards.iter().any(|shard| shard.indicators.contains_key(key.as_str()));
+    let Some(unknown) = remove.iter().position(|key| !is_stored(key)) else { return Ok(()) };
+    let stored: usize = shards.iter().map(|shard| shard.indicators.len()).sum();
+    let missing = alert.indicators_total.saturating_sub(stored as u64);
+    let problem = format!("is not among the indicators on this node, and {missing} have not arrived yet");
+    Err(DraftError::new(format!("{INDICATORS}.remove[{unknown}]"), problem, "retry after they have arrived"))
 }
 
 /// Takes out and replaces what is there; gives what is new. Beside parts a core only loses indicators, so that a list
 /// which changes every day does not fill it up: what changes there moves.
-fn apply<'a>(holders: &mut [Holder<'a>], patch: &'a SetPatch<Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
+fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
     let added: BTreeSet<&str> = patch.added().iter().map(|item| item.iid.as_str()).collect();
-    for holder in holders.iter_mut() {
-        let gone: Vec<String> = match patch {
+    for shard in shards.iter_mut() {
+        let removed: Vec<String> = match patch {
             SetPatch::Keep => Vec::new(),
             SetPatch::Exactly(_) => {
-                holder.indicators.keys().filter(|key| !added.contains(**key)).map(|key| (*key).to_owned()).collect()
+                shard.indicators.keys().filter(|key| !added.contains(**key)).map(|key| (*key).to_owned()).collect()
             }
             SetPatch::Change { remove, .. } => {
                 remove.iter().filter(|key| !added.contains(key.as_str())).cloned().collect()
             }
         };
-        gone.iter().for_each(|key| holder.remove(key));
+        removed.iter().for_each(|key| shard.remove(key));
     }
     let mut new = Vec::new();
     for item in patch.added() {
-        let mut is_there = false;
-        for holder in holders.iter_mut() {
-            match holder.indicators.get(item.iid.as_str()) {
+        let mut is_present = false;
+        for shard in shards.iter_mut() {
+            match shard.indicators.get(item.iid.as_str()) {
                 None => {}
                 // Two who wrote at the same time may have put it into different parts.
-                Some(_) if is_there => holder.remove(&item.iid),
-                Some(old) if *old == item => is_there = true,
-                Some(_) if holder.part.is_none() && !has_core_only => holder.remove(&item.iid),
+                Some(_) if is_present => shard.remove(&item.iid),
+                Some(old) if *old == item => is_present = true,
+                Some(_) if shard.part.is_none() && !has_core_only => shard.remove(&item.iid),
                 Some(_) => {
-                    is_there = true;
-                    holder.put(item);
+                    is_present = true;
+                    shard.put(item);
                 }
             }
         }
-        if !is_there {
+        if !is_present {
             new.push(item);
         }
     }
@@ -329,16 +329,16 @@ fn apply<'a>(holders: &mut [Holder<'a>], patch: &'a SetPatch<Indicator>, has_cor
 
 /// Puts new indicators where there is room: into the core of an alert without parts, or else into its parts. Gives those
 /// that need new parts.
-fn place<'a>(holders: &mut [Holder<'a>], new: Vec<&'a Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
-    let mut open = holders.iter_mut().filter(|holder| !holder.is_left && holder.part.is_none() == has_core_only);
-    let mut now = open.next();
+fn fill_shards<'a>(shards: &mut [Shard<'a>], new: Vec<&'a Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
+    let mut open = shards.iter_mut().filter(|shard| !shard.is_retired && shard.part.is_none() == has_core_only);
+    let mut current = open.next();
     let mut new = new.into_iter().peekable();
-    while let (Some(holder), Some(item)) = (&mut now, new.peek()) {
-        if holder.indicators.len() < INDICATORS_MAX && holder.has_room(op_bytes(&add(item))) {
-            holder.put(item);
+    while let (Some(shard), Some(item)) = (&mut current, new.peek()) {
+        if shard.indicators.len() < INDICATORS_MAX && shard.has_capacity(op_bytes(&add_op(item))) {
+            shard.put(item);
             new.next();
         } else {
-            now = open.next();
+            current = open.next();
         }
     }
     new.collect()

@@ -133,7 +133,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for SetPatch<T> {
             type Value = SetPatch<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list, or an object with add and remove")
+                f.write_str("an array, or an object with add and remove")
             }
 
             fn visit_unit<E>(self) -> Result<SetPatch<T>, E> {

@@ -8,7 +8,7 @@ use crate::draft::ops::{Ops, time_value};
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, write_element};
-use crate::schema::check::{self, Checked};
+use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Agreement, Assessment, Assistance};
 use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
 use crate::schema::string_schemas::{Line, ListOrChange, Note};
@@ -83,7 +83,7 @@ impl ResponseDraft {
     /// # Errors
     /// The first field that is unknown or not acceptable.
     pub fn from_json(bytes: &[u8]) -> Result<ResponseDraft, DraftError> {
-        let draft: ResponseDraft = json::read(bytes, &[])?;
+        let draft: ResponseDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
     }
@@ -92,7 +92,7 @@ impl ResponseDraft {
     ///
     /// # Errors
     /// The first field that is not acceptable.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         if let Some(acknowledged) = self.acknowledged.as_new() {
             check::line("by", &acknowledged.by).map_err(|error| error.within("acknowledged"))?;
         }
@@ -115,11 +115,11 @@ impl ResponseDraft {
     /// What says which state of the alert an answer is to. An acknowledgement always says it; what is added to one later
     /// does not make it younger.
     #[must_use]
-    pub fn answered(&self, alert: &AlertView, member: MemberCode) -> Option<Op> {
-        let known = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
+    pub fn responded_version_op(&self, alert: &AlertView, member: MemberCode) -> Option<Op> {
+        let recorded = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
         let acknowledges = self.acknowledged.as_new().is_some();
         let answered = Answered { severity: alert.severity, version: alert.version_tag() };
-        if self.received_at.is_some() || known == Some(&answered) || (known.is_some() && !acknowledges) {
+        if self.received_at.is_some() || recorded == Some(&answered) || (recorded.is_some() && !acknowledges) {
             return None;
         }
         Some(Op::Set { field: "answered".to_owned(), value: Value::Text(write_element(&answered)) })
@@ -142,17 +142,17 @@ impl ResponseDraft {
             let acknowledged = Acknowledgement { by: draft.by, at: draft.at.unwrap_or(now) };
             Value::Text(write_element(&acknowledged))
         });
-        ops.patched("assessment", self.assessment, |word| Value::Text(word.to_string()));
+        ops.patched("assessment", self.assessment, |value| Value::Text(value.to_string()));
         ops.patched("impact", self.impact, |impact| Value::Text(write_element(&impact)));
         ops.patched_elements("advisories", &self.advisories, view.map_or(&[], |view| &view.advisories))?;
-        ops.patched("assistance", self.assistance, |word| Value::Text(word.to_string()));
+        ops.patched("assistance", self.assistance, |value| Value::Text(value.to_string()));
         ops.patched("assistance_text", self.assistance_text, Value::Text);
-        ops.patched("agreement", self.agreement, |word| Value::Text(word.to_string()));
+        ops.patched("agreement", self.agreement, |value| Value::Text(value.to_string()));
         ops.patched("note", self.note, Value::Text);
         ops.patched("contact", self.contact, Value::Text);
-        let known = view.map_or(&[][..], |view| &view.sightings);
-        let new: Vec<Sighting> = self.sightings.into_iter().filter(|sighting| !known.contains(sighting)).collect();
-        check::count("sightings", known.len() + new.len(), SIGHTINGS_MAX)?;
+        let existing = view.map_or(&[][..], |view| &view.sightings);
+        let new: Vec<Sighting> = self.sightings.into_iter().filter(|sighting| !existing.contains(sighting)).collect();
+        check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
         ops.elements("sightings", &new)?;
         ops.finish()
     }

@@ -1,54 +1,54 @@
 use super::*;
-use crate::change::{Change, Edit, Naming, Op, SectionId, Value};
+use crate::change::{Change, Edit, IdSource, Op, SectionId, Value};
 use crate::class::Class;
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::enums::{AlertStatus, Severity};
 use crate::time::WallMs;
 
-const SMALLEST: &str = r#"{"kind":"incident","title":"T","severity":"severe","sectors":["energy"],"tlp":"green"}"#;
+const MINIMAL: &str = r#"{"kind":"incident","title":"T","severity":"severe","sectors":["energy"],"tlp":"green"}"#;
 
 fn ua() -> MemberCode {
-    "UA".parse().expect("a code")
+    "UA".parse().expect("valid member code")
 }
 
 /// The smallest alert with more fields.
 fn with(fields: &str) -> String {
-    format!("{},{fields}}}", SMALLEST.trim_end_matches('}'))
+    format!("{},{fields}}}", MINIMAL.trim_end_matches('}'))
 }
 
-fn refusal(json: &str) -> (String, String) {
+fn parse_error(json: &str) -> (String, String) {
     let error = AlertDraft::from_json(json.as_bytes()).expect_err(json);
     (error.field.clone(), error.to_string())
 }
 
 #[test]
-fn the_smallest_alert_becomes_five_ops() {
-    let draft = AlertDraft::from_json(SMALLEST.as_bytes()).expect("valid");
+fn minimal_alert_yields_five_ops() {
+    let draft = AlertDraft::from_json(MINIMAL.as_bytes()).expect("valid");
     assert_eq!(draft.class(), Class::Flash);
     let create = draft.into_create(ua(), [7; 16]).expect("fits");
     assert_eq!(create.writers, vec![ua()]);
-    assert_eq!(create.naming, Naming::Nonce([7; 16]));
+    assert_eq!(create.id_source, IdSource::Nonce([7; 16]));
     assert_eq!(create.ops.len(), 5);
     let element = Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) };
     assert_eq!(create.ops[4], element);
 }
 
 #[test]
-fn errors_name_the_field_the_limit_and_what_was_found() {
+fn errors_name_field_limit_and_actual_value() {
     let long = "x".repeat(257);
     let table = [
         (r#"{"kind":"incident","title":"T","severity":"severe","sectors":["energy"]}"#.to_owned(), "tlp", "is missing"),
         (with(r#""colour":"red""#), "colour", "is not a known field"),
         (with(r#""severity":"minor""#), "severity", "duplicate field"),
-        (SMALLEST.replace("severe", "loud"), "severity", "must be one of unknown, minor"),
-        (SMALLEST.replace("energy", "magic"), "sectors[0]", "not \"magic\""),
-        (SMALLEST.replace("\"energy\"", ""), "sectors", "is empty"),
-        (SMALLEST.replace("\"T\"", "5"), "title", "must be a text, not 5"),
-        (SMALLEST.replace('T', &long), "title", "has 257 characters, the limit is 256"),
-        (SMALLEST.replace("green", "amber"), "audience", "needs readers"),
-        (with(r#""confidence":101"#), "confidence", "is 101, allowed are 0 to 100"),
-        (with(r#""expires":"tomorrow""#), "expires", "is not acceptable: a time is RFC 3339"),
+        (MINIMAL.replace("severe", "loud"), "severity", "must be one of unknown, minor"),
+        (MINIMAL.replace("energy", "magic"), "sectors[0]", "not \"magic\""),
+        (MINIMAL.replace("\"energy\"", ""), "sectors", "is empty"),
+        (MINIMAL.replace("\"T\"", "5"), "title", "must be a string, not 5"),
+        (MINIMAL.replace('T', &long), "title", "has 257 characters, but the maximum is 256"),
+        (MINIMAL.replace("green", "amber"), "audience", "is required when tlp is amber"),
+        (with(r#""confidence":101"#), "confidence", "is 101, but must be between 0 and 100"),
+        (with(r#""expires":"tomorrow""#), "expires", "is invalid: the time must be in RFC 3339 format"),
         (with(r#""countries":["Ukraine"]"#), "countries[0]", "not a country code"),
         (with(r#""references":[{"url":"https://a"},{"url":"b"}]"#), "references[1].url", "has no scheme"),
         (with(r#""references":[{"uri":"https://a"}]"#), "references[0].uri", "is not a known field"),
@@ -58,63 +58,63 @@ fn errors_name_the_field_the_limit_and_what_was_found() {
         (with(r#""exercise":"winter lantern""#), "exercise", "name"),
         (with(r#""supersedes":["xyz"]"#), "supersedes[0]", "32 hexadecimal"),
         (with(r#""class":"soon""#), "class", "must be one of flash, priority, routine, bulk, not \"soon\""),
-        (with(r#""writers":["ua"]"#), "writers[0]", "is not acceptable: a member code is 2 to 8 characters"),
-        (" []".to_owned(), "", "must be one JSON object"),
+        (with(r#""writers":["ua"]"#), "writers[0]", "is invalid: a member code must be 2 to 8 characters"),
+        (" []".to_owned(), "", "must be a single JSON object"),
         ("7".to_owned(), "", "must be an object, not 7"),
         ("null".to_owned(), "", "must be an object, not null"),
-        (with(r#""confidence":"5""#), "confidence", "must be a whole number from 0 to 100, not a text"),
-        (with(r#""countries":"UA""#), "countries", "must be a list, not a text"),
-        (with(r#""indicators":[[]]"#), "indicators[0]", "must be an object, not a list"),
-        ("{".to_owned(), "", "is not JSON"),
-        (format!("{SMALLEST} x"), "", "is not JSON"),
+        (with(r#""confidence":"5""#), "confidence", "must be an integer from 0 to 100, not a string"),
+        (with(r#""countries":"UA""#), "countries", "must be an array, not a string"),
+        (with(r#""indicators":[[]]"#), "indicators[0]", "must be an object, not an array"),
+        ("{".to_owned(), "", "is not valid JSON"),
+        (format!("{MINIMAL} x"), "", "is not valid JSON"),
     ];
     for (json, field, part) in table {
-        let (found, message) = refusal(&json);
+        let (found, message) = parse_error(&json);
         assert_eq!(found, field, "{message}");
         assert!(message.contains(part), "{message}");
     }
 }
 
 #[test]
-fn hostile_nesting_is_refused() {
-    let (_, message) = refusal(&with(&format!(r#""exercise":{}{}"#, "[".repeat(5000), "]".repeat(5000))));
-    assert!(message.contains("must be a text, not a list"), "{message}");
+fn deeply_nested_json_is_rejected() {
+    let (_, message) = parse_error(&with(&format!(r#""exercise":{}{}"#, "[".repeat(5000), "]".repeat(5000))));
+    assert!(message.contains("must be a string, not an array"), "{message}");
 }
 
 #[test]
-fn an_alert_that_one_change_cannot_hold_is_refused() {
-    let mut draft = AlertDraft::from_json(SMALLEST.as_bytes()).expect("valid");
+fn alert_exceeding_change_limits_is_rejected() {
+    let mut draft = AlertDraft::from_json(MINIMAL.as_bytes()).expect("valid");
     draft.body = Some("x".repeat(60_000));
     let create = draft.clone().into_create(ua(), [0; 16]).expect("fits");
     assert!(Change::Create(create).encode().len() <= CHANGE_BYTES_MAX);
     draft.body = Some("x".repeat(65_000));
     assert_eq!(draft.check(), Ok(()));
-    assert!(draft.clone().into_create(ua(), [0; 16]).is_err_and(|error| error.problem.contains("one change holds")));
+    assert!(draft.clone().into_create(ua(), [0; 16]).is_err_and(|error| error.problem.contains("maximum per change")));
     draft.body = None;
     draft.vulnerabilities = (0..200).map(|n| format!("CVE-2026-{n:05}")).collect();
     draft.countries = vec!["UA".into(); 60];
-    assert!(draft.into_create(ua(), [0; 16]).is_err_and(|error| error.problem.contains("one change holds 254")));
+    assert!(draft.into_create(ua(), [0; 16]).is_err_and(|error| error.problem.contains("maximum per change is 254")));
 }
 
 #[test]
-fn writers_include_the_owner() {
+fn writers_must_include_owner() {
     let draft = AlertDraft::from_json(with(r#""writers":["UA","LT"]"#).as_bytes()).expect("valid");
     let create = draft.clone().into_create(ua(), [0; 16]).expect("fits");
-    assert_eq!(create.writers, vec!["LT".parse().expect("a code"), ua()]);
-    let error = draft.into_create("PL".parse().expect("a code"), [0; 16]).expect_err("PL is not among them");
+    assert_eq!(create.writers, vec!["LT".parse().expect("valid member code"), ua()]);
+    let error = draft.into_create("PL".parse().expect("valid member code"), [0; 16]).expect_err("PL is not a writer");
     assert_eq!(error.field, "writers");
 }
 
 #[test]
-fn repeated_elements_are_refused() {
+fn duplicate_set_elements_are_rejected() {
     let json = with(r#""references":[{"url":"https://a"},{"url":"https://b"},{"url":"https://a","source":"x"}]"#);
     let draft = AlertDraft::from_json(json.as_bytes()).expect("valid");
-    let error = draft.into_create(ua(), [0; 16]).expect_err("two with one key");
-    assert_eq!((error.field.as_str(), error.problem.as_str()), ("references[2]", "repeats references[0]"));
+    let error = draft.into_create(ua(), [0; 16]).expect_err("duplicate key");
+    assert_eq!((error.field.as_str(), error.problem.as_str()), ("references[2]", "is a duplicate of references[0]"));
 }
 
 #[test]
-fn what_cannot_change_is_refused_with_the_way_on() {
+fn patch_rejects_immutable_and_required_field_changes() {
     for (json, field) in [(r#"{"kind":"threat"}"#, "kind"), (r#"{"writers":["UA"]}"#, "writers")] {
         let error = AlertPatch::from_json(json.as_bytes()).expect_err(json);
         assert_eq!(error.field, field);
@@ -126,7 +126,7 @@ fn what_cannot_change_is_refused_with_the_way_on() {
 }
 
 #[test]
-fn drafts_and_patches_survive_json() {
+fn drafts_and_patches_round_trip_through_json() {
     let draft = AlertDraft::from_json(with(r#""class":"bulk","confidence":7"#).as_bytes()).expect("valid");
     let json = serde_json::to_vec(&draft).expect("serialises");
     assert_eq!(AlertDraft::from_json(&json), Ok(draft));
@@ -145,7 +145,7 @@ fn drafts_and_patches_survive_json() {
 }
 
 #[test]
-fn an_acknowledgement_is_stamped_and_counts_as_seen() {
+fn acknowledgement_defaults_to_now_and_sets_seen_at() {
     let draft = ResponseDraft::from_json(br#"{"acknowledged":{"by":"duty"},"note":null}"#).expect("valid");
     let ops = draft.into_ops(WallMs(1000), None).expect("fits");
     let expected = [
@@ -162,7 +162,7 @@ fn an_acknowledgement_is_stamped_and_counts_as_seen() {
 }
 
 #[test]
-fn a_contact_needs_a_name_only() {
+fn contact_requires_name_and_validates_fields() {
     let draft = ContactDraft::from_json(br#"{"name":"Duty","phones":[{"number":"+380 44 1"}]}"#).expect("valid");
     let create = draft.into_create(ua(), [0; 16]).expect("fits");
     assert_eq!(create.ops.len(), 2);
@@ -178,7 +178,7 @@ fn a_contact_needs_a_name_only() {
 }
 
 #[test]
-fn the_largest_patch_fits_into_a_change() {
+fn largest_edit_fits_in_one_change() {
     let title = Op::Set { field: "body".into(), value: Value::Text("x".repeat(CHANGE_BYTES_MAX - 1024 - 20)) };
     let edit = Edit {
         record: RecordId([0; 16]),

@@ -23,11 +23,11 @@ impl Pruned {
 
     /// The ranges of one log that end after the beginning of an entry.
     pub fn ranges_from(&self, log: LogId, seq: u64) -> impl Iterator<Item = (u64, u64)> {
-        let first = self.around(log, point(seq, 0)).map_or(point(seq, 0), |(from, _)| from);
+        let first = self.range_containing(log, point(seq, 0)).map_or(point(seq, 0), |(from, _)| from);
         self.0.range((log, first)..=(log, u64::MAX)).map(|((_, from), to)| (*from, *to))
     }
 
-    fn around(&self, log: LogId, point: u64) -> Option<(u64, u64)> {
+    fn range_containing(&self, log: LogId, point: u64) -> Option<(u64, u64)> {
         self.0
             .range((log, 0)..=(log, point))
             .next_back()
@@ -68,13 +68,13 @@ impl Pruned {
     /// Whether nothing is left from one entry to another but the header of the last.
     #[must_use]
     pub fn has_changes(&self, log: LogId, first: u64, last: u64) -> bool {
-        self.around(log, point(first, 0)).is_some_and(|(_, to)| to >= point(last, POINTS - 1))
+        self.range_containing(log, point(first, 0)).is_some_and(|(_, to)| to >= point(last, POINTS - 1))
     }
 
     /// Whether a change is pruned.
     #[must_use]
     pub fn has_change(&self, log: LogId, seq: Seq, index: u16) -> bool {
-        self.around(log, point(seq.0, index.into())).is_some()
+        self.range_containing(log, point(seq.0, index.into())).is_some()
     }
 
     /// Whether an entry is gone.
@@ -86,7 +86,7 @@ impl Pruned {
     /// The first entry from a place on that is not gone.
     #[must_use]
     pub fn next_kept(&self, log: LogId, seq: u64) -> u64 {
-        self.around(log, point(seq, 0)).map_or(seq, |(_, to)| to / POINTS)
+        self.range_containing(log, point(seq, 0)).map_or(seq, |(_, to)| to / POINTS)
     }
 
     /// The first entry from a place on of which anything is pruned.
@@ -118,18 +118,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_add_up_like_sets_in_any_order(ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12), from in 0..12_u64) {
+        fn ranges_form_order_independent_union(ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12), from in 0..12_u64) {
             let log = LogId([1; 16]);
             let ranges = Vec::from_iter(ranges.into_iter().map(|(from, length)| (log, 128 * from, 128 * (from + length))));
-            let (mut forth, mut back) = (Pruned::default(), Pruned::default());
-            ranges.iter().for_each(|range| forth.insert(*range));
-            ranges.iter().rev().for_each(|range| back.insert(*range));
-            prop_assert_eq!(&forth, &back);
+            let (mut forward, mut reverse) = (Pruned::default(), Pruned::default());
+            ranges.iter().for_each(|range| forward.insert(*range));
+            ranges.iter().rev().for_each(|range| reverse.insert(*range));
+            prop_assert_eq!(&forward, &reverse);
             let has = |seq, index| ranges.iter().any(|(_, from, to)| (*from..*to).contains(&point(seq, index)));
             let kept = Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));
-            prop_assert_eq!(forth.next_kept(log, from), kept[0]);
-            prop_assert_eq!(Vec::from_iter(forth.kept(log, (from, 13)).into_iter().flat_map(|(from, to)| from..to)), kept);
-            prop_assert_eq!(forth.next_touched(log, from), (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index))));
+            prop_assert_eq!(forward.next_kept(log, from), kept[0]);
+            prop_assert_eq!(Vec::from_iter(forward.kept(log, (from, 13)).into_iter().flat_map(|(from, to)| from..to)), kept);
+            prop_assert_eq!(forward.next_touched(log, from), (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index))));
         }
     }
 }

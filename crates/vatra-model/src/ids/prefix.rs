@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use super::{RecordId, shortened};
+use super::{RecordId, truncated};
 
 /// Hexadecimal digits at least; so many stand in lines where a whole id has no room.
 const DIGITS_MIN: usize = 8;
@@ -24,8 +24,8 @@ pub struct RecordPrefix {
 /// A text names no record. Nothing was looked for.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the id of a record is 32 hexadecimal characters, and its first {DIGITS_MIN} or its code, as 7F3K-2Q9M, stand for \
-     it; not {found:?}"
+    "a record id must be 32 hexadecimal characters, a prefix of at least {DIGITS_MIN}, or a reference code such \
+         as 7F3K-2Q9M, not {found:?}"
 )]
 pub struct ParsePrefixError {
     /// The text found, cut to 80 characters.
@@ -35,13 +35,13 @@ pub struct ParsePrefixError {
 impl RecordPrefix {
     /// Whether the id begins so.
     #[must_use]
-    pub fn begins(&self, record: RecordId) -> bool {
+    pub fn matches(&self, record: RecordId) -> bool {
         u128::from_be_bytes(record.0) >> (128 - 4 * self.digits) == self.value
     }
 
     /// The id, if all of it was given.
     #[must_use]
-    pub fn whole(&self) -> Option<RecordId> {
+    pub fn full_id(&self) -> Option<RecordId> {
         (self.digits == 2 * RecordId::LEN).then_some(RecordId(self.value.to_be_bytes()))
     }
 }
@@ -64,7 +64,7 @@ impl FromStr for RecordPrefix {
         } else {
             code_bits(text).map(|value| RecordPrefix { value, digits: 10 })
         };
-        prefix.ok_or_else(|| ParsePrefixError { found: shortened(text) })
+        prefix.ok_or_else(|| ParsePrefixError { found: truncated(text) })
     }
 }
 
@@ -87,7 +87,7 @@ impl RecordId {
     #[must_use]
     pub fn code(&self) -> String {
         let bits = u128::from_be_bytes(self.0) >> 88;
-        let digit = |place: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * place)) as usize & 31]);
+        let digit = |index: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * index)) as usize & 31]);
         (0..4).map(digit).chain(['-']).chain((4..8).map(digit)).collect()
     }
 }
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_golden() {
+    fn reference_codes_are_stable() {
         let mut id = RecordId([0; 16]);
         assert_eq!(id.code(), "0000-0000");
         id.0[..5].copy_from_slice(&[0xff, 0xee, 0xdd, 0xcc, 0xbb]);
@@ -107,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_code_is_understood_as_it_was_heard() {
+    fn code_parsing_ignores_case_and_confusable_letters() {
         let prefix = |text: &str| text.parse::<RecordPrefix>().unwrap();
         assert_eq!(prefix("108m-sbxh"), prefix("IO8M-SBXH"));
         assert_eq!(prefix("108M-SBXH").to_string(), "08114cafb1");
     }
 
     #[test]
-    fn what_names_no_record_is_refused() {
+    fn invalid_prefixes_are_rejected() {
         for bad in ["", "1234567", "+1234567", "1234567g", "108MSBXH", "108M-SBX", "108M-SBXU", "108-MSBXH", "їїїї-"]
         {
             assert!(bad.parse::<RecordPrefix>().is_err(), "{bad:?}");
@@ -124,18 +124,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_beginning_of_an_id_names_it(bytes: [u8; 16], digits in 8_usize..=32) {
+        fn every_prefix_and_code_matches_its_id(bytes: [u8; 16], digits in 8_usize..=32) {
             let id = RecordId(bytes);
             let text = id.to_string();
             for name in [&text[..digits], &id.code()] {
                 let prefix: RecordPrefix = name.parse().unwrap();
-                prop_assert!(prefix.begins(id));
+                prop_assert!(prefix.matches(id));
                 prop_assert!(text.starts_with(&prefix.to_string()));
                 let mut other = id;
                 other.0[0] ^= 1;
-                prop_assert!(!prefix.begins(other));
+                prop_assert!(!prefix.matches(other));
             }
-            prop_assert_eq!(text.parse::<RecordPrefix>().unwrap().whole(), Some(id));
+            prop_assert_eq!(text.parse::<RecordPrefix>().unwrap().full_id(), Some(id));
         }
     }
 }

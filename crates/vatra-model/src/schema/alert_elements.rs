@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::schema::check::{self, Checked, DraftError};
+use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 use crate::schema::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::time::WallMs;
@@ -19,7 +19,7 @@ pub trait Element: Serialize + DeserializeOwned {
     ///
     /// # Errors
     /// The field that is not acceptable.
-    fn check(&self) -> Checked;
+    fn check(&self) -> CheckResult;
 }
 
 /// An element that stands in a set under a key of its own.
@@ -29,7 +29,7 @@ pub trait Keyed: Element {
 
     /// The key of the element that a person means by this text.
     #[must_use]
-    fn key_meant(text: &str) -> String {
+    fn normalize_key(text: &str) -> String {
         text.to_owned()
     }
 }
@@ -62,7 +62,7 @@ pub enum IsNewer {
 /// The JSON text of an element, as changes carry it.
 #[must_use]
 pub fn write_element<T: Serialize>(element: &T) -> String {
-    serde_json::to_string(element).expect("elements have text keys and no fallible parts")
+    serde_json::to_string(element).expect("elements have string keys and serialise infallibly")
 }
 
 /// Where more can be read.
@@ -91,9 +91,9 @@ pub struct Reference {
 impl Element for Reference {
     const FIELDS: &'static [&'static str] = &["source", "url", "id", "hash"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         if self.url.is_none() && self.id.is_none() {
-            return Err(DraftError::new("url", "is missing", "give the reference a url or an id"));
+            return Err(DraftError::new("url", "is missing", "provide a url or an id for the reference"));
         }
         check::optional(&self.source, |text| check::line("source", text))?;
         check::optional(&self.url, |text| check::url("url", text))?;
@@ -149,15 +149,15 @@ pub struct Indicator {
 impl Element for Indicator {
     const FIELDS: &'static [&'static str] = &["iid", "type", "value", "pattern", "valid_from", "valid_until", "to_ids"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::id("iid", &self.iid)?;
         check::id("type", &self.kind)?;
         if self.value.is_none() && self.pattern.is_none() {
-            return Err(DraftError::new("value", "is missing", "give the indicator a value or a pattern"));
+            return Err(DraftError::new("value", "is missing", "provide a value or a pattern for the indicator"));
         }
         check::optional(&self.value, |text| check::text("value", text, PATTERN_BYTES_MAX))?;
         check::optional(&self.pattern, |text| check::text("pattern", text, PATTERN_BYTES_MAX))?;
-        in_order("valid_until", self.valid_from, self.valid_until)
+        check_time_order("valid_until", self.valid_from, self.valid_until)
     }
 }
 
@@ -191,7 +191,7 @@ pub const ATTACHMENT_BYTES_MAX: u64 = 1 << 40;
 impl Element for Attachment {
     const FIELDS: &'static [&'static str] = &["sha256", "size", "mime", "name"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::hexadecimal("sha256", &self.sha256, 64)?;
         check::number("size", &self.size, &0, &ATTACHMENT_BYTES_MAX)?;
         check::id("mime", &self.mime)?;
@@ -223,7 +223,7 @@ pub struct TimelineEntry {
 impl Element for TimelineEntry {
     const FIELDS: &'static [&'static str] = &["at", "author", "text"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::optional(&self.author, |text| check::line("author", text))?;
         check::text("text", &self.text, NOTE_BYTES_MAX)
     }
@@ -253,7 +253,7 @@ pub struct SourceState {
 impl Element for SourceState {
     const FIELDS: &'static [&'static str] = &["hash", "number", "modified_at"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::hexadecimal("hash", &self.hash, 16)
     }
 }
@@ -280,18 +280,20 @@ pub struct Translation {
 impl Element for Translation {
     const FIELDS: &'static [&'static str] = &["title", "body"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;
         check::optional(&self.body, |text| check::text("body", text, BODY_BYTES_MAX))
     }
 }
 
 /// A later bound is not before the earlier one.
-pub(crate) fn in_order(field: &str, from: Option<WallMs>, until: Option<WallMs>) -> Checked {
+pub(crate) fn check_time_order(field: &str, from: Option<WallMs>, until: Option<WallMs>) -> CheckResult {
     match (from, until) {
-        (Some(from), Some(until)) if until < from => {
-            Err(DraftError::new(field, format!("{until} is before {from}"), "correct the times"))
-        }
+        (Some(from), Some(until)) if until < from => Err(DraftError::new(
+            field,
+            format!("is {until}, which is before the start time {from}"),
+            "correct the times",
+        )),
         _ => Ok(()),
     }
 }
@@ -301,17 +303,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_a_newer_version_are_left_out_and_flagged() {
+    fn unknown_fields_are_dropped_and_flagged() {
         let json = r#"{"url":"https://a.example","mood":"good"}"#;
-        let (reference, newer) = read_element::<Reference>(json).expect("the known part is fine");
+        let (reference, newer) = read_element::<Reference>(json).expect("the known fields are valid");
         assert_eq!((reference.key().as_str(), newer), ("https://a.example", IsNewer::Yes));
         assert_eq!(read_element::<Reference>(r#"{"source":"x"}"#), None);
         assert_eq!(read_element::<Reference>("[1]"), None);
     }
 
     #[test]
-    fn every_field_that_an_element_writes_is_in_its_list() {
-        fn written<T: Element>(json: &str) -> T {
+    fn fields_constant_lists_every_serialised_field() {
+        fn assert_fields<T: Element>(json: &str) -> T {
             let element: T = serde_json::from_str(json).expect("a full element");
             let value = serde_json::to_value(&element).expect("serialises");
             let names: Vec<&str> = value.as_object().expect("an object").keys().map(String::as_str).collect();
@@ -320,14 +322,14 @@ mod tests {
             assert_eq!(names, fields);
             element
         }
-        written::<Reference>(r#"{"source":"a","url":"b","id":"c","hash":"d"}"#);
-        written::<Indicator>(
+        assert_fields::<Reference>(r#"{"source":"a","url":"b","id":"c","hash":"d"}"#);
+        assert_fields::<Indicator>(
             r#"{"iid":"a","type":"b","value":"c","pattern":"d","valid_from":"2026-01-01T00:00:00Z",
                 "valid_until":"2026-01-01T00:00:00Z","to_ids":true}"#,
         );
-        written::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
-        written::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);
-        written::<Translation>(r#"{"title":"a","body":"b"}"#);
-        written::<SourceState>(r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#);
+        assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
+        assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);
+        assert_fields::<Translation>(r#"{"title":"a","body":"b"}"#);
+        assert_fields::<SourceState>(r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#);
     }
 }

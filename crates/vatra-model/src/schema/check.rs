@@ -36,9 +36,9 @@ impl DraftError {
 }
 
 /// Whether a part of a draft is acceptable.
-pub type Checked = Result<(), DraftError>;
+pub type CheckResult = Result<(), DraftError>;
 
-fn shortened(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -49,14 +49,14 @@ fn has_control(text: &str, layout_allowed: bool) -> bool {
 }
 
 /// One line of text: not blank, no control characters, at most [`LINE_CHARS_MAX`] characters.
-pub fn line(field: &str, text: &str) -> Checked {
+pub fn line(field: &str, text: &str) -> CheckResult {
     if text.trim().is_empty() {
-        return Err(DraftError::new(field, "is empty", "give it a text"));
+        return Err(DraftError::new(field, "is empty", "provide a value"));
     }
     // Every character takes at least one byte, so short texts need no count.
     let chars = if text.len() <= LINE_CHARS_MAX { 0 } else { text.chars().count() };
     if chars > LINE_CHARS_MAX {
-        let problem = format!("has {chars} characters, the limit is {LINE_CHARS_MAX}");
+        let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
         return Err(DraftError::new(field, problem, "shorten it"));
     }
     if has_control(text, false) {
@@ -66,9 +66,9 @@ pub fn line(field: &str, text: &str) -> Checked {
 }
 
 /// A text of several lines and at most `bytes_max` bytes.
-pub fn text(field: &str, text: &str, bytes_max: usize) -> Checked {
+pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.len() > bytes_max {
-        let problem = format!("has {} bytes, the limit is {bytes_max}", text.len());
+        let problem = format!("has {} bytes, but the maximum is {bytes_max}", text.len());
         return Err(DraftError::new(field, problem, "shorten it or attach it as a file"));
     }
     if has_control(text, true) {
@@ -78,39 +78,39 @@ pub fn text(field: &str, text: &str, bytes_max: usize) -> Checked {
 }
 
 /// An id: 1 to [`ID_CHARS_MAX`] characters, no spaces and control characters.
-pub fn id(field: &str, text: &str) -> Checked {
+pub fn id(field: &str, text: &str) -> CheckResult {
     let chars = text.chars().count();
     if !(1..=ID_CHARS_MAX).contains(&chars) {
-        let problem = format!("has {chars} characters, allowed are 1 to {ID_CHARS_MAX}");
+        let problem = format!("has {chars} characters, but must have 1 to {ID_CHARS_MAX}");
         return Err(DraftError::new(field, problem, "correct its length"));
     }
     no_spaces(field, text)
 }
 
 /// A URL with a scheme, at most [`URL_BYTES_MAX`] bytes, without spaces and control characters.
-pub fn url(field: &str, text: &str) -> Checked {
+pub fn url(field: &str, text: &str) -> CheckResult {
     token(field, text, URL_BYTES_MAX)?;
     let scheme = text.split_once(':').map(|(scheme, _)| scheme).unwrap_or_default();
-    let known = !scheme.is_empty()
+    let has_scheme = !scheme.is_empty()
         && scheme.starts_with(|c: char| c.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
-    if !known {
-        let problem = format!("has no scheme: {:?}", shortened(text));
-        return Err(DraftError::new(field, problem, "write a whole URL such as https://example.org/a"));
+    if !has_scheme {
+        let problem = format!("has no scheme: {:?}", truncated(text));
+        return Err(DraftError::new(field, problem, "use an absolute URL such as https://example.org/a"));
     }
     Ok(())
 }
 
 /// A text without spaces and control characters, of 1 to `bytes_max` bytes.
-pub fn token(field: &str, text: &str, bytes_max: usize) -> Checked {
+pub fn token(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.is_empty() || text.len() > bytes_max {
-        let problem = format!("has {} bytes, allowed are 1 to {bytes_max}", text.len());
+        let problem = format!("has {} bytes, but must have 1 to {bytes_max}", text.len());
         return Err(DraftError::new(field, problem, "correct its length"));
     }
     no_spaces(field, text)
 }
 
-fn no_spaces(field: &str, text: &str) -> Checked {
+fn no_spaces(field: &str, text: &str) -> CheckResult {
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(DraftError::new(field, "contains a space or control character", "remove it"));
     }
@@ -118,69 +118,69 @@ fn no_spaces(field: &str, text: &str) -> Checked {
 }
 
 /// A language tag such as `en`, `uk` or `sr-Latn` (BCP 47; its shape only).
-pub fn language(field: &str, text: &str) -> Checked {
-    let shaped = text.len() <= LANGUAGE_CHARS_MAX
+pub fn language(field: &str, text: &str) -> CheckResult {
+    let is_well_formed = text.len() <= LANGUAGE_CHARS_MAX
         && text.split('-').enumerate().all(|(index, part)| {
             let letters = part.bytes().all(|b| b.is_ascii_alphanumeric());
             let length = if index == 0 { 2..=8 } else { 1..=8 };
             letters && length.contains(&part.len()) && (index > 0 || part.bytes().all(|b| b.is_ascii_alphabetic()))
         });
-    if shaped {
+    if is_well_formed {
         return Ok(());
     }
-    let problem = format!("is not a language tag: {:?}", shortened(text));
-    Err(DraftError::new(field, problem, "write a BCP 47 tag such as en or sr-Latn"))
+    let problem = format!("is not a language tag: {:?}", truncated(text));
+    Err(DraftError::new(field, problem, "use a BCP 47 tag such as en or sr-Latn"))
 }
 
 /// A country code: two letters A-Z (ISO 3166-1 alpha-2, or `EU`).
-pub fn country(field: &str, text: &str) -> Checked {
+pub fn country(field: &str, text: &str) -> CheckResult {
     if text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase()) {
         return Ok(());
     }
-    let problem = format!("is not a country code: {:?}", shortened(text));
-    Err(DraftError::new(field, problem, "write two letters A-Z of ISO 3166-1, or EU"))
+    let problem = format!("is not a country code: {:?}", truncated(text));
+    Err(DraftError::new(field, problem, "use an upper-case two-letter ISO 3166-1 code, or EU"))
 }
 
 /// A classification code such as `availability:outage` (RSIT and other taxonomies).
-pub fn classification(field: &str, text: &str) -> Checked {
+pub fn classification(field: &str, text: &str) -> CheckResult {
     id(field, text)
 }
 
 /// Lower-case hexadecimal of exactly `chars` characters.
-pub fn hexadecimal(field: &str, text: &str, chars: usize) -> Checked {
+pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
     let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
     if text.len() == chars && text.bytes().all(hex) {
         return Ok(());
     }
-    let problem = format!("is not {chars} characters of 0-9 and a-f: {:?}", shortened(text));
+    let problem = format!("is not {chars} characters of 0-9 and a-f: {:?}", truncated(text));
     Err(DraftError::new(field, problem, "write the hash in lower-case hexadecimal"))
 }
 
 /// A number within bounds.
-pub fn number<T: PartialOrd + std::fmt::Display>(field: &str, number: &T, least: &T, most: &T) -> Checked {
-    if number >= least && number <= most {
+pub fn number<T: PartialOrd + std::fmt::Display>(field: &str, number: &T, min: &T, max: &T) -> CheckResult {
+    if number >= min && number <= max {
         return Ok(());
     }
-    let problem = format!("is {number}, allowed are {least} to {most}");
+    let problem = format!("is {number}, but must be between {min} and {max}");
     Err(DraftError::new(field, problem, "correct the number"))
 }
 
 /// A list of at most `count_max` elements.
-pub fn count(field: &str, found: usize, count_max: usize) -> Checked {
+pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
     if found <= count_max {
         return Ok(());
     }
-    let problem = format!("has {found} elements, the limit is {count_max}");
+    let problem = format!("has {found} elements, but the maximum is {count_max}");
     Err(DraftError::new(field, problem, "shorten the list or attach it as a file"))
 }
 
 /// A list of at most [`ELEMENTS_MAX`] elements, each of which passes its check.
-pub fn each<T>(field: &str, items: &[T], check: impl Fn(&T) -> Checked) -> Checked {
+pub fn each<T>(field: &str, items: &[T], check: impl Fn(&T) -> CheckResult) -> CheckResult {
     each_up_to(field, items, ELEMENTS_MAX, check)
 }
 
 /// A list of at most `count_max` elements, each of which passes its check.
-pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(&T) -> Checked) -> Checked {
+pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(&T) -> CheckResult) -> CheckResult {
     count(field, items.len(), count_max)?;
     for (index, item) in items.iter().enumerate() {
         check(item).map_err(|error| error.within(&format!("{field}[{index}]")))?;
@@ -191,8 +191,8 @@ pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(
 /// A value that is there passes its check.
 pub fn optional<T: ?Sized, V: std::ops::Deref<Target = T>>(
     value: &Option<V>,
-    check: impl Fn(&T) -> Checked,
-) -> Checked {
+    check: impl Fn(&T) -> CheckResult,
+) -> CheckResult {
     value.as_deref().map_or(Ok(()), check)
 }
 
@@ -201,10 +201,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn titles_are_counted_in_characters() {
+    fn line_limit_counts_characters_and_rejects_controls() {
         assert_eq!(line("title", &"ї".repeat(256)), Ok(()));
         let error = line("title", &"ї".repeat(257)).expect_err("one too many");
-        assert_eq!(error.to_string(), "title: has 257 characters, the limit is 256; shorten it");
+        assert_eq!(error.to_string(), "title: has 257 characters, but the maximum is 256; shorten it");
         for bad in ["", "  ", "a\nb", "a\u{0}b", "a\u{7f}b", "a\u{9b}b"] {
             assert!(line("title", bad).is_err(), "{bad:?} was accepted");
         }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_are_checked() {
+    fn language_url_and_country_syntax_is_validated() {
         for (good, bad) in [("uk", "u"), ("sr-Latn", "sr_Latn"), ("en-US", "en us"), ("de-1996", "12")] {
             assert_eq!(language("lang", good), Ok(()));
             assert!(language("lang", bad).is_err(), "{bad}");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_whole_path() {
+    fn error_contains_full_field_path() {
         let error = each("references", &["https://a", "b"], |text| url("url", text)).expect_err("no scheme");
         assert_eq!(error.field, "references[1].url");
         assert_eq!(error.within("records[3]").field, "records[3].references[1].url");

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::NOTE_BYTES_MAX;
-use crate::schema::alert_elements::{Element, Keyed, in_order};
-use crate::schema::check::{self, Checked, DraftError};
+use crate::schema::alert_elements::{Element, Keyed, check_time_order};
+use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::enums::{ChatService, Day, EmailUsage, KeyKind, PhoneUsage, ShiftDuty};
 use crate::schema::string_schemas::{EmailAddress, Id, Line, Note, PhoneNumber, TimeOfDay, Url};
 use crate::time::WallMs;
@@ -37,12 +37,12 @@ pub const PHONE_CHARS_MAX: usize = 40;
 impl Element for Phone {
     const FIELDS: &'static [&'static str] = &["number", "usage", "tz", "comment"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         let digits = self.number.bytes().filter(u8::is_ascii_digit).count();
         let allowed = |b: u8| b.is_ascii_digit() || b" +-()./*#,".contains(&b);
         if digits < 3 || self.number.len() > PHONE_CHARS_MAX || !self.number.bytes().all(allowed) {
             let problem = format!("is not a phone number of at most {PHONE_CHARS_MAX} characters");
-            return Err(DraftError::new("number", problem, "write it like +380 44 281 88 25"));
+            return Err(DraftError::new("number", problem, "use a format such as +380 44 281 88 25"));
         }
         check::optional(&self.tz, |text| check::id("tz", text))?;
         check::optional(&self.comment, |text| check::line("comment", text))
@@ -51,10 +51,10 @@ impl Element for Phone {
 
 impl Keyed for Phone {
     fn key(&self) -> String {
-        Phone::key_meant(&self.number)
+        Phone::normalize_key(&self.number)
     }
 
-    fn key_meant(text: &str) -> String {
+    fn normalize_key(text: &str) -> String {
         text.chars().filter(|c| c.is_ascii_digit() || matches!(c, '+' | '*' | '#')).collect()
     }
 }
@@ -78,21 +78,21 @@ pub const EMAIL_BYTES_MAX: usize = 254;
 impl Element for Email {
     const FIELDS: &'static [&'static str] = &["address", "usage"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::token("address", &self.address, EMAIL_BYTES_MAX)?;
         match self.address.rsplit_once('@') {
             Some((local, domain)) if !local.is_empty() && !domain.is_empty() => Ok(()),
-            _ => Err(DraftError::new("address", "is not an e-mail address", "write it like duty@cert.example")),
+            _ => Err(DraftError::new("address", "is not an email address", "use a format such as duty@cert.example")),
         }
     }
 }
 
 impl Keyed for Email {
     fn key(&self) -> String {
-        Email::key_meant(&self.address)
+        Email::normalize_key(&self.address)
     }
 
-    fn key_meant(text: &str) -> String {
+    fn normalize_key(text: &str) -> String {
         text.to_lowercase()
     }
 }
@@ -111,7 +111,7 @@ pub struct Chat {
 impl Element for Chat {
     const FIELDS: &'static [&'static str] = &["service", "address"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::line("address", &self.address)
     }
 }
@@ -144,7 +144,7 @@ pub struct ContactKey {
 impl Element for ContactKey {
     const FIELDS: &'static [&'static str] = &["kind", "fingerprint", "expires", "url"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::line("fingerprint", &self.fingerprint)?;
         check::optional(&self.url, |text| check::url("url", text))
     }
@@ -175,9 +175,9 @@ pub struct Hours {
 impl Element for Hours {
     const FIELDS: &'static [&'static str] = &["days", "from", "to"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         if self.days.is_empty() {
-            return Err(DraftError::new("days", "is empty", "name at least one day"));
+            return Err(DraftError::new("days", "is empty", "specify at least one day"));
         }
         check::count("days", self.days.len(), Day::ALL.len())?;
         time_of_day("from", &self.from)?;
@@ -185,7 +185,7 @@ impl Element for Hours {
     }
 }
 
-fn time_of_day(field: &str, text: &str) -> Checked {
+fn time_of_day(field: &str, text: &str) -> CheckResult {
     let parts = match text.as_bytes() {
         [a @ b'0'..=b'2', b @ b'0'..=b'9', b':', c @ b'0'..=b'5', d @ b'0'..=b'9'] => {
             Some((u32::from(a - b'0') * 10 + u32::from(b - b'0'), u32::from(c - b'0') * 10 + u32::from(d - b'0')))
@@ -194,7 +194,7 @@ fn time_of_day(field: &str, text: &str) -> Checked {
     };
     match parts {
         Some((0..=23, _) | (24, 0)) => Ok(()),
-        _ => Err(DraftError::new(field, "is not a time of day", "write it like 08:00, at most 24:00")),
+        _ => Err(DraftError::new(field, "is not a time of day", "use HH:MM, from 00:00 to 24:00")),
     }
 }
 
@@ -211,7 +211,7 @@ impl WeekHours {
     ///
     /// # Errors
     /// The span that is not acceptable.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         check::each_up_to("", &self.0, HOURS_MAX, Hours::check)
     }
 }
@@ -243,11 +243,11 @@ pub struct Shift {
 impl Element for Shift {
     const FIELDS: &'static [&'static str] = &["id", "person", "from", "to", "duty", "note"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::id("id", &self.id)?;
         check::line("person", &self.person)?;
         check::optional(&self.note, |text| check::text("note", text, NOTE_BYTES_MAX))?;
-        in_order("to", Some(self.from), Some(self.to))
+        check_time_order("to", Some(self.from), Some(self.to))
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_phone_number_is_the_same_however_it_is_spaced() {
+    fn phone_key_ignores_separators_and_number_is_validated() {
         let phone = |number: &str| Phone { number: number.into(), ..Phone::default() };
         assert_eq!(phone("+380 44 281-88-25").key(), phone("+380442818825").key());
         assert_eq!(phone("+380 44").check(), Ok(()));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn hours_end_at_midnight_at_the_latest() {
+    fn time_of_day_and_period_count_are_validated() {
         let hours = |to: &str| Hours { days: vec![Day::Monday], from: "08:00".into(), to: to.into() };
         assert_eq!(hours("24:00").check(), Ok(()));
         for bad in ["24:01", "25:00", "8:00", "08:60", "0800", ""] {

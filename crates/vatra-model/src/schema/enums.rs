@@ -13,22 +13,22 @@ use crate::class::Class;
 /// A text is none of a vocabulary's words. Nothing was changed; use one of the words.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("must be one of {allowed}, not {found:?}")]
-pub struct UnknownWord {
+pub struct ParseEnumError {
     /// The words, separated by commas.
     pub allowed: String,
     /// The text found, cut to 80 characters.
     pub found: String,
 }
 
-macro_rules! words {
+macro_rules! string_enum {
     ($(#[doc = $doc:literal])* $name:ident {
-        $($(#[doc = $word_doc:literal])* $variant:ident = $text:literal,)+
+        $($(#[doc = $variant_doc:literal])* $variant:ident = $text:literal,)+
     }) => {
         $(#[doc = $doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum $name {
-            $($(#[doc = $word_doc])* $variant,)+
+            $($(#[doc = $variant_doc])* $variant,)+
         }
 
         impl $name {
@@ -60,10 +60,10 @@ macro_rules! words {
         }
 
         impl FromStr for $name {
-            type Err = UnknownWord;
+            type Err = ParseEnumError;
 
-            fn from_str(text: &str) -> Result<Self, UnknownWord> {
-                $name::find(text).ok_or_else(|| UnknownWord {
+            fn from_str(text: &str) -> Result<Self, ParseEnumError> {
+                $name::find(text).ok_or_else(|| ParseEnumError {
                     allowed: [$($text,)+].join(", "),
                     found: text.chars().take(80).collect(),
                 })
@@ -82,15 +82,15 @@ macro_rules! words {
             }
 
             fn json_schema(_: &mut SchemaGenerator) -> Schema {
-                let description = concat!($($doc,)* $("\n- `", $text, "`:", $($word_doc,)*)+);
+                let description = concat!($($doc,)* $("\n- `", $text, "`:", $($variant_doc,)*)+);
                 json_schema!({"type": "string", "enum": $name::ALL, "description": description.trim_start()})
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                struct Word;
-                impl de::Visitor<'_> for Word {
+                struct NameVisitor;
+                impl de::Visitor<'_> for NameVisitor {
                     type Value = $name;
 
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,13 +101,13 @@ macro_rules! words {
                         text.parse().map_err(de::Error::custom)
                     }
                 }
-                deserializer.deserialize_str(Word)
+                deserializer.deserialize_str(NameVisitor)
             }
         }
     };
 }
 
-words! {
+string_enum! {
     /// What an alert is about; fixed at creation.
     AlertKind {
         /// Something happened.
@@ -127,7 +127,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// How grave it is (CAP 1.2); the order is that of the join, gravest last.
     Severity {
         /// Not known.
@@ -143,7 +143,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Traffic Light Protocol 2.0 label, most restrictive last.
     Tlp {
         /// No limit on disclosure.
@@ -159,7 +159,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// How soon one must act (CAP 1.2).
     Urgency {
         /// At once.
@@ -175,7 +175,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// How sure it is (CAP 1.2).
     Certainty {
         /// Happened or ongoing.
@@ -191,7 +191,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Where an alert stands; every word but the first is an ending.
     AlertStatus {
         /// It holds.
@@ -205,7 +205,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Sector of the economy or the state that is affected.
     Sector {
         /// Energy.
@@ -255,7 +255,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Restriction on what a recipient may do with an alert.
     Handling {
         /// Not to be referred to in public.
@@ -277,7 +277,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What the owner asks the recipients to do.
     Action {
         /// Acknowledge by the time that the text names.
@@ -293,7 +293,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// How a member is affected, as it judges itself.
     Assessment {
         /// Not known yet.
@@ -311,7 +311,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Where an impact is heading.
     Outlook {
         /// Getting better.
@@ -323,7 +323,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Whether a member needs or gives help.
     Assistance {
         /// Neither.
@@ -335,7 +335,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// A member's opinion of an alert (STIX 2.1 opinion).
     Agreement {
         /// Strongly disagrees.
@@ -351,7 +351,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What an observation says.
     SightingKind {
         /// Seen.
@@ -365,7 +365,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Who a contact is.
     Party {
         /// One person.
@@ -377,7 +377,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What a contact is there for.
     ContactRole {
         /// On duty.
@@ -397,7 +397,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Whether a contact is still there; leaving wins over concurrent edits.
     ContactStatus {
         /// There.
@@ -407,7 +407,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What a phone number is for.
     PhoneUsage {
         /// Speech.
@@ -423,7 +423,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What an e-mail address is for.
     EmailUsage {
         /// Anything.
@@ -435,7 +435,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// A means of conversation other than phone and e-mail.
     ChatService {
         /// Matrix.
@@ -453,7 +453,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// What a contact's key is for.
     KeyKind {
         /// OpenPGP.
@@ -467,7 +467,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Place of a person in a shift.
     ShiftDuty {
         /// First to be called.
@@ -477,7 +477,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Day of the week.
     Day {
         /// Monday.
@@ -512,7 +512,7 @@ impl Severity {
 impl AlertStatus {
     /// Whether the alert no longer holds.
     #[must_use]
-    pub fn is_ending(self) -> bool {
+    pub fn is_terminal(self) -> bool {
         self != AlertStatus::Active
     }
 }
@@ -530,16 +530,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_survive_text_and_others_are_refused_with_the_list() {
+    fn values_round_trip_and_error_lists_allowed_values() {
         for sector in Sector::ALL {
             assert_eq!(sector.as_str().parse(), Ok(*sector));
         }
-        let refusal = "loud".parse::<Severity>().map_err(|refusal| refusal.to_string());
-        assert_eq!(refusal, Err("must be one of unknown, minor, moderate, severe, extreme, not \"loud\"".to_string()));
+        let result = "loud".parse::<Severity>().map_err(|result| result.to_string());
+        assert_eq!(result, Err("must be one of unknown, minor, moderate, severe, extreme, not \"loud\"".to_string()));
     }
 
     #[test]
-    fn joins_can_rely_on_the_order() {
+    fn variant_order_supports_merge_rules() {
         assert!(Severity::Extreme > Severity::Unknown);
         assert!(Tlp::AmberStrict > Tlp::Amber && Tlp::Red > Tlp::AmberStrict);
         assert!(ContactStatus::Left > ContactStatus::Active);

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::schema::alert_elements::{Element, Keyed, in_order};
-use crate::schema::check::{self, Checked, DraftError};
+use crate::schema::alert_elements::{Element, Keyed, check_time_order};
+use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::enums::{Outlook, Sector, Severity, SightingKind};
 use crate::schema::string_schemas::{Id, Language, Line, Note, Url};
 use crate::schema::{NOTE_BYTES_MAX, SIGHTING_COUNT_MAX};
@@ -24,7 +24,7 @@ pub struct Acknowledgement {
 impl Element for Acknowledgement {
     const FIELDS: &'static [&'static str] = &["by", "at"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::line("by", &self.by)
     }
 }
@@ -42,7 +42,7 @@ pub struct Answered {
 impl Element for Answered {
     const FIELDS: &'static [&'static str] = &["severity", "version"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::hexadecimal("version", &self.version, 16)
     }
 }
@@ -68,7 +68,7 @@ pub struct Impact {
 impl Element for Impact {
     const FIELDS: &'static [&'static str] = &["sectors", "outlook", "text"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::count("sectors", self.sectors.len(), Sector::ALL.len())?;
         check::optional(&self.text, |text| check::text("text", text, NOTE_BYTES_MAX))
     }
@@ -98,7 +98,7 @@ pub struct Advisory {
 impl Element for Advisory {
     const FIELDS: &'static [&'static str] = &["lang", "title", "url", "published"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::optional(&self.lang, |text| check::language("lang", text))?;
         check::optional(&self.title, |text| check::line("title", text))?;
         check::url("url", &self.url)
@@ -141,7 +141,7 @@ pub struct Sighting {
     /// Organisation, country or sector where it was seen; may be withheld.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
-    pub place: Option<String>,
+    pub location: Option<String>,
     /// What saw it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
@@ -156,19 +156,19 @@ impl Element for Sighting {
     const FIELDS: &'static [&'static str] =
         &["id", "of", "kind", "first_seen", "last_seen", "count", "where", "source", "replaces"];
 
-    fn check(&self) -> Checked {
+    fn check(&self) -> CheckResult {
         check::id("id", &self.id)?;
         check::optional(&self.of, |text| check::id("of", text))?;
-        check::optional(&self.place, |text| check::line("where", text))?;
+        check::optional(&self.location, |text| check::line("where", text))?;
         check::optional(&self.source, |text| check::line("source", text))?;
         check::optional(&self.replaces, |text| check::id("replaces", text))?;
         if let Some(count) = &self.count {
             check::number("count", count, &0, &SIGHTING_COUNT_MAX)?;
         }
         if self.kind == Some(SightingKind::NotSeen) && self.count.is_some_and(|count| count > 0) {
-            return Err(DraftError::new("count", "is above 0 for a not-seen", "set it to 0 or leave it out"));
+            return Err(DraftError::new("count", "must be 0 when kind is not-seen", "set it to 0 or omit it"));
         }
-        in_order("last_seen", self.first_seen, self.last_seen)
+        check_time_order("last_seen", self.first_seen, self.last_seen)
     }
 }
 

@@ -160,14 +160,14 @@ impl<T: JsonSchema, const MIN: usize, const MAX: usize> JsonSchema for ListOrCha
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let element = generator.subschema_for::<T>();
         json_schema!({
-            "description": "A list is the exact new content.",
+            "description": "An array replaces all elements. An object adds and removes individual elements.",
             "anyOf": [
                 {"type": "array", "items": element, "minItems": MIN, "maxItems": MAX},
                 {
                     "type": "object",
                     "properties": {
                         "add": {"type": "array", "items": element, "maxItems": MAX},
-                        "remove": {"type": "array", "items": {"type": "string"}, "description": "Keys of elements"},
+                        "remove": {"type": "array", "items": {"type": "string"}, "Keys of the elements to remove": "Keys of elements"},
                     },
                     "additionalProperties": false,
                 },

@@ -9,7 +9,7 @@ use crate::audience::Audience;
 use crate::class::Class;
 use crate::exercise::Exercise;
 use crate::ids::{ChangeId, MemberCode, RecordId};
-use crate::part::{NamedPart, PartName, part_id};
+use crate::part::{PartName, PartRef, part_id};
 use crate::schema::alert_elements::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
 use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector, Severity, Tlp,
@@ -17,7 +17,7 @@ use crate::schema::enums::{
 };
 use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
 use crate::time::WallMs;
-use crate::view::{Conflicts, WallUs, add_record, version_tag};
+use crate::view::{Conflicts, WallUs, add_record_tag, version_tag};
 
 /// An alert as everybody sees it. The order of the fields is that of the JSON; lists are sorted by key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -166,22 +166,22 @@ impl AlertView {
 
     /// The parts that hold indicators of the alert, in the order in which these are read after those of the core.
     #[must_use]
-    pub fn named_parts(&self) -> Vec<NamedPart> {
+    pub fn active_parts(&self) -> Vec<PartRef> {
         self.all_parts().into_iter().filter(|part| part.indicators > 0).collect()
     }
 
     /// The same with parts that are read no more.
     #[must_use]
-    pub fn all_parts(&self) -> Vec<NamedPart> {
+    pub fn all_parts(&self) -> Vec<PartRef> {
         let numbered = |(owner, counts): (&MemberCode, &Vec<u32>)| {
             let (owner, counts) = (*owner, counts.clone());
             (1_u16..).zip(counts).map(move |(number, indicators)| (owner, number, indicators))
         };
-        let named = |(owner, number, indicators)| {
+        let to_ref = |(owner, number, indicators)| {
             let id = part_id(PartName { alert: self.id, number }, &self.writers, owner, self.audience.clone());
-            NamedPart { owner, number, id, indicators }
+            PartRef { owner, number, id, indicators }
         };
-        self.parts.iter().flat_map(numbered).map(named).collect()
+        self.parts.iter().flat_map(numbered).map(to_ref).collect()
     }
 
     /// Whether the alert has ceased to count at a moment.
@@ -247,5 +247,5 @@ pub struct ResponseView {
 
 /// The description of the view says which kind of record it is.
 fn add_alert_record(schema: &mut Schema) {
-    add_record(schema, "alert");
+    add_record_tag(schema, "alert");
 }

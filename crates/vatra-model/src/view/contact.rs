@@ -10,7 +10,7 @@ use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
 use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
 use crate::time::WallMs;
-use crate::view::{Conflicts, WallUs, add_record};
+use crate::view::{Conflicts, WallUs, add_record_tag};
 
 /// A contact as everybody sees it. The order of the fields is that of the JSON; lists are sorted by key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -144,5 +144,5 @@ impl ContactView {
 
 /// The description of the view says which kind of record it is.
 fn add_contact_record(schema: &mut Schema) {
-    add_record(schema, "contact");
+    add_record_tag(schema, "contact");
 }

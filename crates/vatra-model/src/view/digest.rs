@@ -17,7 +17,7 @@ pub struct Digest(pub [u8; 32]);
 
 /// A text is not a digest. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a digest is 64 hexadecimal characters")]
+#[error("a digest must be 64 hexadecimal characters")]
 pub struct ParseDigestError;
 
 impl Digest {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn carries_run_through_and_wrap() {
+    fn carry_and_borrow_propagate_and_wrap() {
         let mut one = [0; 32];
         one[31] = 1;
         let mut digest = Digest([0xff; 32]);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn text_round_trip() {
+    fn digest_round_trips_through_hex() {
         let digest = Digest([0xab; 32]);
         assert_eq!(digest.to_string().parse(), Ok(digest));
         assert_eq!("ab".parse::<Digest>(), Err(ParseDigestError));
@@ -117,14 +117,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_does_not_matter(mut items in proptest::collection::vec(any::<[u8; 32]>(), 0..8)) {
+        fn digest_is_order_independent(mut items in proptest::collection::vec(any::<[u8; 32]>(), 0..8)) {
             let forwards = sum(&items);
             items.reverse();
             prop_assert_eq!(forwards, sum(&items));
         }
 
         #[test]
-        fn taking_out_undoes_counting_in(start in any::<[u8; 32]>(), item in any::<[u8; 32]>()) {
+        fn remove_inverts_add(start in any::<[u8; 32]>(), item in any::<[u8; 32]>()) {
             let mut digest = Digest(start);
             digest.add(&item);
             digest.remove(&item);

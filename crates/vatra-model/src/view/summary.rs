@@ -47,9 +47,9 @@ pub struct Summary {
     /// Whether its time has passed although it is active. A view knows no clock: the node says so.
     pub is_expired: bool,
     /// Tells apart what filters find in the view alone: where this is the same, so are the texts.
-    pub texts: u32,
+    pub text_hash: u32,
     /// The same for who has acknowledged an alert as it is.
-    pub answers: u32,
+    pub ack_hash: u32,
 }
 
 /// Short name of an item that several members may have made alerts of: the same for all of them. That of a vulnerability
@@ -108,11 +108,11 @@ impl Summary {
             item: ItemTag::of(alert).filter(|_| alert.exercise.is_none()),
             is_exercise: alert.exercise.is_some(),
             is_expired: false,
-            texts: hash_of((
+            text_hash: hash_of((
                 (&alert.external_id, &alert.title, &alert.body),
                 (&alert.instruction, &alert.vulnerabilities),
             )),
-            answers: hash_of(answered(alert)),
+            ack_hash: hash_of(acknowledging_members(alert)),
             is_sealed: alert.audience.is_some(),
         }
     }
@@ -134,8 +134,8 @@ impl Summary {
             owner: contact.owner,
             item: None,
             is_expired: false,
-            texts: hash_of((&contact.external_id, &contact.name, &contact.agency, &contact.team)),
-            answers: 0,
+            text_hash: hash_of((&contact.external_id, &contact.name, &contact.agency, &contact.team)),
+            ack_hash: 0,
             is_sealed: contact.audience.is_some(),
             is_exercise: contact.audience.as_ref().and_then(Audience::exercise).is_some(),
         }
@@ -156,8 +156,8 @@ impl Summary {
             owner: part.owner,
             item: None,
             is_expired: false,
-            texts: 0,
-            answers: 0,
+            text_hash: 0,
+            ack_hash: 0,
             is_sealed: part.audience.is_some(),
             is_exercise: part.audience.as_ref().and_then(Audience::exercise).is_some(),
         }
@@ -178,8 +178,8 @@ impl Summary {
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
-        bytes[24..28].copy_from_slice(&self.texts.to_le_bytes());
-        bytes[28..].copy_from_slice(&self.answers.to_le_bytes());
+        bytes[24..28].copy_from_slice(&self.text_hash.to_le_bytes());
+        bytes[28..].copy_from_slice(&self.ack_hash.to_le_bytes());
         bytes
     }
 
@@ -189,7 +189,7 @@ impl Summary {
         let at = |index: u8| usize::from(index);
         let (head, rest) = bytes.split_first_chunk::<16>()?;
         let (item, hashes) = rest.split_first_chunk::<8>()?;
-        let (texts, answers) = hashes.split_first_chunk()?;
+        let (text_hash, ack_hash) = hashes.split_first_chunk()?;
         let [kind_tlp, alert_severity, status_flags, class, s0, s1, s2, s3, owner @ ..] = *head;
         let alert_kind = match alert_severity >> 4 {
             NO_ALERT_KIND => None,
@@ -210,14 +210,14 @@ impl Summary {
             owner: std::str::from_utf8(&owner[..owner_len]).ok()?.parse().ok()?,
             item: Some(*item).filter(|tag| *tag != [0; 8]).map(ItemTag),
             is_expired: status_flags & FLAG_EXPIRED != 0,
-            texts: u32::from_le_bytes(*texts),
-            answers: u32::from_le_bytes(answers.try_into().ok()?),
+            text_hash: u32::from_le_bytes(*text_hash),
+            ack_hash: u32::from_le_bytes(ack_hash.try_into().ok()?),
             is_sealed: status_flags & FLAG_SEALED != 0,
         })
     }
 }
 
-fn answered(alert: &AlertView) -> Vec<MemberCode> {
+fn acknowledging_members(alert: &AlertView) -> Vec<MemberCode> {
     let acknowledged =
         alert.responses.iter().filter(|(_, response)| response.acknowledged.is_some() && !response.outdated);
     acknowledged.map(|(member, _)| *member).collect()
@@ -225,9 +225,9 @@ fn answered(alert: &AlertView) -> Vec<MemberCode> {
 
 /// A hash that another version may compute otherwise: then a filter takes equal texts for different ones, which costs a
 /// subscriber no more than an event too many.
-fn hash_of(texts: impl Hash) -> u32 {
+fn hash_of(value: impl Hash) -> u32 {
     let mut hasher = DefaultHasher::new();
-    texts.hash(&mut hasher);
+    value.hash(&mut hasher);
     let [a, b, c, d, ..] = hasher.finish().to_le_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_survives_its_bytes() {
+    fn summary_round_trips_through_bytes() {
         let summary = Summary {
             record_kind: RecordKind::Alert,
             tlp: Tlp::Green,
@@ -250,11 +250,11 @@ mod tests {
             has_conflicts: true,
             class: Some(Class::Flash),
             sectors: 0x8000_0001,
-            owner: "NATO".parse().expect("a code"),
+            owner: "NATO".parse().expect("valid member code"),
             item: Some(ItemTag([9; 8])),
             is_expired: true,
-            texts: 0x0102_0304,
-            answers: 0x0506_0708,
+            text_hash: 0x0102_0304,
+            ack_hash: 0x0506_0708,
             is_sealed: false,
             is_exercise: false,
         };
@@ -265,7 +265,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in any::<[u8; SUMMARY_BYTES]>()) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in any::<[u8; SUMMARY_BYTES]>()) {
             if let Some(summary) = Summary::from_bytes(&bytes) {
                 prop_assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
             }

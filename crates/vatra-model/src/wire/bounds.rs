@@ -2,7 +2,9 @@
 
 use thiserror::Error;
 
-use super::{EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REFUSAL_BYTES_MAX, SITE_BYTES_MAX};
+use super::{
+    EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX, SITE_BYTES_MAX,
+};
 use crate::certificate::CERTIFICATE_BYTES_MAX;
 use crate::charter::CHARTER_BYTES_MAX;
 use crate::limits::{
@@ -12,7 +14,7 @@ use crate::limits::{
 
 /// A message holds more of something than one may. Nothing of it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a message may hold {limit} {what}, not {found}")]
+#[error("the message has {found} {what}, but the maximum is {limit}")]
 pub struct MessageTooLarge {
     /// What there is too much of.
     pub what: &'static str,
@@ -30,25 +32,27 @@ impl Message {
     pub fn check(&self) -> Result<(), MessageTooLarge> {
         match self {
             Message::Hello(hello) => {
-                within("bytes of a certificate", CERTIFICATE_BYTES_MAX, hello.certificate.len())?;
-                within("bytes of a software version", SOFTWARE_BYTES_MAX, hello.software.len())
+                check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, hello.certificate.len())?;
+                check_limit("software version bytes", SOFTWARE_BYTES_MAX, hello.software.len())
             }
-            Message::Charter { bytes } => within("bytes of a charter", CHARTER_BYTES_MAX, bytes.len()),
-            Message::Frontier(digest) => within("logs of a frontier", LOGS_MAX, digest.heads.len()),
-            Message::Beacon(signed) => within("bytes of a beacon", BEACON_BYTES_MAX, signed.body.len()),
-            Message::Have { heights } => within("logs of an announcement", MESSAGE_LOGS_MAX, heights.len()),
+            Message::Charter { bytes } => check_limit("charter bytes", CHARTER_BYTES_MAX, bytes.len()),
+            Message::Frontier(digest) => check_limit("frontier logs", LOGS_MAX, digest.heads.len()),
+            Message::Beacon(signed) => check_limit("beacon bytes", BEACON_BYTES_MAX, signed.body.len()),
+            Message::Have { heights } => check_limit("announced logs", MESSAGE_LOGS_MAX, heights.len()),
             Message::Entries(frame) => check_entries(frame),
             Message::Fork(proof) => {
-                within("bytes of a certificate", CERTIFICATE_BYTES_MAX, proof.log.certificate.len())
+                check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, proof.log.certificate.len())
             }
-            Message::StrayList(list) => within("strays of a list", MESSAGE_STRAYS_MAX, list.items.len()),
-            Message::WantStrays { items, .. } => within("strays of a request", WANT_STRAYS_MAX, items.len()),
+            Message::StrayList(list) => check_limit("listed strays", MESSAGE_STRAYS_MAX, list.items.len()),
+            Message::WantStrays { items, .. } => check_limit("requested strays", WANT_STRAYS_MAX, items.len()),
             Message::Pulses { pulses } => {
-                within("pulses of a message", PULSES_MAX, pulses.len())?;
-                pulses.iter().try_for_each(|pulse| within("bytes of a pulse", PULSE_BYTES_MAX, pulse.body.len()))
+                check_limit("pulses", PULSES_MAX, pulses.len())?;
+                pulses.iter().try_for_each(|pulse| check_limit("bytes in one pulse", PULSE_BYTES_MAX, pulse.body.len()))
             }
-            Message::Refused { reason } => within("bytes of a refusal", REFUSAL_BYTES_MAX, reason.len()),
-            Message::Site { bytes } => within("bytes of a site's message", SITE_BYTES_MAX, bytes.len()),
+            Message::Rejected { reason } => {
+                check_limit("rejection reason bytes", REJECT_REASON_BYTES_MAX, reason.len())
+            }
+            Message::Site { bytes } => check_limit("site message bytes", SITE_BYTES_MAX, bytes.len()),
             Message::WantCharter { .. }
             | Message::Resume { .. }
             | Message::Want(_)
@@ -61,18 +65,18 @@ impl Message {
 }
 
 fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
-    within("logs of a frame", LOGS_MAX, frame.logs.len())?;
+    check_limit("log descriptors", LOGS_MAX, frame.logs.len())?;
     for log in &frame.logs {
-        within("bytes of a certificate", CERTIFICATE_BYTES_MAX, log.certificate.len())?;
+        check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, log.certificate.len())?;
     }
     // A run without entries would cost its receiver for nothing.
-    within("runs of a frame", FRAME_ENTRIES_MAX, frame.runs.len())?;
-    within("entries of a frame", FRAME_ENTRIES_MAX, frame.runs.iter().map(|run| run.entries.len()).sum())?;
+    check_limit("runs", FRAME_ENTRIES_MAX, frame.runs.len())?;
+    check_limit("entries", FRAME_ENTRIES_MAX, frame.runs.iter().map(|run| run.entries.len()).sum())?;
     let entries = frame.runs.iter().flat_map(|run| &run.entries);
-    within("changes of an entry", ENTRY_CHANGES_MAX, entries.map(|entry| entry.changes.len()).max().unwrap_or(0))
+    check_limit("changes in one entry", ENTRY_CHANGES_MAX, entries.map(|entry| entry.changes.len()).max().unwrap_or(0))
 }
 
-fn within(what: &'static str, limit: usize, found: usize) -> Result<(), MessageTooLarge> {
+fn check_limit(what: &'static str, limit: usize, found: usize) -> Result<(), MessageTooLarge> {
     if found <= limit { Ok(()) } else { Err(MessageTooLarge { what, limit, found }) }
 }
 
@@ -120,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_is_hit_by_one_more() {
+    fn limits_accept_maximum_and_reject_one_more() {
         let log = LogId([0; 16]);
         let frontier = move |logs| {
             Message::Frontier(FrontierDigest { complete: true, heads: vec![(log, 1, EntryHash::ZERO); logs] })
@@ -136,26 +140,26 @@ mod tests {
         };
         let list = move |strays| {
             let (trunk, head, items) = (None, EntryHash::ZERO, vec![(1, EntryHash::ZERO); strays]);
-            Message::StrayList(StrayList { log, place: 0, trunk, head, whole: true, items })
+            Message::StrayList(StrayList { log, fork_point: 0, trunk, head, complete: true, items })
         };
         let strays = move |strays| Message::WantStrays { request: 1, log, items: vec![(1, EntryHash::ZERO); strays] };
         type Case = (&'static str, usize, Box<dyn Fn(usize) -> Message>);
         let cases: Vec<Case> = vec![
-            ("bytes of a certificate", CERTIFICATE_BYTES_MAX, Box::new(|n| hello(n, 0))),
-            ("bytes of a software version", SOFTWARE_BYTES_MAX, Box::new(|n| hello(0, n))),
-            ("bytes of a charter", CHARTER_BYTES_MAX, Box::new(charter)),
-            ("logs of a frontier", LOGS_MAX, Box::new(frontier)),
-            ("bytes of a beacon", BEACON_BYTES_MAX, Box::new(beacon)),
-            ("logs of an announcement", MESSAGE_LOGS_MAX, Box::new(have)),
-            ("logs of a frame", LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
-            ("bytes of a certificate", CERTIFICATE_BYTES_MAX, Box::new(|n| frame(1, n, 0, 0, 0))),
-            ("bytes of a certificate", CERTIFICATE_BYTES_MAX, Box::new(fork)),
-            ("bytes of a site's message", SITE_BYTES_MAX, Box::new(|n| Message::Site { bytes: vec![0; n] })),
-            ("strays of a list", MESSAGE_STRAYS_MAX, Box::new(list)),
-            ("strays of a request", WANT_STRAYS_MAX, Box::new(strays)),
-            ("runs of a frame", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, n, 0, 0))),
-            ("entries of a frame", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, 1, n, 0))),
-            ("changes of an entry", ENTRY_CHANGES_MAX, Box::new(|n| frame(0, 0, 1, 1, n))),
+            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| hello(n, 0))),
+            ("software version bytes", SOFTWARE_BYTES_MAX, Box::new(|n| hello(0, n))),
+            ("charter bytes", CHARTER_BYTES_MAX, Box::new(charter)),
+            ("frontier logs", LOGS_MAX, Box::new(frontier)),
+            ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),
+            ("announced logs", MESSAGE_LOGS_MAX, Box::new(have)),
+            ("log descriptors", LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
+            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| frame(1, n, 0, 0, 0))),
+            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(fork)),
+            ("site message bytes", SITE_BYTES_MAX, Box::new(|n| Message::Site { bytes: vec![0; n] })),
+            ("listed strays", MESSAGE_STRAYS_MAX, Box::new(list)),
+            ("requested strays", WANT_STRAYS_MAX, Box::new(strays)),
+            ("runs", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, n, 0, 0))),
+            ("entries", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, 1, n, 0))),
+            ("changes in one entry", ENTRY_CHANGES_MAX, Box::new(|n| frame(0, 0, 1, 1, n))),
         ];
         for (what, limit, message) in cases {
             assert_eq!(message(limit).check(), Ok(()), "{what}");

@@ -62,7 +62,7 @@ impl SignedPulse {
     /// [`DecodeError`] if it is too short.
     pub fn node(&self) -> Result<NodeKey, DecodeError> {
         let key = self.body.first_chunk().copied().map(NodeKey);
-        key.ok_or_else(|| DecodeError { what: "a pulse", reason: "it ends within its node's key".into() })
+        key.ok_or_else(|| DecodeError { what: "a pulse", reason: "the node key is truncated".into() })
     }
 
     /// Checks the node's signature.
@@ -80,7 +80,7 @@ mod tests {
     use crate::wire::SignedBeacon;
 
     #[test]
-    fn a_pulse_is_its_nodes() {
+    fn pulse_signature_covers_body_and_message_type() {
         let secret = Secret::from_seed(&[1; 32]);
         let pulse = Pulse {
             node: secret.node_key(),
@@ -94,11 +94,11 @@ mod tests {
             heights: vec![(LogId([7; 16]), 8)],
         };
         let signed = SignedPulse::sign(&pulse, &secret);
-        let key = Public::new(&secret.node_key().0).expect("a real key");
+        let key = Public::new(&secret.node_key().0).expect("valid key");
         assert_eq!(signed.node(), Ok(pulse.node));
         assert_eq!((signed.pulse(), signed.verify(&key)), (Ok(pulse), Ok(())));
         let beacon = SignedBeacon { body: signed.body.clone(), signature: signed.signature };
-        assert!(beacon.verify(&key).is_err(), "a pulse is not taken for a beacon");
+        assert!(beacon.verify(&key).is_err(), "a pulse must not verify as a beacon");
         let mut other = signed;
         other.body[0] ^= 1;
         assert!(other.verify(&key).is_err());

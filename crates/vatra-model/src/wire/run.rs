@@ -100,18 +100,18 @@ impl Run {
     /// # Errors
     /// The place of the first entry that does not hold, and why.
     pub fn check(self, realm: Realm, origin: &Public) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
-        let mut place = RunPosition { realm, log: self.log, seq: Seq(self.first), prev: self.prev };
+        let mut position = RunPosition { realm, log: self.log, seq: Seq(self.first), prev: self.prev };
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
-        for part in self.entries {
+        for run_entry in self.entries {
             if let Some(last) = entries.last() {
-                place = place.after(last.hash()).map_err(|source| (place.seq, source))?;
+                position = position.after(last.hash()).map_err(|source| (position.seq, source))?;
             }
-            let refuse = |source: EntryError| (place.seq, source);
-            let entry = part.rebuild(place).and_then(|entry| entry.check_header(origin)).map_err(refuse)?;
+            let reject = |source: EntryError| (position.seq, source);
+            let entry = run_entry.rebuild(position).and_then(|entry| entry.check_header(origin)).map_err(reject)?;
             entries.push(Arc::new(entry));
         }
         if !entries.is_empty() {
-            place.seq.next().ok_or((place.seq, EntryError::Length))?;
+            position.seq.next().ok_or((position.seq, EntryError::Length))?;
         }
         Ok(entries)
     }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_golden() {
+    fn entries_frame_matches_golden_file() {
         let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
         let message = Message::Entries(EntriesFrame { request: Some(7), logs: vec![], runs: vec![run] });
@@ -204,17 +204,17 @@ mod tests {
     }
 
     /// A change of what a run says of its second entry.
-    fn spoilt(run: &Run, how: usize) -> Run {
+    fn tampered(run: &Run, case: usize) -> Run {
         let mut run = run.clone();
-        let part = &mut run.entries[1];
-        match how {
-            0 => part.hlc += 1,
-            1 => part.class = Class::Bulk as u8,
-            2 => part.expires_hours += 1,
-            3 => part.changes[0] = WireSlot::Present(b"other".as_slice().into()),
-            4 => drop(part.changes.pop()),
-            5 => part.changes_len = Some(7),
-            6 => part.changes[0] = WireSlot::Erased([7; 32]),
+        let entry = &mut run.entries[1];
+        match case {
+            0 => entry.hlc += 1,
+            1 => entry.class = Class::Bulk as u8,
+            2 => entry.expires_hours += 1,
+            3 => entry.changes[0] = WireSlot::Present(b"other".as_slice().into()),
+            4 => drop(entry.changes.pop()),
+            5 => entry.changes_len = Some(7),
+            6 => entry.changes[0] = WireSlot::Erased([7; 32]),
             7 => run.prev.0[0] ^= 1,
             8 => run.first += 1,
             _ => run.log.0[0] ^= 1,
@@ -223,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_says_anything_else_is_refused() {
-        let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("a real key");
+    fn tampered_run_is_rejected() {
+        let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
         let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
-        for how in 0..=9 {
-            let refused = spoilt(&run, how).check(Realm::OPS, &key);
-            assert!(refused.is_err(), "spoilt in way {how}: {refused:?}");
+        for case in 0..=9 {
+            let result = tampered(&run, case).check(Realm::OPS, &key);
+            assert!(result.is_err(), "tampering case {case}: {result:?}");
         }
         assert!(run.clone().check(Realm([9; 8]), &key).is_err());
         assert!(run.check(Realm::OPS, &key).is_ok());
@@ -237,15 +237,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_rebuild_what_was_signed(texts in prop::collection::vec(
+        fn runs_reconstruct_signed_entries(texts in prop::collection::vec(
             prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 1..4), 1..5), from in 0..4_usize) {
             let entries = chain(&texts);
             let from = from.min(entries.len() - 1);
             let run = Run::of(&entries[from..].iter().collect::<Vec<_>>()).expect("at least one");
             let bytes = codec::encode(&run);
-            let run: Run = codec::decode(&bytes, "a run").expect("what was encoded");
-            let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("a real key");
-            let rebuilt = run.check(Realm::OPS, &key).expect("they are what was signed");
+            let run: Run = codec::decode(&bytes, "a run").expect("valid encoding");
+            let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
+            let rebuilt = run.check(Realm::OPS, &key).expect("valid signatures");
             let rebuilt: Vec<&Entry> = rebuilt.iter().map(|entry| entry.entry()).collect();
             prop_assert_eq!(rebuilt, entries[from..].iter().collect::<Vec<_>>());
         }

@@ -7,19 +7,19 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use vatra_api::Act;
+use vatra_api::AuditEvent;
 
 use crate::runtime::clock::wall;
 
 /// Acts that wait; more are counted, and a line says how many.
-const WAITING_MAX: usize = 16_384;
+const QUEUE_MAX: usize = 16_384;
 /// Time in which acts gather. Like ones of one caller then make one line, so that a flood does not push the past out.
-const GATHER: Duration = Duration::from_millis(200);
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for the disk: an operator must be able to heal a cut while it hangs.
-const FLUSH_MAX: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 enum Item {
-    Act(Box<Act>),
+    Event(Box<AuditEvent>),
     Flush(oneshot::Sender<()>),
 }
 
@@ -32,37 +32,37 @@ pub(crate) struct AuditWriter {
 
 impl AuditWriter {
     pub(crate) fn start(dir: PathBuf) -> std::io::Result<AuditWriter> {
-        let ((queue, items), lost) = (mpsc::sync_channel(WAITING_MAX), Arc::new(AtomicU64::new(0)));
+        let ((queue, items), lost) = (mpsc::sync_channel(QUEUE_MAX), Arc::new(AtomicU64::new(0)));
         let count = lost.clone();
         let thread = thread::Builder::new().name("vatra-audit".into()).spawn(move || {
             while let Ok(first) = items.recv() {
-                let (mut acts, mut waiting) = (Vec::new(), Vec::new());
-                for item in [first].into_iter().chain(items.try_iter().take(WAITING_MAX)) {
+                let (mut events, mut flush_waiters) = (Vec::new(), Vec::new());
+                for item in [first].into_iter().chain(items.try_iter().take(QUEUE_MAX)) {
                     match item {
-                        Item::Act(act) => gather(&mut acts, *act),
-                        Item::Flush(done) => waiting.push(done),
+                        Item::Event(act) => merge_event(&mut events, *act),
+                        Item::Flush(done) => flush_waiters.push(done),
                     }
                 }
                 let (new, lost) =
-                    (acts.iter().map(|act| act.subjects.len().max(1) as u64).sum(), count.load(Ordering::Relaxed));
-                acts.extend((lost > 0).then(|| Act::done("node".into(), "loseActs", vec![lost.to_string()])));
-                match super::append(&dir, wall(), &acts, !waiting.is_empty()) {
+                    (events.iter().map(|act| act.subjects.len().max(1) as u64).sum(), count.load(Ordering::Relaxed));
+                events.extend((lost > 0).then(|| AuditEvent::done("node".into(), "loseActs", vec![lost.to_string()])));
+                match super::append(&dir, wall(), &events, !flush_waiters.is_empty()) {
                     Ok(()) => drop(count.fetch_sub(lost, Ordering::Relaxed)),
                     Err(error) => {
                         if count.fetch_add(new, Ordering::Relaxed) == 0 {
-                            tracing::error!(%error, "the audit log cannot be written; acts are counted until it can");
+                            tracing::error!(%error, "failed to write audit log; dropping and counting events until writes succeed");
                         }
                     }
                 }
-                drop(waiting);
-                thread::park_timeout(GATHER);
+                drop(flush_waiters);
+                thread::park_timeout(BATCH_INTERVAL);
             }
         })?;
         Ok(AuditWriter { queue, lost, thread: thread.thread().clone() })
     }
 
-    pub(crate) fn note(&self, act: Act) {
-        if self.queue.try_send(Item::Act(Box::new(act))).is_err() {
+    pub(crate) fn record(&self, event: AuditEvent) {
+        if self.queue.try_send(Item::Event(Box::new(event))).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -77,15 +77,18 @@ impl AuditWriter {
         if self.queue.try_send(Item::Flush(done)).is_ok() {
             self.thread.unpark();
             // The thread tells of a failure.
-            let _ = tokio::time::timeout(FLUSH_MAX, flushed).await;
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
         }
     }
 }
 
-fn gather(acts: &mut Vec<Act>, new: Act) {
-    match acts.iter_mut().find(|act| (&act.by, &act.act, act.outcome) == (&new.by, &new.act, new.outcome)) {
-        Some(act) if act.subjects.ends_with(&new.subjects) => {}
-        Some(act) => act.subjects.extend(new.subjects),
-        None => acts.push(new),
+fn merge_event(events: &mut Vec<AuditEvent>, new: AuditEvent) {
+    match events
+        .iter_mut()
+        .find(|event| (&event.actor, &event.action, event.outcome) == (&new.actor, &new.action, new.outcome))
+    {
+        Some(event) if event.subjects.ends_with(&new.subjects) => {}
+        Some(event) => event.subjects.extend(new.subjects),
+        None => events.push(new),
     }
 }

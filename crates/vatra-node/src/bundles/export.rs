@@ -10,8 +10,8 @@ use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
-use vatra_api::{BundleOrder, BundlePiece, Refusal, RefusalKind};
-use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, maker_remedy};
+use vatra_api::{BundleChunk, BundleRequest, ServiceError, ServiceErrorKind};
+use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, signer_remedy};
 use vatra_model::charter::LogEnd;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
@@ -21,25 +21,25 @@ use vatra_projection::strays;
 use vatra_replica::Trust;
 use vatra_store::{PageLimits, Reader};
 
-use super::{Bundles, unreadable};
-use crate::core::Holdings;
+use super::{Bundles, store_read_error};
+use crate::core::LogInventory;
 use crate::runtime::clock::wall;
 
 /// Bytes that are handed to the caller at once.
-const PIECE_BYTES: usize = 128 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 /// Stored entries that are read at once.
 const PAGE: PageLimits = PageLimits { rows_max: 1024, bytes_max: 1 << 20 };
 /// What goes into the file first: who gets to read only its beginning has the urgent part.
 const PASSES: [&[Class]; 3] = [&[Class::Flash], &[Class::Priority], &[Class::Routine, Class::Bulk]];
 
 /// What the receiver is taken to hold.
-enum Base {
+enum Baseline {
     /// Nothing.
-    Nothing,
+    Empty,
     /// What a receipt or frontier file says.
     Frontier(Frontier),
     /// What every node of a member has told.
-    Member(Holdings),
+    Member(LogInventory),
 }
 
 /// A bundle that is yet to be written.
@@ -66,7 +66,7 @@ struct PlannedLog {
 
 impl PlannedLog {
     /// Whether an entry of the log is written.
-    fn takes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
+    fn includes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
         let (header, hash) = unpack_header(bytes)?;
         Ok(classes.contains(&header.class) && self.end.is_none_or(|end| end.covers(header.seq, hash)))
     }
@@ -74,30 +74,32 @@ impl PlannedLog {
 
 impl Bundles {
     /// Works out what a bundle is to hold.
-    pub(crate) fn plan_export(&self, order: &BundleOrder) -> Result<ExportPlan, Refusal> {
+    pub(crate) fn plan_export(&self, request: &BundleRequest) -> Result<ExportPlan, ServiceError> {
         let trust = self.trust();
-        let holdings = self.holdings(None)?;
-        let base = match (&order.since, order.receiver) {
-            (Some(bytes), _) => Base::Frontier(self.frontier_of(&trust, bytes)?),
-            (None, Some(member)) => Base::Member(self.holdings_of(&trust, member)?),
-            (None, None) => Base::Nothing,
+        let inventory = self.inventory(None)?;
+        let baseline = match (&request.since, request.receiver) {
+            (Some(bytes), _) => Baseline::Frontier(self.verified_frontier(&trust, bytes)?),
+            (None, Some(member)) => Baseline::Member(self.member_inventory(&trust, member)?),
+            (None, None) => Baseline::Empty,
         };
         let reader = &self.shared.views.reader;
-        let mut forks = strays::forks(reader).map_err(|error| unreadable(&error.into()))?;
+        let mut forks = strays::forks(reader).map_err(|error| store_read_error(&error.into()))?;
         let mut logs = Vec::new();
         let mut ranges = Vec::new();
-        for id in &holdings.logs {
+        for id in &inventory.logs {
             // A log without an entry has no descriptor in the store.
             let Some(descriptor) = self.shared.views.origins.descriptor(id) else { continue };
-            let head = holdings.frontier.head(id);
+            let head = inventory.frontier.head(id);
             let end = self.shared.views.origins.end_of(id);
-            let end_place = end.map_or(u64::MAX, |end| end.place());
-            let fork = forks.remove(id).filter(|fork| fork.place < end_place);
-            let place = fork.as_ref().map_or(u64::MAX, |fork| fork.place);
-            let (from, to) = range_of(reader, *id, (head, place), &base).map_err(|error| unreadable(&error))?;
-            let to = to.min(end_place);
-            let is_level = matches!(&base, Base::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
-            let fork = fork.filter(|_| !is_level).map(|fork| fork.proof);
+            let end_seq = end.map_or(u64::MAX, |end| end.height());
+            let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
+            let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
+            let (from, to) =
+                export_range(reader, *id, (head, fork_seq), &baseline).map_err(|error| store_read_error(&error))?;
+            let to = to.min(end_seq);
+            let is_in_sync =
+                matches!(&baseline, Baseline::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
+            let fork = fork.filter(|_| !is_in_sync).map(|fork| fork.proof);
             ranges.push(LogRange { log: *id, from, height: head.height, head: head.head });
             logs.push(PlannedLog { id: *id, descriptor, from: from.min(to), to, fork, end });
         }
@@ -109,60 +111,61 @@ impl Bundles {
             charter_epoch: trust.charter().current().epoch,
             charter_hash: Sha256::digest(&charter).into(),
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
-            receiver: order.receiver,
+            receiver: request.receiver,
             logs: ranges,
         };
         let entries_max = logs.iter().map(|log| log.to.saturating_sub(log.from)).sum();
         Ok(ExportPlan { manifest, charter, logs, entries_max })
     }
 
-    fn holdings_of(&self, trust: &Trust, member: MemberCode) -> Result<Holdings, Refusal> {
+    fn member_inventory(&self, trust: &Trust, member: MemberCode) -> Result<LogInventory, ServiceError> {
         if trust.charter().current().member(member).is_none() {
             let detail = format!("{member} is not a member of this federation");
-            return Err(Refusal::new(RefusalKind::NotFound, detail).with_field("for"));
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("for"));
         }
-        self.holdings(Some(member))
+        self.inventory(Some(member))
     }
 
     /// The frontier in a receipt, if its giver is another one of us.
-    fn frontier_of(&self, trust: &Trust, bytes: &Bytes) -> Result<Frontier, Refusal> {
-        let wrong = |detail: String| Refusal::new(RefusalKind::Invalid, detail).with_field("since");
+    fn verified_frontier(&self, trust: &Trust, bytes: &Bytes) -> Result<Frontier, ServiceError> {
+        let invalid = |detail: String| ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("since");
         let signed = SignedReceipt::open(bytes).map_err(|error| {
-            wrong(error.to_string()).with_remedy("give what `vatra bundle frontier` or `vatra bundle import` wrote")
+            invalid(error.to_string())
+                .with_remedy("pass a file written by `vatra bundle frontier` or `vatra bundle import`")
         })?;
         let receipt = signed.receipt();
         if receipt.founding != trust.charter().founding_hash() {
-            return Err(wrong(format!("the {} is of another federation", receipt.name())));
+            return Err(invalid(format!("the {} belongs to a different federation", receipt.name())));
         }
         trust.charter().admit(signed.certificate()).map_err(|error| {
-            wrong(format!("the giver of the {} is not admitted: {error}", receipt.name()))
-                .with_remedy(maker_remedy(&error))
+            invalid(format!("the node that signed the {} is not admitted: {error}", receipt.name()))
+                .with_remedy(signer_remedy(&error))
         })?;
         if signed.certificate().certificate().key == self.certificate.certificate().key {
             let detail = format!(
-                "the {} is this node's own: it says what is held here, not what the receiver lacks",
+                "the {} was signed by this node, so it does not show which entries the receiver is missing",
                 receipt.name()
             );
-            return Err(wrong(detail).with_remedy(
-                "carry it to the other side, which exports with it; for a bundle from here give the receipt or frontier \
-                 file of the node that is to import it, or name its member by --for",
+            return Err(invalid(detail).with_remedy(
+                "pass the receipt or frontier file of the node that will import the bundle, or name its member \
+                     with --for; use this file on the other node to export a bundle for this one",
             ));
         }
         Ok(receipt.frontier.clone())
     }
 
     /// Writes a planned bundle piece by piece, until it is whole or nobody takes it any more.
-    pub(crate) fn export(&self, plan: &ExportPlan, pieces: mpsc::Sender<BundlePiece>) {
-        let out = PieceWriter { pieces: pieces.clone(), waiting: BytesMut::new() };
+    pub(crate) fn export(&self, plan: &ExportPlan, chunks: mpsc::Sender<BundleChunk>) {
+        let out = ChunkWriter { chunks: chunks.clone(), buffer: BytesMut::new() };
         match self.write(plan, out) {
             Ok(entries) => {
                 self.shared.metrics.bundles_exported.inc();
-                tracing::info!(entries, "a bundle was written");
+                tracing::info!(entries, "exported bundle");
             }
-            Err(error) if is_broken_pipe(&error) => tracing::info!("a bundle is no longer wanted"),
+            Err(error) if is_broken_pipe(&error) => tracing::info!("bundle export cancelled by client"),
             Err(error) => {
                 // Without its end the file is no bundle; the refusal breaks the answer off.
-                let _ = pieces.blocking_send(Err(unreadable(&error)));
+                let _ = chunks.blocking_send(Err(store_read_error(&error)));
             }
         }
     }
@@ -174,11 +177,11 @@ impl Bundles {
         let proofs: Vec<ForkProof> = plan.logs.iter().filter_map(|log| log.fork.clone()).collect();
         writer.add_fork_proofs(&proofs)?;
         // Statements go first: without them an importer refuses the entries that lack changes.
-        let (views, mut first) = (&self.shared.views, BTreeSet::new());
-        for by in views.origins.forgotten().iter().flat_map(|(_, dropped)| dropped.statements()) {
+        let (views, mut statement_signatures) = (&self.shared.views, BTreeSet::new());
+        for by in views.origins.erasure_ledger().iter().flat_map(|(_, dropped)| dropped.statements()) {
             let log = plan.logs.iter().find(|log| log.id == by.log && by.seq.0 >= log.from);
             if let (Some(log), Some(found)) = (log, views.valid_entry(&reader.snapshot()?, by))
-                && first.insert(found.entry.signature)
+                && statement_signatures.insert(found.entry.signature)
             {
                 writer.add(found.entry.clone(), &log.descriptor)?;
             }
@@ -186,7 +189,11 @@ impl Bundles {
         for classes in PASSES {
             for log in &plan.logs {
                 let mut add = |entry: Entry| {
-                    if first.contains(&entry.signature) { Ok(()) } else { writer.add(entry, &log.descriptor) }
+                    if statement_signatures.contains(&entry.signature) {
+                        Ok(())
+                    } else {
+                        writer.add(entry, &log.descriptor)
+                    }
                 };
                 write_log(reader, &mut packer, log, classes, &mut add)?;
                 if log.fork.is_some() {
@@ -210,16 +217,16 @@ fn write_log(
     let mut next = Seq(log.from);
     while next.0 < log.to {
         let page = reader.entries(log.id, next, Seq(log.to - 1), PAGE)?;
-        for damage in &page.damaged {
-            tracing::error!(%damage, "an entry is damaged and left out of a bundle; run `vatra fsck`");
+        for corruption in &page.corrupt {
+            tracing::error!(%corruption, "skipped corrupt entry during bundle export; run `vatra fsck`");
         }
         for row in &page.rows {
-            if log.takes(&row.bytes, classes)? {
+            if log.includes(&row.bytes, classes)? {
                 add(unpack_entry(packer, &row.bytes)?)?;
             }
         }
         match page.last.and_then(Seq::next) {
-            Some(after) if page.is_cut => next = after,
+            Some(after) if page.has_more => next = after,
             _ => break,
         }
     }
@@ -236,7 +243,7 @@ fn write_strays(
 ) -> anyhow::Result<()> {
     for stray in strays::listed(reader, log.id)? {
         let Some(bytes) = strays::stray_bytes(reader, log.id, Seq(stray.seq), stray.hash)? else { continue };
-        if log.takes(&bytes, classes)? {
+        if log.includes(&bytes, classes)? {
             add(unpack_entry(packer, &bytes)?)?;
         }
     }
@@ -245,20 +252,25 @@ fn write_strays(
 
 /// The places of a log that a bundle holds: what the receiver is not known to hold, to the last that is held here.
 /// Heights past the place of a fork say nothing: they may be of another branch.
-fn range_of(reader: &Reader, log: LogId, (head, place): (Head, u64), base: &Base) -> anyhow::Result<(u64, u64)> {
+fn export_range(
+    reader: &Reader,
+    log: LogId,
+    (head, fork_seq): (Head, u64),
+    baseline: &Baseline,
+) -> anyhow::Result<(u64, u64)> {
     let newest = reader.entries_reverse(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?;
     let to = newest.last.and_then(Seq::next).map_or(0, |next| next.0).max(head.height);
-    let from = match base {
-        Base::Nothing => 0,
-        Base::Member(holdings) => holdings.at_member.get(&log).copied().unwrap_or(0).min(place),
-        Base::Frontier(theirs) => {
+    let from = match baseline {
+        Baseline::Empty => 0,
+        Baseline::Member(inventory) => inventory.member_heights.get(&log).copied().unwrap_or(0).min(fork_seq),
+        Baseline::Frontier(theirs) => {
             let theirs = theirs.head(&log);
             match theirs.height {
                 // What lies past a fork is part of what is level.
-                _ if theirs == head && place != u64::MAX => to,
+                _ if theirs == head && fork_seq != u64::MAX => to,
                 height if theirs == head => height,
-                height if height > head.height => height.min(place),
-                height if follows(reader, log, theirs)? => height,
+                height if height > head.height => height.min(fork_seq),
+                height if contains_head(reader, log, theirs)? => height,
                 // A log that has grown apart is sent whole: the receiver finds where.
                 _ => 0,
             }
@@ -268,34 +280,34 @@ fn range_of(reader: &Reader, log: LogId, (head, place): (Head, u64), base: &Base
 }
 
 /// Whether what is held here contains what somebody else holds.
-fn follows(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bool> {
+fn contains_head(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bool> {
     let Some(last) = theirs.height.checked_sub(1) else { return Ok(true) };
     let Some(bytes) = reader.entry(log, Seq(last))? else { return Ok(false) };
-    let (_, hash) = unpack_header(&bytes).context("the last entry that the receipt names")?;
+    let (_, hash) = unpack_header(&bytes).context("failed to decode the last entry that the receipt refers to")?;
     Ok(hash == theirs.head)
 }
 
 /// Cuts what is written into pieces for the caller.
-struct PieceWriter {
-    pieces: mpsc::Sender<BundlePiece>,
-    waiting: BytesMut,
+struct ChunkWriter {
+    chunks: mpsc::Sender<BundleChunk>,
+    buffer: BytesMut,
 }
 
-impl Write for PieceWriter {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.waiting.extend_from_slice(bytes);
-        if self.waiting.len() >= PIECE_BYTES {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.waiting.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let piece = self.waiting.split().freeze();
-        self.pieces.blocking_send(Ok(piece)).map_err(|_| io::Error::from(ErrorKind::BrokenPipe))
+        let chunk = self.buffer.split().freeze();
+        self.chunks.blocking_send(Ok(chunk)).map_err(|_| io::Error::from(ErrorKind::BrokenPipe))
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use vatra_api::{
-    BundleIntake, BundleMaker, BundleProgress, BundleReason, BundleStage, BundleStep, BundleUpload, Refusal,
-    RefusalKind,
+    BundleCreator, BundleImportProgress, BundleImportResult, BundleProgressSender, BundleRejection, BundleStage,
+    BundleUpload, ServiceError, ServiceErrorKind,
 };
-use vatra_bundle::{BundleId, BundleReader, Chunk, Intake, Part, ReadError, ReadLimits};
+use vatra_bundle::{BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::{CheckedEntry, ForkProof, LogId, WallMs};
@@ -19,24 +19,24 @@ use vatra_store::{Health, ReadOnlyReason};
 use super::spool::Spool;
 use super::{Bundles, INFLATION_MAX};
 use crate::core::ImportResult;
-use crate::health::metrics::reason_of;
-use crate::runtime::driver::Item;
+use crate::health::metrics::reject_reason;
+use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Source, Urgency, Weight};
-use crate::service::stopping;
+use crate::service::shutdown_error;
 
 /// Entries that the driver gets at once: it takes alerts of local callers in between.
-const PORTION_ENTRIES: usize = 256;
+const BATCH_ENTRIES_MAX: usize = 256;
 /// Bytes of changes after which a portion is full.
-const PORTION_BYTES: usize = 512 * 1024;
+const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// Portions that the driver works on while more are read.
-const PORTIONS_IN_FLIGHT: usize = 4;
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// How often a bundle is gone through: entries that did not fit beyond a gap fit once the gap is closed.
-const ROUNDS_MAX: usize = 8;
+const PASSES_MAX: usize = 8;
 
 /// A bundle that holds.
-struct Checked {
+struct VerifiedBundle {
     id: BundleId,
-    maker: NodeCertificate,
+    exporter: NodeCertificate,
     created: WallMs,
     /// The charter that counts: ours, or the bundle's that continues it.
     charter: Charter,
@@ -50,40 +50,42 @@ struct Checked {
 #[derive(Default)]
 struct Tally {
     new: u64,
-    doubtful: u64,
-    refused: BTreeMap<&'static str, (u64, String)>,
+    fork_suspects: u64,
+    rejected: BTreeMap<&'static str, (u64, String)>,
 }
 
 impl Tally {
-    fn add(&mut self, taken: ImportResult) {
-        self.new += taken.new;
-        self.doubtful += taken.doubtful;
-        for (reason, (count, example)) in taken.refused {
-            self.refuse(reason, count, example);
+    fn add(&mut self, result: ImportResult) {
+        self.new += result.new;
+        self.fork_suspects += result.fork_suspects;
+        for (reason, (count, example)) in result.rejected {
+            self.reject(reason, count, example);
         }
     }
 
-    fn refuse(&mut self, reason: &'static str, count: u64, example: String) {
-        self.refused.entry(reason).or_insert((0, example)).0 += count;
+    fn reject(&mut self, reason: &'static str, count: u64, example: String) {
+        self.rejected.entry(reason).or_insert((0, example)).0 += count;
     }
 
-    fn refused_count(&self) -> u64 {
-        self.refused.values().map(|(count, _)| count).sum()
+    fn rejected_count(&self) -> u64 {
+        self.rejected.values().map(|(count, _)| count).sum()
     }
 
     /// Whether something did not fit that may fit now, or was not decided that is decided by now.
-    fn may_go_on(&self) -> bool {
-        (self.new > 0 && self.refused.contains_key("full")) || self.doubtful > 0
+    fn needs_another_pass(&self) -> bool {
+        (self.new > 0 && self.rejected.contains_key("full")) || self.fork_suspects > 0
     }
 
     /// What was left undecided is told among the refused: nothing of it is kept.
-    fn closed(mut self) -> Tally {
-        let doubtful = std::mem::take(&mut self.doubtful);
-        if doubtful > 0 {
-            self.refuse(
+    fn finalize(mut self) -> Tally {
+        let suspects = std::mem::take(&mut self.fork_suspects);
+        if suspects > 0 {
+            self.reject(
                 "doubtful",
-                doubtful,
-                "an entry contradicts others; import again when the fork is settled".into(),
+                suspects,
+                "an entry conflicts with other entries of its log; import again once the suspected fork is \
+                     resolved"
+                    .into(),
             );
         }
         self
@@ -92,78 +94,96 @@ impl Tally {
 
 impl Bundles {
     /// Takes a bundle in. Answers when what was new is on the disk; a refusal says what was kept, if anything.
-    pub(crate) fn import(&self, mut upload: BundleUpload, progress: &BundleProgress) -> Result<BundleIntake, Refusal> {
-        let Ok(_place) = self.place.try_acquire() else {
-            let busy = Refusal::new(RefusalKind::Busy, "another bundle is being imported");
-            return Err(busy.with_remedy("try again when it is done"));
+    pub(crate) fn import(
+        &self,
+        mut upload: BundleUpload,
+        progress: &BundleProgressSender,
+    ) -> Result<BundleImportResult, ServiceError> {
+        let Ok(_permit) = self.import_slot.try_acquire() else {
+            let busy = ServiceError::new(ServiceErrorKind::Busy, "another bundle is being imported");
+            return Err(busy.with_remedy("retry when that import has finished"));
         };
-        let result = self.import_alone(&mut upload, progress);
+        let result = self.import_exclusive(&mut upload, progress);
         match &result {
             Ok(intake) => {
                 self.shared.metrics.bundles_imported.inc();
                 self.shared.metrics.count_bundle_entries(intake.new, intake.held, intake.refused);
             }
             Err(_) => {
-                self.shared.metrics.bundles_refused.inc();
+                self.shared.metrics.bundles_rejected.inc();
             }
         }
         result
     }
 
-    fn import_alone(&self, upload: &mut BundleUpload, progress: &BundleProgress) -> Result<BundleIntake, Refusal> {
+    fn import_exclusive(
+        &self,
+        upload: &mut BundleUpload,
+        progress: &BundleProgressSender,
+    ) -> Result<BundleImportResult, ServiceError> {
         if let Health::ReadOnly { reason, .. } = self.shared.views.reader.health() {
-            return Err(not_stored(reason));
+            return Err(read_only_error(reason));
         }
         let bytes_max = self.config.borrow().limits.bundle_bytes();
         let spool = Spool::receive(&self.spool, bytes_max, upload, progress)?;
         let limits = ReadLimits { inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX) };
-        let checked = self.check(&spool, limits, progress)?;
-        if let Some(bytes) = &checked.newer_charter {
+        let verified = self.verify(&spool, limits, progress)?;
+        if let Some(bytes) = &verified.newer_charter {
             // It goes before the entries, which may be of members that only it names.
-            let item = Item::Replica(Input::Charter { bytes: bytes.clone() });
-            let weight = Weight { changes: 1, bytes: bytes.len(), source: Source::of(checked.maker.key) };
+            let item = DriverInput::Replica(Input::Charter { bytes: bytes.clone() });
+            let weight = Weight { changes: 1, bytes: bytes.len(), source: Source::of(verified.exporter.key) };
             if !self.shared.mailbox.post(Urgency::Control, weight, item) {
-                return Err(stopping());
+                return Err(shutdown_error());
             }
         }
-        let tally = self.apply(&spool, &checked, progress)?;
-        let (new, refused) = (tally.new, tally.refused_count());
-        let held = checked.entries.saturating_sub(new + refused);
-        let receipt = self.receipt(Some(Intake { bundle: checked.id, new, held, refused }))?;
-        for (reason, (count, example)) in &tally.refused {
-            tracing::warn!(bundle = %checked.id, reason, count, example, "entries of a bundle were refused");
+        let tally = self.apply(&spool, &verified, progress)?;
+        let (new, rejected) = (tally.new, tally.rejected_count());
+        let held = verified.entries.saturating_sub(new + rejected);
+        let receipt = self.receipt(Some(ImportCounts { bundle: verified.id, new, duplicate: held, rejected }))?;
+        for (reason, (count, example)) in &tally.rejected {
+            tracing::warn!(bundle = %verified.id, reason, count, example, "rejected entries from bundle");
         }
-        Ok(BundleIntake {
-            bundle: checked.id.to_string(),
-            maker: BundleMaker { member: checked.maker.member, name: checked.maker.node, node: checked.maker.key },
-            created: checked.created,
-            charter_epoch: checked.charter.current().epoch,
-            charter_advanced: checked.newer_charter.is_some(),
-            entries: checked.entries,
+        Ok(BundleImportResult {
+            bundle: verified.id.to_string(),
+            maker: BundleCreator {
+                member: verified.exporter.member,
+                name: verified.exporter.node,
+                node: verified.exporter.key,
+            },
+            created: verified.created,
+            charter_epoch: verified.charter.current().epoch,
+            charter_advanced: verified.newer_charter.is_some(),
+            entries: verified.entries,
             new,
             held,
-            refused,
+            refused: rejected,
             reasons: tally
-                .refused
+                .rejected
                 .into_iter()
-                .map(|(reason, (entries, example))| BundleReason { reason: reason.to_owned(), entries, example })
+                .map(|(reason, (entries, example))| BundleRejection { reason: reason.to_owned(), entries, example })
                 .collect(),
             receipt,
         })
     }
 
     /// Reads all of a bundle and believes it, or changes nothing.
-    fn check(&self, spool: &Spool, limits: ReadLimits, progress: &BundleProgress) -> Result<Checked, Refusal> {
+    fn verify(
+        &self,
+        spool: &Spool,
+        limits: ReadLimits,
+        progress: &BundleProgressSender,
+    ) -> Result<VerifiedBundle, ServiceError> {
         let trust = self.trust();
-        let input = self.read_spool(spool).map_err(|error| refused(&ReadError::Io(error)))?;
-        let mut reader = BundleReader::open(input, Some(trust.charter()), limits).map_err(|error| refused(&error))?;
+        let input = self.read_spool(spool).map_err(|error| verification_error(&ReadError::Io(error)))?;
+        let mut reader =
+            BundleReader::open(input, Some(trust.charter()), limits).map_err(|error| verification_error(&error))?;
         let (stage, total) = (BundleStage::Check, spool.bytes());
-        while reader.next_part().map_err(|error| refused(&error))?.is_some() {
-            progress.send_replace(Some(BundleStep { stage, done: reader.bytes_read(), total }));
+        while reader.next_item().map_err(|error| verification_error(&error))?.is_some() {
+            progress.send_replace(Some(BundleImportProgress { stage, done: reader.bytes_read(), total }));
         }
-        Ok(Checked {
+        Ok(VerifiedBundle {
             id: reader.id(),
-            maker: reader.maker().clone(),
+            exporter: reader.exporter().clone(),
             created: reader.manifest().created,
             charter: reader.charter().clone(),
             newer_charter: reader.newer_charter().map(<[u8]>::to_vec),
@@ -178,137 +198,147 @@ impl Bundles {
     }
 
     /// Hands the entries to the driver, again while more of them fit.
-    fn apply(&self, spool: &Spool, checked: &Checked, progress: &BundleProgress) -> Result<Tally, Refusal> {
+    fn apply(
+        &self,
+        spool: &Spool,
+        verified: &VerifiedBundle,
+        progress: &BundleProgressSender,
+    ) -> Result<Tally, ServiceError> {
         let mut new = 0;
-        for _ in 1..ROUNDS_MAX {
-            let round = self.apply_round(spool, checked, progress)?;
-            new += round.new;
-            if !round.may_go_on() {
-                return Ok(Tally { new, ..round.closed() });
+        for _ in 1..PASSES_MAX {
+            let pass = self.apply_pass(spool, verified, progress)?;
+            new += pass.new;
+            if !pass.needs_another_pass() {
+                return Ok(Tally { new, ..pass.finalize() });
             }
         }
-        let last = self.apply_round(spool, checked, progress)?;
-        Ok(Tally { new: new + last.new, ..last.closed() })
+        let last = self.apply_pass(spool, verified, progress)?;
+        Ok(Tally { new: new + last.new, ..last.finalize() })
     }
 
-    fn apply_round(&self, spool: &Spool, checked: &Checked, progress: &BundleProgress) -> Result<Tally, Refusal> {
-        let input = self.read_spool(spool).map_err(|error| half_applied(&ReadError::Io(error)))?;
-        let mut reader =
-            BundleReader::open(input, Some(&checked.charter), checked.limits).map_err(|error| half_applied(&error))?;
-        let mut round = Round {
+    fn apply_pass(
+        &self,
+        spool: &Spool,
+        verified: &VerifiedBundle,
+        progress: &BundleProgressSender,
+    ) -> Result<Tally, ServiceError> {
+        let input = self.read_spool(spool).map_err(|error| spool_corrupt_error(&ReadError::Io(error)))?;
+        let mut reader = BundleReader::open(input, Some(&verified.charter), verified.limits)
+            .map_err(|error| spool_corrupt_error(&error))?;
+        let mut pass = ImportPass {
             bundles: self,
-            source: Source::of(checked.maker.key),
-            trust: Trust::new(checked.charter.clone()),
+            source: Source::of(verified.exporter.key),
+            trust: Trust::new(verified.charter.clone()),
             logs: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
             tally: Tally::default(),
         };
         let (stage, total) = (BundleStage::Apply, spool.bytes());
-        while let Some(part) = reader.next_part().map_err(|error| half_applied(&error))? {
+        while let Some(part) = reader.next_item().map_err(|error| spool_corrupt_error(&error))? {
             match part {
-                Part::Entries(chunk) => round.read(chunk)?,
-                Part::Forks(proofs) => round.read_forks(proofs)?,
+                BundleItem::Entries(chunk) => pass.submit_chunk(chunk)?,
+                BundleItem::Forks(proofs) => pass.submit_fork_proofs(proofs)?,
                 // Sections that this version does not know may be skipped.
-                Part::Optional { .. } => {}
+                BundleItem::Optional { .. } => {}
             }
-            progress.send_replace(Some(BundleStep { stage, done: reader.bytes_read(), total }));
+            progress.send_replace(Some(BundleImportProgress { stage, done: reader.bytes_read(), total }));
         }
-        round.finish()
+        pass.finish()
     }
 }
 
 /// One time through a bundle.
-struct Round<'b> {
+struct ImportPass<'b> {
     bundles: &'b Bundles,
     /// Who made the bundle takes turns with peers and local callers.
     source: Source,
     trust: Trust,
     /// Logs of the bundle: what the core is told of them, or why it is not told.
     logs: BTreeMap<LogId, Result<CheckedLog, (&'static str, String)>>,
-    waiting: VecDeque<oneshot::Receiver<ImportResult>>,
+    in_flight: VecDeque<oneshot::Receiver<ImportResult>>,
     tally: Tally,
 }
 
-impl Round<'_> {
-    fn read(&mut self, chunk: Chunk) -> Result<(), Refusal> {
+impl ImportPass<'_> {
+    fn submit_chunk(&mut self, chunk: Chunk) -> Result<(), ServiceError> {
         for log in chunk.logs {
             let checked = self.trust.check_log(log.descriptor);
-            self.logs.insert(log.id, checked.map_err(|reject| (reason_of(&reject), reject.to_string())));
+            self.logs.insert(log.id, checked.map_err(|reject| (reject_reason(&reject), reject.to_string())));
         }
-        let mut portion = Portion::default();
+        let mut batch = ImportBatch::default();
         for entry in chunk.entries {
             match self.logs.get(&entry.header().log) {
                 Some(Ok(_)) => {}
                 Some(Err((reason, example))) => {
-                    self.tally.refuse(reason, 1, example.clone());
+                    self.tally.reject(reason, 1, example.clone());
                     continue;
                 }
                 // The reader gives out no entry of a log that was not named.
                 None => continue,
             }
-            if portion.is_full_before(&entry) {
-                self.send(std::mem::take(&mut portion))?;
+            if batch.is_full_before(&entry) {
+                self.submit_batch(std::mem::take(&mut batch))?;
             }
-            portion.add(entry);
+            batch.add(entry);
         }
-        self.send(portion)
+        self.submit_batch(batch)
     }
 
     /// Proofs go before the entries that they are about. One that is known already changes nothing.
-    fn read_forks(&mut self, proofs: Vec<ForkProof>) -> Result<(), Refusal> {
+    fn submit_fork_proofs(&mut self, proofs: Vec<ForkProof>) -> Result<(), ServiceError> {
         for proof in proofs {
             // The reader has checked it; what this version keeps no log of, it needs no proof of either.
             let Ok((log, fork)) = self.trust.check_fork(proof) else { continue };
-            let item = Item::Replica(Input::Fork { log: Box::new(log), fork: Box::new(fork) });
+            let item = DriverInput::Replica(Input::Fork { log: Box::new(log), fork: Box::new(fork) });
             let weight = Weight::small(self.source);
             if !self.bundles.shared.mailbox.post(Urgency::Control, weight, item) {
-                return Err(stopping());
+                return Err(shutdown_error());
             }
         }
         Ok(())
     }
 
     /// Gives the driver a portion, with all that it must know of its logs: urgent portions overtake others.
-    fn send(&mut self, portion: Portion) -> Result<(), Refusal> {
-        while self.waiting.len() >= PORTIONS_IN_FLIGHT {
-            self.finish_first()?;
+    fn submit_batch(&mut self, batch: ImportBatch) -> Result<(), ServiceError> {
+        while self.in_flight.len() >= BATCHES_IN_FLIGHT_MAX {
+            self.wait_for_oldest()?;
         }
-        let Portion { entries, bytes, changes, is_urgent } = portion;
+        let ImportBatch { entries, bytes, changes, is_urgent } = batch;
         let mut logs: BTreeMap<LogId, CheckedLog> = BTreeMap::new();
         for log in entries.iter().map(|entry| entry.header().log) {
             if let (false, Some(Ok(checked))) = (logs.contains_key(&log), self.logs.get(&log)) {
                 logs.insert(log, checked.clone());
             }
         }
-        let (reply, taken) = oneshot::channel();
-        let item = Item::Import { logs: logs.into_values().collect(), entries, reply };
+        let (reply, result) = oneshot::channel();
+        let item = DriverInput::Import { logs: logs.into_values().collect(), entries, reply };
         let urgency = if is_urgent { Urgency::Urgent } else { Urgency::Bulk };
         let weight = Weight { changes, bytes, source: self.source };
         if !self.bundles.shared.mailbox.post(urgency, weight, item) {
-            return Err(stopping());
+            return Err(shutdown_error());
         }
-        self.waiting.push_back(taken);
+        self.in_flight.push_back(result);
         Ok(())
     }
 
-    fn finish_first(&mut self) -> Result<(), Refusal> {
-        let Some(first) = self.waiting.pop_front() else { return Ok(()) };
-        let taken = first.blocking_recv().map_err(|_| stopping())?;
-        if !taken.is_stored {
+    fn wait_for_oldest(&mut self) -> Result<(), ServiceError> {
+        let Some(first) = self.in_flight.pop_front() else { return Ok(()) };
+        let result = first.blocking_recv().map_err(|_| shutdown_error())?;
+        if !result.is_stored {
             let health = self.bundles.shared.views.reader.health();
             let reason = if let Health::ReadOnly { reason, .. } = health { reason } else { ReadOnlyReason::Io };
-            return Err(not_stored(reason));
+            return Err(read_only_error(reason));
         }
-        self.tally.add(taken);
+        self.tally.add(result);
         Ok(())
     }
 
     /// Waits for what is under way. An empty portion is sent last, so that a bundle without entries is answered
     /// when its charter is on the disk.
-    fn finish(mut self) -> Result<Tally, Refusal> {
-        self.send(Portion::default())?;
-        while !self.waiting.is_empty() {
-            self.finish_first()?;
+    fn finish(mut self) -> Result<Tally, ServiceError> {
+        self.submit_batch(ImportBatch::default())?;
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest()?;
         }
         Ok(self.tally)
     }
@@ -316,16 +346,16 @@ impl Round<'_> {
 
 /// Entries for the driver, in the order of the bundle and of one urgency.
 #[derive(Default)]
-struct Portion {
+struct ImportBatch {
     entries: Vec<Arc<CheckedEntry>>,
     bytes: usize,
     changes: usize,
     is_urgent: bool,
 }
 
-impl Portion {
+impl ImportBatch {
     fn is_full_before(&self, entry: &CheckedEntry) -> bool {
-        let is_full = self.entries.len() >= PORTION_ENTRIES || self.bytes >= PORTION_BYTES;
+        let is_full = self.entries.len() >= BATCH_ENTRIES_MAX || self.bytes >= BATCH_BYTES_MAX;
         !self.entries.is_empty() && (is_full || self.is_urgent != entry.header().class.is_urgent())
     }
 
@@ -338,31 +368,37 @@ impl Portion {
 }
 
 /// The bundle is refused; nothing was changed.
-fn refused(error: &ReadError) -> Refusal {
+fn verification_error(error: &ReadError) -> ServiceError {
     if let ReadError::Io(error) = error
         && error.kind() == std::io::ErrorKind::InvalidData
     {
-        return Refusal::new(RefusalKind::Invalid, format!("the bundle does not open: {error}; nothing was changed"))
-            .with_remedy("import it at a node that has the receiver's sealing key, or copy it again");
+        return ServiceError::new(
+            ServiceErrorKind::Invalid,
+            format!("failed to decrypt the bundle: {error}; nothing was changed"),
+        )
+        .with_remedy("import it on a node that has the receiver's sealing key, or copy the file again");
     }
     let kind = match error {
-        ReadError::Io(_) => RefusalKind::Fault,
-        _ => RefusalKind::Invalid,
+        ReadError::Io(_) => ServiceErrorKind::Fault,
+        _ => ServiceErrorKind::Invalid,
     };
-    Refusal::new(kind, format!("{error}; nothing was changed")).with_remedy(error.remedy())
+    ServiceError::new(kind, format!("{error}; nothing was changed")).with_remedy(error.remedy())
 }
 
 /// The spooled copy changed under our hands, after all of it had been good.
-fn half_applied(error: &ReadError) -> Refusal {
-    Refusal::new(RefusalKind::Fault, format!("the copy in the node's directory was damaged meanwhile: {error}"))
-        .with_remedy("look at the node's disk, then import again: what was taken in is not taken twice")
+fn spool_corrupt_error(error: &ReadError) -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::Fault,
+        format!("the temporary copy of the bundle in the node directory was corrupted during the import: {error}"),
+    )
+    .with_remedy("check the node's disk, then import again; entries that were already imported are skipped")
 }
 
-fn not_stored(reason: ReadOnlyReason) -> Refusal {
+fn read_only_error(reason: ReadOnlyReason) -> ServiceError {
     let kind = match reason {
-        ReadOnlyReason::Full => RefusalKind::StoreFull,
-        _ => RefusalKind::Unavailable,
+        ReadOnlyReason::Full => ServiceErrorKind::StoreFull,
+        _ => ServiceErrorKind::Unavailable,
     };
-    Refusal::new(kind, format!("the store takes no writes ({reason}); what was taken in before is kept"))
-        .with_remedy("import again when it does: what was taken in is not taken twice")
+    ServiceError::new(kind, format!("the store is read-only ({reason}); entries imported so far are kept"))
+        .with_remedy("import again once the store is writable; entries that were already imported are skipped")
 }

@@ -6,14 +6,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use vatra_api::{BundleProgress, BundleStage, BundleStep, BundleUpload, Refusal, RefusalKind, bundle_too_large};
+use vatra_api::{
+    BundleImportProgress, BundleProgressSender, BundleStage, BundleUpload, ServiceError, ServiceErrorKind,
+    bundle_too_large,
+};
 use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
 
 /// Space on the disk that neither a bundle nor a copy of the store takes: the store goes before.
-pub(crate) const SPARED_BYTES: u64 = 256 << 20;
+pub(crate) const RESERVED_BYTES: u64 = 256 << 20;
 /// Bytes after which the space is looked at again.
-const LOOK_EVERY_BYTES: u64 = 16 << 20;
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// A received bundle; its file is gone with it.
 pub(super) struct Spool {
@@ -28,22 +31,26 @@ impl Spool {
         path: &Path,
         bytes_max: u64,
         upload: &mut BundleUpload,
-        progress: &BundleProgress,
-    ) -> Result<Spool, Refusal> {
-        let mut spool = Spool::create(path).map_err(|error| no_room(&error))?;
-        let mut look_at = 0;
-        while let Some(piece) = upload.pieces.blocking_recv() {
-            let piece = piece?;
-            spool.bytes += piece.len() as u64;
+        progress: &BundleProgressSender,
+    ) -> Result<Spool, ServiceError> {
+        let mut spool = Spool::create(path).map_err(|error| spool_write_error(&error))?;
+        let mut next_check = 0;
+        while let Some(chunk) = upload.chunks.blocking_recv() {
+            let chunk = chunk?;
+            spool.bytes += chunk.len() as u64;
             if spool.bytes > bytes_max {
                 return Err(bundle_too_large(bytes_max));
             }
-            if spool.bytes >= look_at {
-                look_at = spool.bytes + LOOK_EVERY_BYTES;
+            if spool.bytes >= next_check {
+                next_check = spool.bytes + SPACE_CHECK_INTERVAL_BYTES;
                 check_space(path)?;
             }
-            spool.file.write_all(&piece).map_err(|error| no_room(&anyhow::Error::new(error)))?;
-            progress.send_replace(Some(BundleStep { stage: BundleStage::Receive, done: spool.bytes, total: 0 }));
+            spool.file.write_all(&chunk).map_err(|error| spool_write_error(&anyhow::Error::new(error)))?;
+            progress.send_replace(Some(BundleImportProgress {
+                stage: BundleStage::Receive,
+                done: spool.bytes,
+                total: 0,
+            }));
         }
         Ok(spool)
     }
@@ -81,29 +88,32 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "a bundle's spool file stays; the next import removes it");
+            tracing::warn!(%error, path = %self.path.display(), "failed to remove bundle spool file; the next import will remove it");
         }
     }
 }
 
-fn check_space(path: &Path) -> Result<(), Refusal> {
+fn check_space(path: &Path) -> Result<(), ServiceError> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let free = match rustix::fs::statvfs(dir) {
         Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
-        Err(error) => return Err(no_room(&anyhow::Error::new(error))),
+        Err(error) => return Err(spool_write_error(&anyhow::Error::new(error))),
     };
-    if free < SPARED_BYTES + LOOK_EVERY_BYTES {
-        let detail = format!("the disk has {free} bytes left, and a bundle leaves {SPARED_BYTES} of them alone");
-        return Err(Refusal::new(RefusalKind::StoreFull, detail)
-            .with_limit(SPARED_BYTES)
-            .with_remedy("free space on the disk of the node's directory"));
+    if free < RESERVED_BYTES + SPACE_CHECK_INTERVAL_BYTES {
+        let detail = format!(
+            "not enough disk space for the bundle: {free} bytes are free, and {RESERVED_BYTES} are reserved for the \
+             store"
+        );
+        return Err(ServiceError::new(ServiceErrorKind::StoreFull, detail)
+            .with_limit(RESERVED_BYTES)
+            .with_remedy("free up space on the disk that contains the node directory"));
     }
     Ok(())
 }
 
-fn no_room(error: &anyhow::Error) -> Refusal {
-    let reason = error.downcast_ref().map_or(ReadOnlyReason::Io, ReadOnlyReason::of_io);
-    let kind = if reason == ReadOnlyReason::Full { RefusalKind::StoreFull } else { RefusalKind::Unavailable };
-    Refusal::new(kind, format!("the bundle cannot be kept while it is checked: {error:#}"))
-        .with_remedy("the node's directory must be writable and have room for the bundle")
+fn spool_write_error(error: &anyhow::Error) -> ServiceError {
+    let reason = error.downcast_ref().map_or(ReadOnlyReason::Io, ReadOnlyReason::from_io);
+    let kind = if reason == ReadOnlyReason::Full { ServiceErrorKind::StoreFull } else { ServiceErrorKind::Unavailable };
+    ServiceError::new(kind, format!("failed to write the bundle to a temporary file: {error:#}"))
+        .with_remedy("make sure that the node directory is writable and has enough free space for the bundle")
 }

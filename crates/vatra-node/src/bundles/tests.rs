@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
-use vatra_api::{BundleOrder, BundleUpload};
-use vatra_bundle::{BundleReader, BundleWriter, LogRange, Manifest, Part, ReadLimits, Receipt, SignedReceipt};
+use vatra_api::{BundleRequest, BundleUpload};
+use vatra_bundle::{BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadLimits, Receipt, SignedReceipt};
 use vatra_model::charter::{Revocation, SignedEpoch};
 use vatra_model::draft::AlertDraft;
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
@@ -20,32 +20,32 @@ use super::*;
 use crate::config::keys::{Key, KeyKind};
 use crate::core::local::LocalOp;
 use crate::run::Node;
-use crate::runtime::driver::Item;
+use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};
 use crate::testing::root_key;
-use crate::tests::{call, draft, lab_directory, start, until};
+use crate::tests::{call, draft, lab_directory, start, wait_until};
 
 /// UA's node, and what a test needs to speak for LT's.
-struct Desk {
+struct Fixture {
     node: Node,
     bundles: Arc<Bundles>,
     lt: NodeConfig,
     _dir: tempfile::TempDir,
 }
 
-impl Desk {
-    async fn new() -> Desk {
+impl Fixture {
+    async fn new() -> Fixture {
         let dir = lab_directory();
-        let config = |name: &str| NodeConfig::load(&dir.path().join(name)).expect("a lab node's configuration");
+        let config = |name: &str| NodeConfig::load(&dir.path().join(name)).expect("lab node configuration loads");
         let node = start(&dir.path().join("lab/ua-1")).await;
         let bundles = Arc::new(Bundles::new(node.shared.clone(), watch::channel(Arc::new(config("lab/ua-1"))).1));
-        Desk { node, bundles, lt: config("lab/lt-1"), _dir: dir }
+        Fixture { node, bundles, lt: config("lab/lt-1"), _dir: dir }
     }
 
     /// Works on a thread that may wait.
-    async fn work<T: Send + 'static>(&self, work: impl FnOnce(&Bundles) -> T + Send + 'static) -> T {
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce(&Bundles) -> T + Send + 'static) -> T {
         let bundles = self.bundles.clone();
-        tokio::task::spawn_blocking(move || work(&bundles)).await.expect("no panic")
+        tokio::task::spawn_blocking(move || work(&bundles)).await.expect("task does not panic")
     }
 
     /// The entries of an export, in the order of the file.
@@ -55,35 +55,38 @@ impl Desk {
 
     /// The same, and how many forks it proves.
     async fn export_all(&self, since: Option<Vec<u8>>) -> (Vec<Entry>, usize) {
-        let order = BundleOrder { since: since.map(Bytes::from), receiver: None };
+        let request = BundleRequest { since: since.map(Bytes::from), receiver: None };
         let bundles = self.bundles.clone();
         let (sender, mut pieces) = mpsc::channel(4);
         let writing = tokio::task::spawn_blocking(move || {
-            let plan = bundles.plan_export(&order).expect("a good order");
+            let plan = bundles.plan_export(&request).expect("export request is valid");
             bundles.export(&plan, sender);
         });
         let mut file = Vec::new();
         while let Some(piece) = pieces.recv().await {
-            file.extend(piece.expect("a whole bundle"));
+            file.extend(piece.expect("export succeeds"));
         }
-        writing.await.expect("no panic");
+        writing.await.expect("task does not panic");
         let limits = ReadLimits { inflated_bytes_max: 1 << 30 };
-        let mut reader = BundleReader::open(file.as_slice(), None, limits).expect("a bundle");
+        let mut reader = BundleReader::open(file.as_slice(), None, limits).expect("bundle header is valid");
         let (mut entries, mut forks) = (Vec::new(), 0);
-        while let Some(part) = reader.next_part().expect("a whole bundle") {
+        while let Some(part) = reader.next_item().expect("bundle is complete") {
             match part {
-                Part::Entries(chunk) => entries.extend(chunk.entries.into_iter().map(|entry| entry.entry().clone())),
-                Part::Forks(proofs) => forks += proofs.len(),
-                Part::Optional { kind, .. } => panic!("section {kind}"),
+                BundleItem::Entries(chunk) => {
+                    entries.extend(chunk.entries.into_iter().map(|entry| entry.entry().clone()))
+                }
+                BundleItem::Forks(proofs) => forks += proofs.len(),
+                BundleItem::Optional { kind, .. } => panic!("unexpected section {kind}"),
             }
         }
         (entries, forks)
     }
 
-    async fn import(&self, file: Vec<u8>) -> Result<vatra_api::BundleIntake, Refusal> {
+    async fn import(&self, file: Vec<u8>) -> Result<vatra_api::BundleImportResult, ServiceError> {
         let (sender, pieces) = mpsc::channel(1);
         tokio::spawn(async move { sender.send(Ok(Bytes::from(file))).await });
-        self.work(move |bundles| bundles.import(BundleUpload { pieces }, &watch::Sender::new(None))).await
+        self.run_blocking(move |bundles| bundles.import(BundleUpload { chunks: pieces }, &watch::Sender::new(None)))
+            .await
     }
 
     /// A frontier file of LT's node that says this.
@@ -91,15 +94,15 @@ impl Desk {
         let receipt = Receipt {
             founding: self.lt.charter.founding_hash(),
             certificate: self.lt.certificate.encode(),
-            given: WallMs(0),
+            issued: WallMs(0),
             frontier,
-            intake: None,
+            import: None,
         };
         receipt.sign(&self.lt.key.secret())
     }
 }
 
-fn spool_is_gone(dir: &Path) -> bool {
+fn spool_is_removed(dir: &Path) -> bool {
     !dir.join(SPOOL_FILE).exists()
 }
 
@@ -110,26 +113,31 @@ fn seqs(entries: &[Entry]) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn urgent_entries_go_first_and_what_is_covered_stays_out() {
-    let desk = Desk::new().await;
+async fn export_orders_by_urgency_and_omits_entries_in_receiver_frontier() {
+    let fixture = Fixture::new().await;
     for number in 0..6 {
         let mut op = draft(&format!("alert {number}"));
         if let LocalOp::Create { class, .. } = &mut op {
             *class = Class::ALL[3 - number % 4];
         }
-        call(&desk.node, vec![op]).await;
+        call(&fixture.node, vec![op]).await;
     }
-    let all = desk.export(None).await;
-    assert_eq!(seqs(&all), (0..7).collect::<Vec<_>>(), "the opening of the log and six alerts");
+    let all = fixture.export(None).await;
+    assert_eq!(seqs(&all), (0..7).collect::<Vec<_>>(), "expected the log's opening entry and six alerts");
     let classes: Vec<Class> = all.iter().map(|entry| entry.header.class.min(Class::Routine)).collect();
     assert!(classes.is_sorted(), "{classes:?}");
 
-    let own = desk.work(|bundles| bundles.receipt(None)).await.expect("a frontier file");
-    let frontier = SignedReceipt::open(&own).expect("our own").receipt().frontier.clone();
-    let order = BundleOrder { since: Some(own.into()), receiver: None };
-    let refusal = desk.work(move |bundles| bundles.plan_export(&order).map(|_| ())).await.expect_err("its own");
-    assert!(refusal.detail.contains("this node's own"), "{refusal:?}");
-    let hash = |seq: usize| all.iter().find(|entry| entry.header.seq.0 == seq as u64).expect("held").header.hash();
+    let own = fixture.run_blocking(|bundles| bundles.receipt(None)).await.expect("receipt is signed");
+    let frontier = SignedReceipt::open(&own).expect("receipt is valid").receipt().frontier.clone();
+    let request = BundleRequest { since: Some(own.into()), receiver: None };
+    let rejection = fixture
+        .run_blocking(move |bundles| bundles.plan_export(&request).map(|_| ()))
+        .await
+        .expect_err("node's own receipt is rejected");
+    assert!(rejection.detail.contains("signed by this node"), "{rejection:?}");
+    let hash = |seq: usize| {
+        all.iter().find(|entry| entry.header.seq.0 == seq as u64).expect("entry was exported").header.hash()
+    };
     for (head, expected) in [
         (Head { height: 4, head: hash(3) }, 4..7),
         (Head { height: 7, head: hash(6) }, 7..7),
@@ -138,10 +146,10 @@ async fn urgent_entries_go_first_and_what_is_covered_stays_out() {
         (Head { height: 9, head: EntryHash([1; 32]) }, 7..7),
         (Head::EMPTY, 0..7),
     ] {
-        let file = desk.frontier_file(Frontier([(all[0].header.log, head)].into()));
-        assert_eq!(seqs(&desk.export(Some(file)).await), expected.collect::<Vec<_>>(), "{head:?} of {frontier:?}");
+        let file = fixture.frontier_file(Frontier([(all[0].header.log, head)].into()));
+        assert_eq!(seqs(&fixture.export(Some(file)).await), expected.collect::<Vec<_>>(), "{head:?} of {frontier:?}");
     }
-    desk.node.stop().await;
+    fixture.node.stop().await;
 }
 
 /// A log of LT's node with an alert in each entry, flash but for the first.
@@ -150,7 +158,7 @@ fn log_of_lt(config: &NodeConfig, count: usize) -> (LogDescriptor, Vec<Entry>) {
 }
 
 /// The same log, but from some place on the other branch of a fork.
-fn branch_of_lt(config: &NodeConfig, count: usize, other_from: u64) -> (LogDescriptor, Vec<Entry>) {
+fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescriptor, Vec<Entry>) {
     let descriptor = LogDescriptor {
         certificate: config.certificate.encode().into(),
         incarnation: Incarnation(5),
@@ -164,10 +172,10 @@ fn branch_of_lt(config: &NodeConfig, count: usize, other_from: u64) -> (LogDescr
     for seq in 0..count as u64 {
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&seq.to_le_bytes());
-        nonce[8] = u8::from(seq >= other_from);
+        nonce[8] = u8::from(seq >= fork_seq);
         let json = r#"{"kind":"outage","title":"dark","severity":"severe","sectors":["energy"],"tlp":"green"}"#;
-        let alert = AlertDraft::from_json(json.as_bytes()).expect("a valid draft");
-        let create = alert.into_create(config.member, nonce).expect("a small draft");
+        let alert = AlertDraft::from_json(json.as_bytes()).expect("draft is valid");
+        let create = alert.into_create(config.member, nonce).expect("draft fits in one change");
         let draft = EntryDraft {
             realm: Realm::OPS,
             log,
@@ -177,7 +185,8 @@ fn branch_of_lt(config: &NodeConfig, count: usize, other_from: u64) -> (LogDescr
             class: if seq == 0 { Class::Routine } else { Class::Flash },
             expires_hours: 0,
         };
-        let entry = Entry::sign(&draft, vec![Change::Create(create).encode()], &secret).expect("small");
+        let entry =
+            Entry::sign(&draft, vec![Change::Create(create).encode()], &secret).expect("entry is within limits");
         prev = entry.hash();
         entries.push(entry.into_entry());
     }
@@ -201,122 +210,130 @@ fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Ent
         logs: vec![range],
     };
     let secret = config.key.secret();
-    let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter).expect("small");
+    let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter).expect("manifest is within limits");
     for entry in entries {
-        writer.add((*entry).clone(), descriptor).expect("small");
+        writer.add((*entry).clone(), descriptor).expect("entry is within limits");
     }
-    writer.finish().expect("memory takes it").0
+    writer.finish().expect("writing to memory succeeds").0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_finds_no_room_beyond_a_gap_is_taken_when_the_gap_is_closed() {
-    let desk = Desk::new().await;
+async fn import_retries_entries_over_gap_limit_after_gap_closes() {
+    let fixture = Fixture::new().await;
     let count = AHEAD_ENTRIES_MAX + 40;
-    let (descriptor, entries) = log_of_lt(&desk.lt, count);
+    let (descriptor, entries) = log_of_lt(&fixture.lt, count);
     // Urgent ones first, as exporters do: the first entry of the log comes last.
     let order: Vec<&Entry> = entries.iter().skip(1).chain([&entries[0]]).collect();
-    let file = bundle_of_lt(&desk.lt, &descriptor, &order);
-    let intake = desk.import(file).await.expect("a good bundle");
+    let file = bundle_of_lt(&fixture.lt, &descriptor, &order);
+    let intake = fixture.import(file).await.expect("bundle is valid");
     assert_eq!((intake.new, intake.held, intake.refused), (count as u64, 0, 0), "{:?}", intake.reasons);
-    let receipt = SignedReceipt::open(&intake.receipt).expect("our own");
+    let receipt = SignedReceipt::open(&intake.receipt).expect("receipt is valid");
     let head = Head { height: count as u64, head: entries[count - 1].header.hash() };
     assert_eq!(receipt.receipt().frontier.head(&entries[0].header.log), head);
-    assert!(spool_is_gone(desk.bundles.spool.parent().expect("a directory")));
-    desk.node.stop().await;
+    assert!(spool_is_removed(fixture.bundles.spool.parent().expect("spool path has a parent")));
+    fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bundle_that_does_not_hold_at_its_end_leaves_nothing() {
-    let desk = Desk::new().await;
-    let (descriptor, entries) = log_of_lt(&desk.lt, 300);
+async fn bundle_with_invalid_tail_imports_nothing() {
+    let fixture = Fixture::new().await;
+    let (descriptor, entries) = log_of_lt(&fixture.lt, 300);
     let mut forged = entries.clone();
     forged[299].signature = forged[0].signature;
-    let file = bundle_of_lt(&desk.lt, &descriptor, &forged.iter().collect::<Vec<_>>());
-    let refused = desk.import(file).await.expect_err("an entry that LT did not sign");
-    assert!(refused.detail.contains("entry 299") && refused.detail.contains("nothing was changed"), "{refused}");
-    assert!(desk.export(None).await.is_empty(), "299 good entries were kept");
-    assert!(spool_is_gone(desk.bundles.spool.parent().expect("a directory")));
+    let file = bundle_of_lt(&fixture.lt, &descriptor, &forged.iter().collect::<Vec<_>>());
+    let rejection = fixture.import(file).await.expect_err("forged entry is rejected");
+    assert!(rejection.detail.contains("entry 299") && rejection.detail.contains("nothing was changed"), "{rejection}");
+    assert!(fixture.export(None).await.is_empty(), "entries before the forged one were stored");
+    assert!(spool_is_removed(fixture.bundles.spool.parent().expect("spool path has a parent")));
 
-    let good = bundle_of_lt(&desk.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
-    assert_eq!(desk.import(good[..good.len() - 1].to_vec()).await.expect_err("cut off").kind, RefusalKind::Invalid);
-    assert!(desk.export(None).await.is_empty());
-    assert_eq!(desk.import(good).await.expect("a good bundle").new, 300);
-    desk.node.stop().await;
+    let good = bundle_of_lt(&fixture.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
+    assert_eq!(
+        fixture.import(good[..good.len() - 1].to_vec()).await.expect_err("truncated bundle is rejected").kind,
+        ServiceErrorKind::Invalid
+    );
+    assert!(fixture.export(None).await.is_empty());
+    assert_eq!(fixture.import(good).await.expect("bundle is valid").new, 300);
+    fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_branches_of_a_fork_travel_with_its_proof() {
-    let desk = Desk::new().await;
-    let (descriptor, one) = log_of_lt(&desk.lt, 6);
-    let (_, other) = branch_of_lt(&desk.lt, 5, 3);
-    let file = |entries: &[Entry]| bundle_of_lt(&desk.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
-    assert_eq!(desk.import(file(&one)).await.expect("a good bundle").new, 6);
+async fn export_includes_both_fork_branches_and_proof() {
+    let fixture = Fixture::new().await;
+    let (descriptor, one) = log_of_lt(&fixture.lt, 6);
+    let (_, other) = branch_of_lt(&fixture.lt, 5, 3);
+    let file = |entries: &[Entry]| bundle_of_lt(&fixture.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
+    assert_eq!(fixture.import(file(&one)).await.expect("bundle is valid").new, 6);
     // Two couriers bring what LT's node wrote in two incarnations that knew nothing of each other.
-    let intake = desk.import(file(&other)).await.expect("a good bundle");
+    let intake = fixture.import(file(&other)).await.expect("bundle is valid");
     assert_eq!((intake.entries, intake.refused), (5, 0), "{:?}", intake.reasons);
-    let again = desk.import(file(&other)).await.expect("a good bundle");
+    let again = fixture.import(file(&other)).await.expect("bundle is valid");
     assert_eq!((again.new, again.held, again.refused), (0, 5, 0), "{:?}", again.reasons);
 
-    let (entries, forks) = desk.export_all(None).await;
+    let (entries, forks) = fixture.export_all(None).await;
     let hashes = |entries: &mut dyn Iterator<Item = &Entry>| {
         entries.map(|entry| entry.header.hash()).collect::<std::collections::BTreeSet<_>>()
     };
-    assert_eq!(hashes(&mut entries.iter()), hashes(&mut one.iter().chain(&other)), "no honest alert is lost");
+    assert_eq!(hashes(&mut entries.iter()), hashes(&mut one.iter().chain(&other)), "both branches must be exported");
     assert_eq!(forks, 1);
-    let own = desk.work(|bundles| bundles.receipt(None)).await.expect("a frontier file");
-    let same = SignedReceipt::open(&own).expect("our own").receipt().frontier.clone();
-    let (rest, forks) = desk.export_all(Some(desk.frontier_file(same))).await;
-    assert_eq!((rest.len(), forks), (0, 0), "who is level needs neither");
-    desk.node.stop().await;
+    let own = fixture.run_blocking(|bundles| bundles.receipt(None)).await.expect("receipt is signed");
+    let same = SignedReceipt::open(&own).expect("receipt is valid").receipt().frontier.clone();
+    let (rest, forks) = fixture.export_all(Some(fixture.frontier_file(same))).await;
+    assert_eq!((rest.len(), forks), (0, 0), "a receiver that is in sync needs no entries and no proof");
+    fixture.node.stop().await;
 }
 
 /// The charter of the lab with one more epoch, which revokes LT's key after an entry of its log.
-fn revoking(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8> {
+fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8> {
     let mut charter = config.charter.clone();
     let mut epoch = charter.current().clone();
     (epoch.epoch, epoch.previous) = (2, charter.hash());
     let last_valid = vec![(last.header.log, last.header.seq, last.header.hash())];
     epoch.revocations =
         vec![Revocation { name: String::new(), only_of: None, key: config.key.secret().node_key(), last_valid }];
-    let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
+    let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     for member in ["ua", "lt"] {
-        let root = Key::load(&root_key(lab, member), KeyKind::Root).expect("the lab's keys");
+        let root = Key::load(&root_key(lab, member), KeyKind::Root).expect("lab root key loads");
         signed.sign(&root.secret());
     }
-    charter.extend(signed).expect("both have signed");
+    charter.extend(signed).expect("both members have signed");
     charter.encode()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_revoked_key_wrote_past_its_end_is_neither_shown_nor_carried() {
-    let desk = Desk::new().await;
-    let (descriptor, entries) = log_of_lt(&desk.lt, 200);
-    let file = bundle_of_lt(&desk.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
-    assert_eq!(desk.import(file.clone()).await.expect("a good bundle").new, 200);
-    let shared = &desk.node.shared;
-    until("all is shown", || shared.state.borrow().alerts == 200).await;
+async fn entries_past_revocation_are_retracted_and_not_exported() {
+    let fixture = Fixture::new().await;
+    let (descriptor, entries) = log_of_lt(&fixture.lt, 200);
+    let file = bundle_of_lt(&fixture.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
+    assert_eq!(fixture.import(file.clone()).await.expect("bundle is valid").new, 200);
+    let shared = &fixture.node.shared;
+    wait_until("all alerts are visible", || shared.state.borrow().alerts == 200).await;
 
-    let bytes = revoking(&desk.lt, &desk._dir.path().join("lab"), &entries[3]);
-    assert!(shared.mailbox.post(Urgency::Local, Weight::SMALL, Item::Replica(Input::Charter { bytes })));
-    until("what was written in time is left", || shared.state.borrow().alerts == 4).await;
+    let bytes = charter_revoking_lt(&fixture.lt, &fixture._dir.path().join("lab"), &entries[3]);
+    assert!(shared.mailbox.post(Urgency::Local, Weight::SMALL, DriverInput::Replica(Input::Charter { bytes })));
+    wait_until("only alerts from before the revocation remain", || shared.state.borrow().alerts == 4).await;
     let events = shared.views.events(Position(0), 4_096).expect("readable").0;
-    let taken_back = events.iter().filter(|event| event.event_type.is_retraction()).count();
-    assert_eq!((events.len(), taken_back), (4 + 196, 196));
-    assert_eq!(seqs(&desk.export(None).await), [0, 1, 2, 3]);
-    let intake = desk.import(file).await;
-    assert!(intake.is_err(), "a bundle by a revoked node is not taken: {intake:?}");
-    let listed = shared.listing.read().expect("no panic").oldest_first(None).count();
+    let retractions = events.iter().filter(|event| event.event_type.is_retraction()).count();
+    assert_eq!((events.len(), retractions), (4 + 196, 196));
+    assert_eq!(seqs(&fixture.export(None).await), [0, 1, 2, 3]);
+    let intake = fixture.import(file).await;
+    assert!(intake.is_err(), "a bundle from a revoked node must be rejected: {intake:?}");
+    let listed = shared.listing.read().expect("lock is not poisoned").oldest_first(None).count();
     assert_eq!(listed, 4);
 
     let digest = shared.state.borrow().digest;
-    let Desk { node, bundles, _dir: dir, .. } = desk;
+    let Fixture { node, bundles, _dir: dir, .. } = fixture;
     drop(bundles);
     node.stop().await;
-    let config = NodeConfig::load(&dir.path().join("lab/ua-1")).expect("a lab node's configuration");
+    let config = NodeConfig::load(&dir.path().join("lab/ua-1")).expect("lab node configuration loads");
     let checked = crate::maintenance::fsck(&config, |_, _| {}).expect("readable");
-    assert!(checked.report.is_clean() && checked.wider.is_empty(), "{:?} {:?}", checked.report, checked.wider);
+    assert!(
+        checked.report.is_clean() && checked.global_findings.is_empty(),
+        "{:?} {:?}",
+        checked.report,
+        checked.global_findings
+    );
     let node = start(&dir.path().join("lab/ua-1")).await;
     assert_eq!((node.shared.state.borrow().digest, node.shared.state.borrow().alerts), (digest, 4));
-    assert_eq!(node.shared.listing.read().expect("no panic").oldest_first(None).count(), 4);
+    assert_eq!(node.shared.listing.read().expect("lock is not poisoned").oldest_first(None).count(), 4);
     node.stop().await;
 }

@@ -8,14 +8,14 @@ use vatra_model::charter::{AdmitError, Charter};
 /// The charter does not admit this node. Nothing is lost; nobody links with it and it publishes nothing until its
 /// operator has done what [`NotAdmitted::remedy`] says.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("charter epoch {epoch} does not admit this node: {why}")]
+#[error("charter epoch {epoch} does not admit this node: {reason}")]
 pub struct NotAdmitted {
     /// Epoch of the charter.
     pub epoch: u64,
     /// Member that the node is of, as it says.
     pub member: MemberCode,
     /// Why not. Part of the message, so it is no source.
-    pub why: AdmitError,
+    pub reason: AdmitError,
 }
 
 impl NotAdmitted {
@@ -25,28 +25,28 @@ impl NotAdmitted {
     /// It does not.
     pub fn check(charter: &Charter, certificate: &SignedCertificate) -> Result<(), NotAdmitted> {
         let (epoch, member) = (charter.current().epoch, certificate.certificate().member);
-        charter.admit(certificate).map(|_| ()).map_err(|why| NotAdmitted { epoch, member, why })
+        charter.admit(certificate).map(|_| ()).map_err(|reason| NotAdmitted { epoch, member, reason })
     }
 
     /// What to do.
     pub fn remedy(&self) -> String {
         let member = self.member;
-        match self.why {
+        match self.reason {
             AdmitError::Revoked(_) => format!(
-                "a revoked key stays revoked: the holder of {member}'s root key makes a node directory with a new key, with \
-                 `vatra node init`"
+                "revocation is permanent; use {member}'s root key to create a node directory with a new key, \
+                     with `vatra node init`"
             ),
             AdmitError::UnknownMember(_) => {
                 format!(
-                    "this charter does not name {member}: it may be of before {member} joined, so ask another member for the \
-                     newest one; or {member} has left the federation"
+                    "{member} is not in this charter; if the charter predates its admission, get the latest \
+                         charter from another member; otherwise {member} has left the federation"
                 )
             }
             AdmitError::Certificate(_) => format!(
-                "the charter names another root key for {member} than the one that certified this node. Compare the fingerprint \
-                 of {member} that `vatra charter show` prints with that of your request: if they differ, somebody else's request \
-                 was taken in, so call the founder. If the key was replaced on purpose, `vatra node rotate-key` makes a new \
-                 certificate"
+                "the charter's root key for {member} is not the key that certified this node. Compare the \
+                     fingerprint of {member} in `vatra charter show` with that of your join request: if they differ, \
+                     a different request was admitted, so call the founder. If the root key was replaced \
+                     deliberately, issue a new certificate with `vatra node rotate-key`"
             ),
         }
     }

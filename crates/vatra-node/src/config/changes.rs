@@ -16,7 +16,7 @@ impl NodeConfig {
     /// What a newer configuration has changed.
     pub fn changes_to(&self, newer: &NodeConfig) -> Vec<Change> {
         let (limits, newer_limits) = (&self.limits, &newer.limits);
-        let at_start = [
+        let on_restart = [
             ("node.certificate", self.certificate == newer.certificate),
             ("mesh.listen", self.mesh.listen == newer.mesh.listen),
             ("api.listen", self.api.listen == newer.api.listen),
@@ -24,7 +24,7 @@ impl NodeConfig {
             ("store", self.store == newer.store),
             ("limits.links", limits.links == newer_limits.links),
         ];
-        let at_once = [
+        let on_reload = [
             ("peer", self.peers == newer.peers),
             ("mesh.peers", self.mesh.peers == newer.mesh.peers),
             ("api.token", self.api.tokens == newer.api.tokens),
@@ -41,7 +41,11 @@ impl NodeConfig {
         let changed = |needs_restart: bool| {
             move |(key, is_same): (&'static str, bool)| (!is_same).then_some(Change { key, needs_restart })
         };
-        at_once.into_iter().filter_map(changed(false)).chain(at_start.into_iter().filter_map(changed(true))).collect()
+        on_reload
+            .into_iter()
+            .filter_map(changed(false))
+            .chain(on_restart.into_iter().filter_map(changed(true)))
+            .collect()
     }
 
     /// This configuration with what a running node can take over of a newer one.

@@ -80,16 +80,16 @@ impl NodePlan {
     /// Refuses what could not be made, before anything is written.
     pub fn check(&self, dir: &Path) -> anyhow::Result<()> {
         let path = |name: &str| dir.join(name);
-        refuse_existing(&[path(CONFIG_FILE), path(KEY_FILE), path(ADMIN_TOKEN_FILE), path(CHARTER_FILE)])?;
+        ensure_absent(&[path(CONFIG_FILE), path(KEY_FILE), path(ADMIN_TOKEN_FILE), path(CHARTER_FILE)])?;
         check_name("site", &self.site)?;
         check_name("node", &self.node)?;
         for (option, address) in [("--mesh", self.mesh), ("--api", self.api)] {
-            anyhow::ensure!(address.port() != 0, "{option} {address}: a port above 0 is needed");
+            anyhow::ensure!(address.port() != 0, "{option} {address}: the port must not be 0");
         }
         anyhow::ensure!(
             self.api.ip().is_loopback() || self.purpose == Purpose::Lab,
-            "--api {}: a loopback address is needed, as this port has no TLS; section [api.tls] of node.toml opens one \
-             for others",
+            "--api {}: expected a loopback address, because this port has no TLS; to serve remote clients, \
+                 configure [api.tls] in node.toml",
             self.api
         );
         Ok(())
@@ -98,16 +98,16 @@ impl NodePlan {
     fn config_text(&self, certificate: &SignedCertificate, token: &str) -> String {
         let certified = certificate.certificate();
         let lab = match self.purpose {
-            Purpose::Lab => "# LAB NODE: its keys were made by a program for a test.\n",
+            Purpose::Lab => "# LAB NODE: its keys were generated for testing. Do not use it in production.\n",
             Purpose::Real => "",
         };
         format!(
-            "{lab}# A Vatra node. `vatra node check --dir DIR` tells whether all of this holds.\n\n\
+            "{lab}# Vatra node configuration. Validate it with `vatra node check --dir DIR`.\n\n\
              [node]\nname = \"{name}\"\nmember = \"{member}\"\nsite = \"{site}\"\n\
              certificate = \"{certificate}\"\nkey_file = \"{KEY_FILE}\"\ncharter_file = \"{CHARTER_FILE}\"\n\n\
              [mesh]\nlisten = \"{mesh}\"\npeers = \"{peers}\"\n\n\
              [api]\nlisten = \"{api}\"\n\n\
-             # The token itself stands in {ADMIN_TOKEN_FILE}; keep it elsewhere and delete that file.\n\
+             # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\n\n\
              [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
             name = certified.node,
@@ -130,20 +130,22 @@ pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> 
     // The configuration names the file, so that key and certificate change in one step.
     let name = format!("node-{}.key", now.0);
     let key = Key::create(&dir.join(&name), KeyKind::Node, config.key.purpose())?;
-    let before = config.certificate.certificate();
-    let certificate = NodeCertificate { key: NodeKey(key.public()), not_before: now, serial: now.0, ..before.clone() };
+    let previous = config.certificate.certificate();
+    let certificate =
+        NodeCertificate { key: NodeKey(key.public()), not_before: now, serial: now.0, ..previous.clone() };
     let certificate = certificate.sign(&root.secret())?;
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes()).with_context(|| dir.display().to_string())?;
     let old = dir.join(file.identity()?.key_file);
-    fs::remove_file(&old).with_context(|| format!("the old key {} is still there: remove it", old.display()))?;
+    fs::remove_file(&old)
+        .with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))?;
     Ok(certificate)
 }
 
 /// A token that nobody else has.
 pub fn random_token() -> anyhow::Result<String> {
     let mut bytes = [0; TOKEN_BYTES];
-    getrandom::fill(&mut bytes).context("no random bytes")?;
+    getrandom::fill(&mut bytes).context("failed to generate random bytes")?;
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
@@ -208,7 +210,7 @@ pub fn set_peer(dir: &Path, key: NodeKey, address: &DialAddress, dial: bool) -> 
     let certificate = peers.iter().map(|peer| &peer.certificate).find(|signed| signed.certificate().key == key);
     let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
     let text = certificate.and_then(|text| file.with_peer_changed(key, &text, &address.to_string(), dial));
-    write_peers(dir, text.context("another command has removed the peer")?, own)
+    write_peers(dir, text.context("the peer was removed by another command")?, own)
 }
 
 /// Takes a peer out of the configuration, which is otherwise kept to the byte.
@@ -218,7 +220,7 @@ pub fn remove_peer(dir: &Path, peer: &NodeCertificate) -> anyhow::Result<()> {
     let own = file.identity()?.certificate.certificate().key;
     let text = file.without_peer(peer.key, &peer_comment(peer)).with_context(|| {
         let path = dir.join(CONFIG_FILE);
-        format!("{} has no section [[peer]] of its own for {}: remove it there by hand", path.display(), peer.node)
+        format!("{} has no separate [[peer]] table for {}; remove the peer manually", path.display(), peer.node)
     })?;
     write_peers(dir, text, own)
 }
@@ -239,7 +241,7 @@ fn write_peers(dir: &Path, text: String, own: NodeKey) -> anyhow::Result<()> {
 pub fn certificate_text(certificate: &SignedCertificate, mesh: SocketAddr) -> String {
     let certified = certificate.certificate();
     format!(
-        "# Vatra node certificate: {} of {}, site {}, listens on {mesh}. No secret.\n# Node key {}\n{}\n",
+        "# Vatra node certificate: {} of {}, site {}, listens on {mesh}. Contains no secrets.\n# Node key {}\n{}\n",
         certified.node,
         certified.member,
         certified.site,
@@ -250,19 +252,22 @@ pub fn certificate_text(certificate: &SignedCertificate, mesh: SocketAddr) -> St
 
 /// Reads a certificate that another operator handed over.
 pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
-    let named = || path.display().to_string();
-    let bytes = read_file(path, CERTIFICATE_FILE_BYTES_MAX).with_context(named)?;
-    if let Some(error) = FileKind::Certificate.refuse_other(path, &bytes) {
+    let file_name = || path.display().to_string();
+    let bytes = read_file(path, CERTIFICATE_FILE_BYTES_MAX).with_context(file_name)?;
+    if let Some(error) = FileKind::Certificate.mismatch_error(path, &bytes) {
         return Err(error.into());
     }
-    let what = "this is no certificate file; give what `vatra node show` prints at the other node";
-    let text = String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {what}", named()))?;
+    let message = "not a certificate file; use the output of `vatra node show` on the other node";
+    let text = String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
     let lines: Vec<&str> =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let [line] = lines[..] else {
-        anyhow::bail!("{}: {what} (one line of base64 is expected, of at most {CERTIFICATE_BYTES_MAX} bytes)", named());
+        anyhow::bail!(
+            "{}: {message} (expected one line of base64, encoding at most {CERTIFICATE_BYTES_MAX} bytes)",
+            file_name()
+        );
     };
-    decode_certificate(line).map_err(|problem| anyhow::anyhow!("{}: {what} ({problem})", named()))
+    decode_certificate(line).map_err(|problem| anyhow::anyhow!("{}: {message} ({problem})", file_name()))
 }
 
 /// Makes a directory and its parents, open to its owner only; an existing one is kept as it is.
@@ -271,23 +276,23 @@ pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Refuses if any of these files exists, before anything is written.
-pub fn refuse_existing(paths: &[PathBuf]) -> anyhow::Result<()> {
+pub fn ensure_absent(paths: &[PathBuf]) -> anyhow::Result<()> {
     for path in paths {
         let exists = path.try_exists().with_context(|| path.display().to_string())?;
-        anyhow::ensure!(!exists, "{} exists already; nothing was written", path.display());
+        anyhow::ensure!(!exists, "{} already exists; nothing was written", path.display());
     }
     Ok(())
 }
 
 /// Keeps other commands from changing the files of a node directory until the value is dropped.
 pub fn lock_files(dir: &Path) -> anyhow::Result<File> {
-    let named = || dir.display().to_string();
-    let lock = File::open(dir).with_context(named)?;
+    let dir_name = || dir.display().to_string();
+    let lock = File::open(dir).with_context(dir_name)?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(fs::TryLockError::WouldBlock) => {
-            anyhow::bail!("another command is changing the files of {}; try again when it is done", named())
+            anyhow::bail!("another command is modifying {}; retry when it has finished", dir_name())
         }
-        Err(fs::TryLockError::Error(error)) => Err(error).with_context(named),
+        Err(fs::TryLockError::Error(error)) => Err(error).with_context(dir_name),
     }
 }

@@ -8,11 +8,12 @@ use vatra_model::charter::CharterError;
 
 /// A configuration that cannot be used. Nothing was changed; correct it and try again.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum ConfigError {
     /// The directory is no node's.
     #[error(
-        "{} is not there, so this is no node directory; make one with `vatra node init`, or name another with --dir",
+        "{} not found, so this is not a node directory; create one with `vatra node init`, or select another \
+             with --dir",
         file.display()
     )]
     NoNode {
@@ -20,20 +21,20 @@ pub enum ConfigError {
         file: PathBuf,
     },
     /// The file cannot be read.
-    #[error("{} cannot be read", file.display())]
+    #[error("failed to read {}", file.display())]
     Read {
         file: PathBuf,
         #[source]
         source: io::Error,
     },
     /// The file is no TOML, or has an unknown, missing or wrongly typed key.
-    #[error("{}:{line}: {what}", file.display())]
-    Form {
+    #[error("{}:{line}: {message}", file.display())]
+    Parse {
         file: PathBuf,
         /// Line, from 1.
         line: usize,
         /// The key, its value and what is allowed.
-        what: String,
+        message: String,
     },
     /// A value that is not allowed.
     #[error("{}:{line}: {key} = {value}: {allowed}", file.display())]
@@ -49,7 +50,7 @@ pub enum ConfigError {
     },
     /// The node was not given a charter yet.
     #[error(
-        "{} is not there: the node waits for the charter of its federation; when it comes, `vatra join accept FILE --dir {}`",
+        "{} not found: the node needs its federation's charter; install it with `vatra join accept FILE --dir {}`",
         file.display(),
         dir.display()
     )]
@@ -60,15 +61,15 @@ pub enum ConfigError {
         dir: PathBuf,
     },
     /// The file is of another kind than the one that is needed.
-    #[error("{} is {found}; {wanted} is needed", file.display())]
+    #[error("{} is {found}; expected {expected}", file.display())]
     Kind {
         file: PathBuf,
         found: String,
         /// What is needed, and where it comes from.
-        wanted: &'static str,
+        expected: &'static str,
     },
     /// The charter file does not hold.
-    #[error("{} is no charter that holds", file.display())]
+    #[error("{} is not a valid charter", file.display())]
     Charter {
         file: PathBuf,
         #[source]
@@ -81,25 +82,25 @@ const VALUE_CHARS_SHOWN_MAX: usize = 60;
 
 impl ConfigError {
     /// The error of a parser, with the key and value that its span points at.
-    pub(super) fn form(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
+    pub(super) fn from_toml(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
         let start = error.span().map_or(0, |span| span.start);
-        let place = SourceLocation::of(text, start);
+        let location = SourceLocation::of(text, start);
         let message = error.message().replace('\n', " ");
         // The parser names types of ours; people are told what to write.
-        let message = message.replace("expected a boolean", "allowed are true and false, without quotes");
-        let message = message.replace("expected a string", "a text in quotes is allowed");
-        let what = match (&place.key, &place.value) {
+        let message = message.replace("expected a boolean", "expected true or false, without quotes");
+        let message = message.replace("expected a string", "expected a quoted string");
+        let description = match (&location.key, &location.value) {
             (Some(key), Some(value)) if !message.starts_with("unknown field") => format!("{key} = {value}: {message}"),
             (Some(key), _) => format!("{key}: {message}"),
-            (None, _) if place.section.is_empty() => message,
-            (None, _) => format!("[{}]: {message}", place.section),
+            (None, _) if location.section.is_empty() => message,
+            (None, _) => format!("[{}]: {message}", location.section),
         };
-        ConfigError::Form { file, line: place.line, what }
+        ConfigError::Parse { file, line: location.line, message: description }
     }
 }
 
 /// A value as written, cut to one short line.
-pub(super) fn shown(value: &str) -> String {
+pub(super) fn abbreviate(value: &str) -> String {
     let mut text: String = value.trim().chars().take(VALUE_CHARS_SHOWN_MAX).map(printable).collect();
     if value.trim().chars().count() > VALUE_CHARS_SHOWN_MAX {
         text.push('…');
@@ -140,7 +141,7 @@ impl SourceLocation {
         SourceLocation {
             line,
             key: pair.map(|(key, _)| path(key.trim())),
-            value: pair.map(|(_, value)| shown(value)),
+            value: pair.map(|(_, value)| abbreviate(value)),
             section,
         }
     }

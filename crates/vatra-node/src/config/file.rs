@@ -29,7 +29,7 @@ use crate::config::keys::Purpose;
 /// Most peers of one node.
 const PEERS_MAX: usize = 256;
 /// What an address may be.
-const ADDRESS: &str = "an IP address and a port above 0, as 127.0.0.1:4100 or [::1]:4100";
+const EXPECTED_ADDRESS: &str = "expected an IP address and a non-zero port, such as 127.0.0.1:4100 or [::1]:4100";
 
 /// A configuration file whose form is right; its values are parsed on request.
 #[derive(Debug)]
@@ -151,13 +151,13 @@ impl ConfigFile {
             std::io::ErrorKind::NotFound => ConfigError::NoNode { file: path },
             _ => ConfigError::Read { file: path, source: error },
         })?;
-        Ok(ConfigFile { raw: source.form()?, source })
+        Ok(ConfigFile { raw: source.deserialize()?, source })
     }
 
     /// Checks the form of a configuration text; `path` is for messages.
     pub fn parse(path: PathBuf, text: String) -> Result<ConfigFile, ConfigError> {
         let source = Source { path, text };
-        Ok(ConfigFile { raw: source.form()?, source })
+        Ok(ConfigFile { raw: source.deserialize()?, source })
     }
 
     /// The text of the file.
@@ -195,7 +195,13 @@ impl ConfigFile {
         let peers = self.raw.mesh.peers.as_ref();
         Ok(MeshConfig {
             listen: self.address("mesh.listen", &self.raw.mesh.listen)?,
-            peers: self.source.word("mesh.peers", peers, PeerSource::Charter, PeerSource::parse, PeerSource::WORDS)?,
+            peers: self.source.enum_value(
+                "mesh.peers",
+                peers,
+                PeerSource::Charter,
+                PeerSource::parse,
+                PeerSource::NAMES,
+            )?,
         })
     }
 
@@ -204,7 +210,8 @@ impl ConfigFile {
         let api = &self.raw.api;
         let listen = self.api_listen()?;
         if !listen.ip().is_loopback() && purpose != Purpose::Lab {
-            let allowed = "a loopback address, as this port has no TLS; others reach the node by the one of [api.tls]";
+            let allowed = "expected a loopback address, because this port has no TLS; to serve remote clients, configure \
+                 [api.tls]";
             return Err(self.error("api.listen", &api.listen, allowed));
         }
         let origins = api.origins.iter().map(|origin| self.origin(origin));
@@ -235,9 +242,9 @@ impl ConfigFile {
     fn origin(&self, raw: &Spanned<String>) -> Result<String, ConfigError> {
         let origin = raw.get_ref();
         let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://")).unwrap_or_default();
-        let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
-        if host.is_empty() || !host.bytes().all(fits) {
-            return Err(self.error("api.origins", raw, "origins such as https://console.example"));
+        let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
+        if host.is_empty() || !host.bytes().all(is_valid) {
+            return Err(self.error("api.origins", raw, "expected an origin such as https://console.example"));
         }
         Ok(origin.clone())
     }
@@ -248,7 +255,13 @@ impl ConfigFile {
         let engine = store.engine.as_ref();
         Ok(StoreConfig {
             path: dir.join(self.file_name("store.path", store.path.as_ref(), "store")?),
-            engine: self.source.word("store.engine", engine, EngineKind::Redb, EngineKind::parse, EngineKind::WORDS)?,
+            engine: self.source.enum_value(
+                "store.engine",
+                engine,
+                EngineKind::Redb,
+                EngineKind::parse,
+                EngineKind::NAMES,
+            )?,
             cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), 8, 8, 65_536)?,
         })
     }
@@ -260,7 +273,7 @@ impl ConfigFile {
             let certificate = self.certificate("peer.certificate", &raw.certificate)?;
             let key = certificate.certificate().key;
             let problem = if key == own {
-                Some("this is the node itself".to_owned())
+                Some("a node cannot be its own peer".to_owned())
             } else if peers.iter().any(|peer| peer.certificate.certificate().key == key) {
                 Some("another [[peer]] has the same node key".to_owned())
             } else if peers.len() == PEERS_MAX {
@@ -288,7 +301,7 @@ impl ConfigFile {
             (peer.address.span(), format!("\"{address}\"")),
         ];
         match &peer.dial {
-            Some(before) => changes.push((before.span(), dial.to_string())),
+            Some(existing) => changes.push((existing.span(), dial.to_string())),
             None if dial => {}
             None => changes[1].1.push_str("\ndial = false"),
         }
@@ -301,7 +314,7 @@ impl ConfigFile {
         let node = &self.raw.node;
         let mut changes = vec![(node.certificate.span(), format!("\"{certificate}\""))];
         match &node.key_file {
-            Some(before) => changes.push((before.span(), format!("\"{key_file}\""))),
+            Some(existing) => changes.push((existing.span(), format!("\"{key_file}\""))),
             None => changes[0].1.push_str(&format!("\nkey_file = \"{key_file}\"")),
         }
         self.source.with_changes(changes)
@@ -313,10 +326,10 @@ impl ConfigFile {
     }
 
     fn raw_peer(&self, key: NodeKey) -> Option<&RawPeer> {
-        let is_it = |raw: &&RawPeer| {
+        let has_key = |raw: &&RawPeer| {
             decode_certificate(raw.certificate.get_ref()).is_ok_and(|signed| signed.certificate().key == key)
         };
-        self.raw.peer.iter().find(is_it)
+        self.raw.peer.iter().find(has_key)
     }
 
     /// Section `[limits]`.
@@ -336,19 +349,24 @@ impl ConfigFile {
         let is_other = |code: &MemberCode| {
             *code != own && charter.epochs().iter().any(|signed| signed.epoch().member(*code).is_some())
         };
-        let member = |raw: &Spanned<String>| {
-            raw.get_ref()
-                .parse()
-                .ok()
-                .filter(is_other)
-                .ok_or_else(|| self.error("sealing.hold", raw, "codes of other members"))
-        };
+        let member =
+            |raw: &Spanned<String>| {
+                raw.get_ref().parse().ok().filter(is_other).ok_or_else(|| {
+                    self.error("sealing.hold", raw, "expected the code of another member of the federation")
+                })
+            };
         self.raw.sealing.hold.iter().map(member).collect()
     }
 
     /// Section `[log]`.
     pub fn log_level(&self) -> Result<LogLevel, ConfigError> {
-        self.source.word("log.level", self.raw.log.level.as_ref(), LogLevel::Info, LogLevel::parse, LogLevel::WORDS)
+        self.source.enum_value(
+            "log.level",
+            self.raw.log.level.as_ref(),
+            LogLevel::Info,
+            LogLevel::parse,
+            LogLevel::NAMES,
+        )
     }
 
     /// An error about the node's own certificate.
@@ -359,13 +377,13 @@ impl ConfigFile {
     fn name(
         &self,
         key: &str,
-        what: &'static str,
+        field: &'static str,
         raw: &Spanned<String>,
         certified: &str,
     ) -> Result<String, ConfigError> {
-        check_name(what, raw.get_ref()).map_err(|error| self.error(key, raw, error))?;
+        check_name(field, raw.get_ref()).map_err(|error| self.error(key, raw, error))?;
         if raw.get_ref() != certified {
-            return Err(self.error(key, raw, format!("the certificate is for {what} {certified:?}")));
+            return Err(self.error(key, raw, format!("the certificate is for {field} {certified:?}")));
         }
         Ok(raw.get_ref().clone())
     }
@@ -377,7 +395,7 @@ impl ConfigFile {
     fn address(&self, key: &str, raw: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
         match SocketAddr::from_str(raw.get_ref()) {
             Ok(address) if address.port() != 0 => Ok(address),
-            _ => Err(self.error(key, raw, ADDRESS)),
+            _ => Err(self.error(key, raw, EXPECTED_ADDRESS)),
         }
     }
 
@@ -385,7 +403,7 @@ impl ConfigFile {
         match raw {
             None => Ok(PathBuf::from(default)),
             Some(raw) if raw.get_ref().is_empty() || raw.get_ref().contains('\0') => {
-                Err(self.error(key, raw, "a path, relative to the node directory or absolute"))
+                Err(self.error(key, raw, "expected a path, either absolute or relative to the node directory"))
             }
             Some(raw) => Ok(PathBuf::from(raw.get_ref())),
         }
@@ -406,8 +424,8 @@ impl ConfigFile {
         let Some(raw) = raw else { return Ok(default) };
         match raw.get_ref().as_integer().map(T::try_from) {
             Some(Ok(number)) if number >= min && number <= max => Ok(number),
-            Some(_) => Err(self.error(key, raw, format!("a number from {min} to {max}"))),
-            None => Err(self.error(key, raw, format!("a whole number from {min} to {max}, without quotes"))),
+            Some(_) => Err(self.error(key, raw, format!("expected a number from {min} to {max}"))),
+            None => Err(self.error(key, raw, format!("expected an integer from {min} to {max}, without quotes"))),
         }
     }
 
@@ -420,8 +438,8 @@ impl ConfigFile {
 pub fn decode_certificate(text: &str) -> Result<SignedCertificate, String> {
     // Base64 needs four characters for three bytes.
     if text.len() > CERTIFICATE_BYTES_MAX * 2 {
-        return Err(format!("a certificate is at most {CERTIFICATE_BYTES_MAX} bytes"));
+        return Err(format!("certificate exceeds the limit of {CERTIFICATE_BYTES_MAX} bytes"));
     }
-    let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|error| format!("base64 is expected: {error}"))?;
+    let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|error| format!("invalid base64: {error}"))?;
     SignedCertificate::decode(&bytes).map_err(|error| error.to_string())
 }

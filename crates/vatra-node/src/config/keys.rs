@@ -59,27 +59,27 @@ pub enum Purpose {
 
 /// A key file could not be made or is not acceptable. An existing file was not touched.
 #[derive(Debug, Error)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum KeyError {
     /// The file system refused.
-    #[error("key file {path} cannot be read or written")]
+    #[error("failed to read or write key file {path}")]
     Io {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// A file with this name exists; a key is never overwritten.
-    #[error("{path} exists already; nothing was overwritten")]
+    #[error("{path} already exists; nothing was overwritten")]
     Exists { path: PathBuf },
     /// Others may read the file. The owner must decide whether the key is still secret.
-    #[error("key file {path}: mode {mode:04o} lets others read it; allowed is 0600 (chmod 600 {path})")]
+    #[error("key file {path}: mode {mode:04o} allows access by other users; expected 0600 (run chmod 600 {path})")]
     Readable {
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
     },
     /// The key is under a passphrase, and none or another was given.
-    #[error("key file {path} does not open without its passphrase")]
+    #[error("cannot decrypt key file {path}: passphrase is missing or wrong")]
     Passphrase { path: PathBuf },
     /// The content is not a key file, or not one of this kind.
     #[error("key file {path}: {problem}")]
@@ -89,7 +89,7 @@ pub enum KeyError {
         problem: String,
     },
     /// The operating system gave no random bytes.
-    #[error("no random bytes")]
+    #[error("failed to generate random bytes")]
     Random(#[from] getrandom::Error),
 }
 
@@ -141,7 +141,7 @@ impl Key {
 
     /// The text of its file, with the secret under a passphrase if one is given.
     pub fn to_text(&self, kind: KeyKind, passphrase: Option<&str>) -> Result<String, KeyError> {
-        let (secret, under) = match passphrase {
+        let (secret, encrypted) = match passphrase {
             None => (self.seed.to_vec(), ""),
             Some(passphrase) => {
                 let mut salt = [0; 16];
@@ -151,10 +151,10 @@ impl Key {
         };
         let (note, lab) = match self.purpose {
             Purpose::Real => ("Keep it secret", ""),
-            Purpose::Lab => ("LAB KEY: made for a test, never to be used in operations", "lab = true\n"),
+            Purpose::Lab => ("LAB KEY: for testing only, never use it in production", "lab = true\n"),
         };
         Ok(format!(
-            "# Vatra {} key. {note}.\nkind = \"{}\"\npublic = \"{}\"\nsecret = \"{}\"\n{under}{lab}",
+            "# Vatra {} key. {note}.\nkind = \"{}\"\npublic = \"{}\"\nsecret = \"{}\"\n{encrypted}{lab}",
             kind.as_str(),
             kind.as_str(),
             hex::encode(self.public),
@@ -191,10 +191,10 @@ impl Key {
         let mut text = String::new();
         file.take(KEY_FILE_BYTES_MAX).read_to_string(&mut text).map_err(io)?;
         // The parser's own message would quote the line, and with it perhaps the secret.
-        let parsed: KeyFile =
-            toml::from_str(&text).map_err(|_| content("not a key file: kind, public and secret are expected"))?;
+        let parsed: KeyFile = toml::from_str(&text)
+            .map_err(|_| content("not a key file: expected the fields kind, public and secret"))?;
         if parsed.kind != kind {
-            let problem = format!("a {} key, expected is a {} key", parsed.kind.as_str(), kind.as_str());
+            let problem = format!("found a {} key, expected a {} key", parsed.kind.as_str(), kind.as_str());
             return Err(content(&problem));
         }
         let secret = hex::decode(&parsed.secret).unwrap_or_default();
@@ -202,11 +202,11 @@ impl Key {
             true => passphrase
                 .and_then(|passphrase| passphrase::decrypt(&secret, passphrase))
                 .ok_or_else(|| KeyError::Passphrase { path: path.to_owned() })?,
-            false => secret.try_into().map_err(|_| content("secret is not 64 hexadecimal characters"))?,
+            false => secret.try_into().map_err(|_| content("secret must be 64 hexadecimal characters"))?,
         };
         let public = kind.public_of(&seed);
         if hex::encode(public) != parsed.public {
-            return Err(content("public does not belong to secret: the file is damaged"));
+            return Err(content("public key does not match the secret: the file is corrupt"));
         }
         let purpose = if parsed.lab { Purpose::Lab } else { Purpose::Real };
         Ok(Key { seed, public, purpose })
@@ -255,28 +255,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_its_file() {
+    fn key_round_trips_through_file() {
         let dir = tempfile::tempdir().unwrap();
         for kind in [KeyKind::Root, KeyKind::Sealing, KeyKind::Node] {
             let path = dir.path().join(kind.as_str());
-            let made = Key::create(&path, kind, Purpose::Real).unwrap();
+            let created = Key::create(&path, kind, Purpose::Real).unwrap();
             let read = Key::load(&path, kind).unwrap();
-            assert_eq!((made.seed(), made.public()), (read.seed(), read.public()));
+            assert_eq!((created.seed(), created.public()), (read.seed(), read.public()));
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
         }
     }
 
     #[test]
-    fn a_key_is_never_overwritten() {
+    fn existing_key_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
-        let made = Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
+        let created = Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
         assert!(matches!(Key::create(&path, KeyKind::Node, Purpose::Real), Err(KeyError::Exists { .. })));
-        assert_eq!(Key::load(&path, KeyKind::Node).unwrap().public(), made.public());
+        assert_eq!(Key::load(&path, KeyKind::Node).unwrap().public(), created.public());
     }
 
     #[test]
-    fn a_key_that_others_may_read_is_refused() {
+    fn key_accessible_to_others_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
@@ -288,18 +288,21 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_other_kinds_are_refused_without_showing_the_secret() {
+    fn corrupt_or_wrong_kind_key_is_rejected_without_leaking_secret() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         Key::create(&path, KeyKind::Node, Purpose::Lab).unwrap();
         assert!(
-            Key::load(&path, KeyKind::Root).unwrap_err().to_string().contains("a node key, expected is a member root")
+            Key::load(&path, KeyKind::Root)
+                .unwrap_err()
+                .to_string()
+                .contains("found a node key, expected a member root")
         );
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("# Vatra node key. LAB KEY"), "{text}");
         let secret = text.lines().find(|line| line.starts_with("secret")).unwrap().to_owned();
-        let damaged = [text.replace("secret = \"", "secret = \"0"), text.replace("secret", "sceret"), String::new()];
-        for (index, content) in damaged.iter().enumerate() {
+        let corrupt = [text.replace("secret = \"", "secret = \"0"), text.replace("secret", "sceret"), String::new()];
+        for (index, content) in corrupt.iter().enumerate() {
             let path = dir.path().join(format!("{index}.key"));
             write_new(&path, content.as_bytes(), 0o600).unwrap();
             let error = format!("{:?}", Key::load(&path, KeyKind::Node).unwrap_err());

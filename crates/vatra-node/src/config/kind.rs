@@ -25,39 +25,40 @@ pub enum FileKind {
 
 impl FileKind {
     /// What a file is, if that can be told.
-    pub fn of(bytes: &[u8]) -> Option<FileKind> {
+    pub fn detect(bytes: &[u8]) -> Option<FileKind> {
         kind_of(bytes).map(|(kind, _)| kind)
     }
 
     /// Says that a file is of another kind than this one, if its kind can be told.
-    pub fn refuse_other(self, path: &Path, bytes: &[u8]) -> Option<ConfigError> {
+    pub fn mismatch_error(self, path: &Path, bytes: &[u8]) -> Option<ConfigError> {
         let (kind, found) = kind_of(bytes)?;
-        (kind != self).then(|| ConfigError::Kind { file: path.to_owned(), found, wanted: self.origin() })
+        (kind != self).then(|| ConfigError::Kind { file: path.to_owned(), found, expected: self.description() })
     }
 
     /// What it is called and where it comes from.
-    fn origin(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             FileKind::Charter => {
-                "a charter, which the founder or another member sends, or `vatra charter verify DRAFT --out FILE` writes,"
+                "a charter (sent by the founder or another member, or written by `vatra charter verify DRAFT \
+                     --out FILE`)"
             }
-            FileKind::Draft => "a draft, which `vatra charter new` writes,",
-            FileKind::Request => "a request to join, which `vatra join request` writes,",
-            FileKind::Certificate => "a certificate, which `vatra node show` prints at the other node,",
-            FileKind::Other => "another file",
+            FileKind::Draft => "a charter draft (written by `vatra charter new`)",
+            FileKind::Request => "a join request (written by `vatra join request`)",
+            FileKind::Certificate => "a node certificate (printed by `vatra node show` on the other node)",
+            FileKind::Other => "another kind of file",
         }
     }
 }
 
 fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
     if bytes.starts_with(&BUNDLE_MAGIC) {
-        return Some((FileKind::Other, "a bundle of entries".to_owned()));
+        return Some((FileKind::Other, "a bundle".to_owned()));
     }
     if bytes.starts_with(&RECEIPT_MAGIC) {
-        return Some((FileKind::Other, "the receipt of a bundle".to_owned()));
+        return Some((FileKind::Other, "a bundle receipt".to_owned()));
     }
     if let Ok(charter) = Charter::decode(bytes) {
-        return Some((FileKind::Charter, format!("a charter, of epoch {}", charter.current().epoch)));
+        return Some((FileKind::Charter, format!("a charter (epoch {})", charter.current().epoch)));
     }
     let text = std::str::from_utf8(bytes).ok()?;
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
@@ -68,14 +69,14 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
     let table: toml::Table = text.parse().ok()?;
     let has = |keys: [&str; 2]| keys.iter().all(|key| table.contains_key(*key));
     if let (true, Some(epoch)) = (has(["federation", "epoch"]), table.get("epoch").and_then(toml::Value::as_integer)) {
-        return Some((FileKind::Draft, format!("a draft of epoch {epoch} of a charter, still to be signed")));
+        return Some((FileKind::Draft, format!("a draft of epoch {epoch} of a charter")));
     }
     let other = |found: &str| Some((FileKind::Other, found.to_owned()));
     if has(["kind", "secret"]) {
-        return other("a secret key, which is handed to nobody");
+        return other("a secret key, which must never be shared");
     }
     if has(["code", "root"]) {
-        return Some((FileKind::Request, "a request to join".to_owned()));
+        return Some((FileKind::Request, "a join request".to_owned()));
     }
-    if has(["node", "mesh"]) { other("a node's configuration") } else { None }
+    if has(["node", "mesh"]) { other("a node configuration") } else { None }
 }

@@ -14,7 +14,7 @@ const SEALING: &str = "sealing";
 
 /// All sealing keys of a node.
 pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
-    let mut keys = of_node(dir)?;
+    let mut keys = node_keys(dir)?;
     // systemd.exec(5), "Credentials".
     for path in env::var_os("CREDENTIALS_DIRECTORY").map(|dir| files_in(dir.as_ref())).transpose()?.unwrap_or_default()
     {
@@ -26,7 +26,7 @@ pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
 }
 
 /// The sealing keys in a node's directory.
-pub fn of_node(dir: &Path) -> anyhow::Result<Vec<Key>> {
+pub fn node_keys(dir: &Path) -> anyhow::Result<Vec<Key>> {
     keys_in(&dir.join(SEALING))
 }
 
@@ -38,9 +38,9 @@ pub fn keys_in(dir: &Path) -> anyhow::Result<Vec<Key>> {
 /// Gives a node those of these keys that it lacks.
 pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
     for key in keys {
-        let held = of_node(dir)?;
-        if held.iter().all(|held| held.public() != key.public()) {
-            check_count(dir, held.len() + 1)?;
+        let installed = node_keys(dir)?;
+        if installed.iter().all(|installed| installed.public() != key.public()) {
+            check_count(dir, installed.len() + 1)?;
             create_private_dir(&dir.join(SEALING))?;
             key.write(&dir.join(SEALING).join(file_name(key)), KeyKind::Sealing)?;
         }
@@ -57,7 +57,8 @@ pub fn file_name(key: &Key) -> String {
 fn check_count(dir: &Path, count: usize) -> anyhow::Result<()> {
     ensure!(
         count <= SEALING_KEYS_MAX,
-        "a node holds at most {SEALING_KEYS_MAX} sealing keys: delete the oldest in {}; what was sealed to it closes",
+        "a node can have at most {SEALING_KEYS_MAX} sealing keys; delete the oldest key in {} (records sealed \
+             to it become unreadable)",
         dir.join(SEALING).display()
     );
     Ok(())

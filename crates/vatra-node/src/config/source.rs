@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 
-use super::error::{ConfigError, line_of, shown};
+use super::error::{ConfigError, abbreviate, line_of};
 use super::read_file;
 
 /// Largest configuration file in bytes.
@@ -29,21 +29,21 @@ impl Source {
     }
 
     /// The file in the form that is expected; its values are still to be checked.
-    pub(super) fn form<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
-        toml::from_str(&self.text).map_err(|error| ConfigError::form(self.path.clone(), &self.text, &error))
+    pub(super) fn deserialize<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
+        toml::from_str(&self.text).map_err(|error| ConfigError::from_toml(self.path.clone(), &self.text, &error))
     }
 
     /// One of several words, or the default if there is none.
-    pub(super) fn word<T>(
+    pub(super) fn enum_value<T>(
         &self,
         key: &str,
         raw: Option<&Spanned<String>>,
         default: T,
         parse: impl Fn(&str) -> Option<T>,
-        words: &[&str],
+        names: &[&str],
     ) -> Result<T, ConfigError> {
         let Some(raw) = raw else { return Ok(default) };
-        parse(raw.get_ref()).ok_or_else(|| self.error(key, raw, one_of(words)))
+        parse(raw.get_ref()).ok_or_else(|| self.error(key, raw, one_of(names)))
     }
 
     pub(super) fn error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl Display) -> ConfigError {
@@ -52,7 +52,7 @@ impl Source {
             file: self.path.clone(),
             line: line_of(&self.text, span.start),
             key: key.to_owned(),
-            value: shown(self.text.get(span).unwrap_or_default()),
+            value: abbreviate(self.text.get(span).unwrap_or_default()),
             allowed: allowed.to_string(),
         }
     }
@@ -97,8 +97,8 @@ impl Source {
     }
 }
 
-pub(super) fn one_of(words: &[&str]) -> String {
-    format!("allowed are {}", words.join(", "))
+pub(super) fn one_of(names: &[&str]) -> String {
+    format!("expected one of {}", names.join(", "))
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_section_goes_and_all_else_stays_to_the_byte() {
+    fn removing_section_preserves_other_text() {
         let before = "# Mine.\n[node]\nname = \"a\"\n";
         let section = "\n# b of B\n[[peer]]\ncertificate = \"b\"  # theirs\ndial = true\n";
         let after = "\n# About the next one.\n[[peer]]\ncertificate = \"c\"";
@@ -117,6 +117,6 @@ mod tests {
         assert_eq!(without("\"b\"", "# b of B"), Some([before, after].concat()));
         let kept = [before, section, "\n# About the next one.\n"].concat();
         assert_eq!(without("\"c\"", "# c of C"), Some(kept));
-        assert_eq!(without("\"a\"", ""), None, "it stands in another section");
+        assert_eq!(without("\"a\"", ""), None, "value is in a different section");
     }
 }

@@ -13,7 +13,7 @@ fn lab() -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Replaces text in the node's configuration and returns the error of loading it.
-fn refusal(dir: &Path, from: &str, to: &str) -> String {
+fn load_error(dir: &Path, from: &str, to: &str) -> String {
     let path = dir.join(CONFIG_FILE);
     let good = fs::read_to_string(&path).unwrap();
     assert!(good.contains(from), "{from:?} is not in\n{good}");
@@ -24,7 +24,7 @@ fn refusal(dir: &Path, from: &str, to: &str) -> String {
 }
 
 #[test]
-fn a_lab_node_loads_with_its_defaults() {
+fn lab_node_loads_with_defaults() {
     let (_home, dir) = lab();
     let config = NodeConfig::load(&dir).unwrap();
     assert_eq!((config.name.as_str(), config.site.as_str(), config.member.as_str()), ("ua-1", "ua", "UA"));
@@ -47,24 +47,24 @@ fn a_lab_node_loads_with_its_defaults() {
 }
 
 #[test]
-fn every_error_names_file_line_key_value_and_what_is_allowed() {
+fn errors_name_file_line_key_and_expected_values() {
     let (_home, dir) = lab();
     let mesh = "[mesh]\nlisten = \"127.0.0.1:4100\"";
     let cases = [
-        ("engine = \"redb\"", "engine = \"rocks\"", "store.engine = \"rocks\": allowed are redb, sled, memory"),
-        ("cache_mib = 8", "cache_mib = 4", "store.cache_mib = 4: a number from 8 to 65536"),
+        ("engine = \"redb\"", "engine = \"rocks\"", "store.engine = \"rocks\": expected one of redb, sled, memory"),
+        ("cache_mib = 8", "cache_mib = 4", "store.cache_mib = 4: expected a number from 8 to 65536"),
         (
             "cache_mib = 8",
             "cache_mib = \"64\"",
-            "store.cache_mib = \"64\": a whole number from 8 to 65536, without quotes",
+            "store.cache_mib = \"64\": expected an integer from 8 to 65536, without quotes",
         ),
-        ("[store]", "[limits]\nlinks = 6.5\n[store]", "limits.links = 6.5: a whole number from 1 to 64"),
-        ("engine = \"redb\"", "engine = 5", "store.engine = 5: invalid type: integer `5`, a text in quotes is allowed"),
+        ("[store]", "[limits]\nlinks = 6.5\n[store]", "limits.links = 6.5: expected an integer from 1 to 64"),
+        ("engine = \"redb\"", "engine = 5", "store.engine = 5: invalid type: integer `5`, expected a quoted string"),
         ("[api]\n", "[api]\norigins = 1\n", "api.origins = 1: invalid type: integer `1`, expected a sequence"),
         (
             "[api]\n",
             "[api]\norigins = [\"https://a.example\", \"https://b.example/\"]\n",
-            "api.origins = \"https://b.example/\": origins such as https://console.example",
+            "api.origins = \"https://b.example/\": expected an origin such as https://console.example",
         ),
         (
             "cache_mib = 8",
@@ -74,35 +74,39 @@ fn every_error_names_file_line_key_value_and_what_is_allowed() {
         (
             "role = \"admin\"",
             "role = \"root\"",
-            "api.token.role = \"root\": allowed are subscriber, contributor, operator, admin",
+            "api.token.role = \"root\": expected one of subscriber, contributor, operator, admin",
         ),
         (
             "tlp = \"red\"",
             "tlp = \"white\"",
-            "api.token.tlp = \"white\": allowed are clear, green, amber, amber+strict, red",
+            "api.token.tlp = \"white\": expected one of clear, green, amber, amber+strict, red",
         ),
         ("sha256 = \"", "sha256 = \"zz", "api.token.sha256 = \"zz"),
         (
             mesh,
             "[mesh]\nlisten = \"localhost:4100\"",
-            "mesh.listen = \"localhost:4100\": an IP address and a port above 0",
+            "mesh.listen = \"localhost:4100\": expected an IP address and a non-zero port",
         ),
-        (mesh, "[mesh]\nlisten = \"127.0.0.1:0\"", "mesh.listen = \"127.0.0.1:0\": an IP address and a port above 0"),
+        (
+            mesh,
+            "[mesh]\nlisten = \"127.0.0.1:0\"",
+            "mesh.listen = \"127.0.0.1:0\": expected an IP address and a non-zero port",
+        ),
         ("name = \"ua-1\"", "name = \"ua-2\"", "node.name = \"ua-2\": the certificate is for node \"ua-1\""),
         ("site = \"ua\"", "site = \"UA\"", "node.site = \"UA\": site must be 1 to 64 characters"),
         ("member = \"UA\"", "member = \"LT\"", "node.member = \"LT\": the certificate is for member UA"),
         ("certificate = \"", "certificate = \"!", "node.certificate = \"!"),
-        ("[store]", "[limits]\nlinks = 65\n[store]", "limits.links = 65: a number from 1 to 64"),
+        ("[store]", "[limits]\nlinks = 65\n[store]", "limits.links = 65: expected a number from 1 to 64"),
         (
             "[store]",
             "[log]\nlevel = \"loud\"\n[store]",
-            "log.level = \"loud\": allowed are error, warn, info, debug, trace",
+            "log.level = \"loud\": expected one of error, warn, info, debug, trace",
         ),
         ("[store]", "[shop]\n[store]", "unknown field `shop`"),
         ("listen = \"127.0.0.1:4101\"\n", "", "missing field `listen`"),
     ];
     for (from, to, expected) in cases {
-        let error = refusal(&dir, from, to);
+        let error = load_error(&dir, from, to);
         assert!(error.contains("node.toml:"), "{error}");
         assert!(error.contains(expected), "{error:?} does not contain {expected:?}");
         let line = error.split("node.toml:").nth(1).and_then(|rest| rest.split(':').next());
@@ -111,16 +115,16 @@ fn every_error_names_file_line_key_value_and_what_is_allowed() {
 }
 
 #[test]
-fn a_line_number_is_the_line_of_the_value() {
+fn error_reports_line_of_value() {
     let (_home, dir) = lab();
     let text = fs::read_to_string(dir.join(CONFIG_FILE)).unwrap();
     let line = 1 + text.lines().position(|line| line.starts_with("engine")).unwrap();
-    let error = refusal(&dir, "engine = \"redb\"", "engine = \"rocks\"");
+    let error = load_error(&dir, "engine = \"redb\"", "engine = \"rocks\"");
     assert!(error.contains(&format!("node.toml:{line}: ")), "{error}");
 }
 
 #[test]
-fn only_a_lab_serves_its_api_beyond_loopback_without_tls() {
+fn only_lab_node_may_serve_plaintext_beyond_loopback() {
     let (_home, dir) = lab();
     let listen = "listen = \"127.0.0.1:4101\"";
     let path = dir.join(CONFIG_FILE);
@@ -128,26 +132,26 @@ fn only_a_lab_serves_its_api_beyond_loopback_without_tls() {
     fs::write(&path, good.replace(listen, "listen = \"0.0.0.0:4101\"")).unwrap();
     assert_eq!(NodeConfig::load(&dir).unwrap().api.listen.to_string(), "0.0.0.0:4101");
     let error = ConfigFile::read(&dir).unwrap().api(&dir, Purpose::Real).unwrap_err().to_string();
-    assert!(error.contains("api.listen = \"0.0.0.0:4101\": a loopback address, "), "{error}");
+    assert!(error.contains("api.listen = \"0.0.0.0:4101\": expected a loopback address, "), "{error}");
     assert!(error.contains("[api.tls]"), "{error}");
 }
 
 #[test]
-fn files_for_tls_are_named_when_they_are_of_no_use() {
+fn invalid_tls_files_are_reported_without_failing_load() {
     let (_home, dir) = lab();
     let path = dir.join(CONFIG_FILE);
     let good = fs::read_to_string(&path).unwrap();
     let with = |certificate: &str, key: &str| {
         let lines = format!("certificate_file = \"{certificate}\"\nkey_file = \"{key}\"");
         fs::write(&path, format!("{good}\n[api.tls]\nlisten = \"0.0.0.0:4443\"\n{lines}\n")).unwrap();
-        let tls = NodeConfig::load(&dir).expect("a certificate keeps no node from running").api.tls.unwrap();
+        let tls = NodeConfig::load(&dir).expect("an invalid certificate must not fail loading").api.tls.unwrap();
         assert!(tls.certificate.validity().is_none());
         tls.certificate.error().unwrap()
     };
     let pair = |name: &str| {
-        let made = rcgen::generate_simple_self_signed(["vatra.example".to_owned()]).unwrap();
-        fs::write(dir.join(format!("{name}.pem")), made.cert.pem()).unwrap();
-        fs::write(dir.join(format!("{name}.key")), made.key_pair.serialize_pem()).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["vatra.example".to_owned()]).unwrap();
+        fs::write(dir.join(format!("{name}.pem")), generated.cert.pem()).unwrap();
+        fs::write(dir.join(format!("{name}.key")), generated.key_pair.serialize_pem()).unwrap();
     };
     pair("one");
     pair("other");
@@ -163,7 +167,7 @@ fn files_for_tls_are_named_when_they_are_of_no_use() {
 }
 
 #[test]
-fn a_running_node_takes_over_what_it_can_and_names_the_rest() {
+fn reload_applies_live_settings_and_reports_restart_settings() {
     let (_home, dir) = lab();
     let running = NodeConfig::load(&dir).unwrap();
     let path = dir.join(CONFIG_FILE);
@@ -179,12 +183,12 @@ fn a_running_node_takes_over_what_it_can_and_names_the_rest() {
     assert_eq!(keys(&running, true), ["api.listen", "limits.links"]);
     let updated = running.updated_by(newer());
     assert_eq!(keys(&updated, false), [""; 0]);
-    assert_eq!(keys(&updated, true), ["api.listen", "limits.links"], "they wait for the restart");
+    assert_eq!(keys(&updated, true), ["api.listen", "limits.links"], "these settings still require a restart");
     assert_eq!((updated.limits.links, updated.limits.bundle_mib), (64, 7));
 }
 
 #[test]
-fn keys_and_charter_must_fit_the_certificate() {
+fn key_peers_and_charter_are_validated() {
     let (_home, dir) = lab();
     let other = dir.with_file_name("lt-1");
     let lines = |dir: &Path| fs::read_to_string(dir.join(CONFIG_FILE)).unwrap();
@@ -194,12 +198,12 @@ fn keys_and_charter_must_fit_the_certificate() {
     let theirs = certificate(&lines(&other));
     let peer = |text: &str| text.lines().filter(|line| line.starts_with("certificate")).nth(1).unwrap().to_owned();
     assert_eq!(peer(&lines(&dir)), theirs);
-    assert!(refusal(&dir, &theirs, &own).contains("peer.certificate = "), "the node itself is no peer");
+    assert!(load_error(&dir, &theirs, &own).contains("peer.certificate = "), "a node cannot be its own peer");
 
     let key = fs::read(dir.join(KEY_FILE)).unwrap();
     fs::copy(other.join(KEY_FILE), dir.join(KEY_FILE)).unwrap();
     let error = NodeConfig::load(&dir).unwrap_err().to_string();
-    assert!(error.contains("node.certificate = ") && error.contains("another key"), "{error}");
+    assert!(error.contains("node.certificate = ") && error.contains("does not match the key"), "{error}");
     fs::write(dir.join(KEY_FILE), key).unwrap();
 
     let mut charter = fs::read(dir.join(CHARTER_FILE)).unwrap();
@@ -207,11 +211,11 @@ fn keys_and_charter_must_fit_the_certificate() {
     charter[middle] ^= 1;
     fs::write(dir.join(CHARTER_FILE), charter).unwrap();
     let error = NodeConfig::load(&dir).unwrap_err().to_string();
-    assert!(error.contains("charter.vatra is no charter that holds"), "{error}");
+    assert!(error.contains("charter.vatra is not a valid charter"), "{error}");
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named_with_its_cause_once() {
+fn unreadable_file_error_states_cause_once() {
     let (_home, dir) = lab();
     for file in [CHARTER_FILE, KEY_FILE, CONFIG_FILE] {
         let path = dir.join(file);
@@ -219,7 +223,7 @@ fn a_file_that_cannot_be_read_is_named_with_its_cause_once() {
         fs::remove_file(&path).unwrap();
         let error = format!("{:#}", NodeConfig::load(&dir).unwrap_err());
         assert!(error.contains(file), "{error}");
-        let cause = if file == KEY_FILE { "No such file" } else { "is not there" };
+        let cause = if file == KEY_FILE { "No such file" } else { "not found" };
         assert_eq!(error.matches(cause).count(), 1, "{error}");
         fs::write(&path, good).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
@@ -230,7 +234,7 @@ fn a_file_that_cannot_be_read_is_named_with_its_cause_once() {
 }
 
 #[test]
-fn a_charter_of_others_does_not_admit_the_node() {
+fn foreign_charter_does_not_admit_node() {
     let (_home, dir) = lab();
     let (_foreign_home, foreign) = lab();
     fs::copy(foreign.join(CHARTER_FILE), dir.join(CHARTER_FILE)).unwrap();

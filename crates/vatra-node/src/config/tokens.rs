@@ -19,7 +19,8 @@ const TOKEN_NAME_CHARS_MAX: usize = 64;
 /// Header of a token's section, the same in both files.
 const HEADER: &str = "[[api.token]]";
 /// What a new file begins with.
-const FILE_HEAD: &str = "# API tokens of this node, kept by `vatra token`. Of each there is the SHA-256 alone.\n";
+const FILE_COMMENT: &str =
+    "# API tokens of this node, managed by `vatra token`. Only their SHA-256 hashes are stored.\n";
 
 /// One `[[api.token]]` as written.
 #[derive(Debug, Deserialize)]
@@ -58,14 +59,14 @@ impl TokensFile {
     pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
         let path = dir.join(TOKENS_FILE);
         let source = match Source::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Source { path, text: FILE_HEAD.to_owned() },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Source { path, text: FILE_COMMENT.to_owned() },
             read => read.map_err(|source| ConfigError::Read { file: path, source })?,
         };
         TokensFile::parse(source)
     }
 
     fn parse(source: Source) -> Result<TokensFile, ConfigError> {
-        let raw = source.form()?;
+        let raw = source.deserialize()?;
         Ok(TokensFile { source, raw })
     }
 
@@ -112,10 +113,10 @@ pub(super) fn add_tokens(source: &Source, raw: &[RawToken], tokens: &mut Vec<Tok
     for raw in raw {
         let token = read_token(source, raw)?;
         if tokens.iter().any(|other| other.name == token.name) {
-            return Err(source.error("api.token.name", &raw.name, "another token of this node has this name"));
+            return Err(source.error("api.token.name", &raw.name, "another token already has this name"));
         }
         if tokens.len() == TOKENS_MAX {
-            let allowed = format!("a node has at most {TOKENS_MAX} tokens, those of {TOKENS_FILE} included");
+            let allowed = format!("a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}");
             return Err(source.error("api.token.name", &raw.name, allowed));
         }
         tokens.push(token);
@@ -128,21 +129,21 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         check_token_name(raw.name.get_ref()).map_err(|allowed| source.error("api.token.name", &raw.name, allowed))?;
     let mut sha256 = [0; 32];
     if hex::decode_to_slice(raw.sha256.get_ref(), &mut sha256).is_err() {
-        let allowed = "64 hexadecimal characters: the SHA-256 of the token, never the token";
+        let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
         return Err(source.error("api.token.sha256", &raw.sha256, allowed));
     }
     let role = &raw.role;
     let role = TokenRole::parse(role.get_ref())
-        .ok_or_else(|| source.error("api.token.role", role, one_of(TokenRole::WORDS)))?;
+        .ok_or_else(|| source.error("api.token.role", role, one_of(TokenRole::NAMES)))?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
-    let tlp = source.word("api.token.tlp", raw.tlp.as_ref(), Tlp::Green, Tlp::find, &labels)?;
+    let tlp = source.enum_value("api.token.tlp", raw.tlp.as_ref(), Tlp::Green, Tlp::find, &labels)?;
     Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone() })
 }
 
 /// The name of a token, or what a name may be.
 pub fn check_token_name(name: &str) -> Result<String, String> {
     if name.is_empty() || name.chars().count() > TOKEN_NAME_CHARS_MAX || name.chars().any(char::is_control) {
-        return Err(format!("1 to {TOKEN_NAME_CHARS_MAX} printable characters"));
+        return Err(format!("expected 1 to {TOKEN_NAME_CHARS_MAX} printable characters"));
     }
     Ok(name.to_owned())
 }
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_added_and_removed_by_name() {
+    fn tokens_round_trip_and_duplicate_names_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let file = TokensFile::read(dir.path()).unwrap();
         assert!(file.without("desk").is_none());
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_a_bounded_number_of_tokens() {
+    fn token_count_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let mut tokens: Vec<_> = (0..TOKENS_MAX).map(|number| token(&number.to_string())).collect();
         let file = TokensFile::read(dir.path()).unwrap().with(&token("one more")).unwrap();

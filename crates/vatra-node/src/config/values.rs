@@ -1,7 +1,7 @@
 //! Words that a configuration may use, each a type of its own.
 
 /// Declares an enum of words with `ALLOWED`, `parse` and `as_str`.
-macro_rules! words {
+macro_rules! config_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,7 +11,7 @@ macro_rules! words {
 
         impl $name {
             /// All words.
-            pub const WORDS: &[&str] = &[$($word),+];
+            pub const NAMES: &[&str] = &[$($word),+];
 
             /// The value of a word.
             pub fn parse(word: &str) -> Option<$name> {
@@ -31,7 +31,7 @@ macro_rules! words {
     };
 }
 
-words!(
+config_enum!(
     /// Where a node's peers come from.
     PeerSource {
         /// From the charter: every node that a member certifies.
@@ -41,7 +41,7 @@ words!(
     }
 );
 
-words!(
+config_enum!(
     /// What keeps the store.
     EngineKind {
         /// The default engine.
@@ -53,7 +53,7 @@ words!(
     }
 );
 
-words!(
+config_enum!(
     /// From which gravity on lines are logged.
     LogLevel {
         /// An operator is needed.
@@ -69,7 +69,7 @@ words!(
     }
 );
 
-words!(
+config_enum!(
     /// What a caller of the API may do; each role includes those before it.
     TokenRole {
         /// Reads and follows streams.

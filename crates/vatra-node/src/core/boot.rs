@@ -13,9 +13,9 @@ use vatra_model::limits::STRAYS_MAX;
 use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec};
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_header;
-use vatra_projection::incarnations::{self, IncarnationNote, Order};
+use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::projector::Projector;
-use vatra_projection::rows::{IncarnationRow, present_incarnation, stored_state};
+use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_state};
 use vatra_projection::strays;
 use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
 use vatra_store::{
@@ -23,7 +23,7 @@ use vatra_store::{
 };
 use vatra_stream::StoreId;
 
-use super::{NodeCore, NodeDisk, Sealing};
+use super::{NodeCore, NodeDisk, SealingConfig};
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
@@ -43,7 +43,7 @@ pub struct CoreConfig {
     /// Everything that looks random comes from it.
     pub seed: [u8; 32],
     /// What it seals and opens with.
-    pub sealing: Sealing,
+    pub sealing: SealingConfig,
     /// Which entry is under work, kept beside the store.
     pub crash_marker: CrashMarker,
     /// What it counts.
@@ -58,10 +58,12 @@ pub(crate) fn crash_marker_path(config: &NodeConfig) -> PathBuf {
 impl NodeCore {
     /// Opens the store of a node, or makes a new one, and starts from it.
     pub(crate) fn open(config: &NodeConfig, metrics: Arc<Metrics>, now: Now) -> anyhow::Result<(NodeCore, StoreId)> {
-        let store = open_when_free(config)?;
-        let fence = Fence::load(&fence_path(config)).context("the node cannot tell how far it has written")?;
-        let in_force = newest_charter(&store.reader(), &config.charter)?;
-        NotAdmitted::check(&in_force, &config.certificate).map_err(|error| anyhow!("{error}; {}", error.remedy()))?;
+        let store = open_waiting_for_lock(config)?;
+        let fence = Fence::load(&fence_path(config))
+            .context("failed to load the fence file, which records how far this node has written")?;
+        let current_charter = newest_charter(&store.reader(), &config.charter)?;
+        NotAdmitted::check(&current_charter, &config.certificate)
+            .map_err(|error| anyhow!("{error}; {}", error.remedy()))?;
         let config = CoreConfig {
             secret: config.key.secret(),
             certificate: config.certificate.clone(),
@@ -91,47 +93,47 @@ impl NodeCore {
         let state = stored_state(&reader)?;
         let stored = restore_logs(&reader)?;
         let first = IncarnationRow {
-            number: Incarnation(u64::from_le_bytes(draw(&config.seed, "incarnation"))),
+            number: Incarnation(u64::from_le_bytes(derive_bytes(&config.seed, "incarnation"))),
             opened: now.wall,
             boot: 1,
         };
-        let (incarnation, reason) = match Order::read(&reader)? {
-            Some(order) => (first, Some(order.reason())),
+        let (incarnation, reason) = match IncarnationRequest::read(&reader)? {
+            Some(request) => (first, Some(request.reason())),
             None => next_incarnation(&reader, &fence, &stored, config.certificate.certificate(), first)?,
         };
         let store_id = match reader.meta(MetaKey::STORE_ID)? {
             Some(bytes) if reason.is_none() => {
-                StoreId(bytes.try_into().ok().context("the store's id is damaged; run `vatra fsck`")?)
+                StoreId(bytes.try_into().ok().context("the store ID is corrupt; run `vatra fsck`")?)
             }
             // In a new incarnation positions go on from an old copy: cursors of before must not be taken for ours.
             _ => {
-                let id = StoreId(draw(&config.seed, "store"));
+                let id = StoreId(derive_bytes(&config.seed, "store"));
                 commit.meta.push((MetaKey::STORE_ID, id.0.to_vec()));
                 id
             }
         };
         commit.meta.push((MetaKey::INCARNATION, codec::encode(&incarnation)));
-        Order::carried_out(&mut commit);
+        IncarnationRequest::clear(&mut commit);
         let (number, opened) = (incarnation.number, incarnation.opened);
-        let noted = IncarnationNote { number, opened, reason: reason.map(str::to_owned) };
-        incarnations::note(&mut commit, incarnations::read(&reader)?, noted);
+        let recorded = IncarnationInfo { number, opened, reason: reason.map(str::to_owned) };
+        incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
         let charter = newest_charter(&reader, &config.charter)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
         // A disk that takes no writes does not keep a node from serving what it holds; the start is noted before anything
         // else is written. The fence must never know of a start that the store does not, or the store would be taken for an
         // old copy.
-        let noted = store.commit(&commit).map_err(anyhow::Error::new);
-        let noted = noted.and_then(|()| Ok(fence.begin(number, incarnation.boot)?));
-        let unnoted = noted.err().map(|error| {
-            tracing::error!(error = format!("{error:#}"), "the start could not be noted");
+        let recorded = store.commit(&commit).map_err(anyhow::Error::new);
+        let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
+        let pending_start = recorded.err().map(|error| {
+            tracing::error!(error = format!("{error:#}"), "failed to record node start in the store or fence");
             commit
         });
         if let Some(reason) = reason {
-            let incarnation = incarnations::shown(number);
+            let incarnation = incarnations::format_incarnation(number);
             tracing::warn!(
                 incarnation,
                 reason,
-                "a new incarnation is opened; what peers hold of the old one is fetched back"
+                "opened new incarnation; entries of the previous one will be fetched from peers"
             );
         }
         let me = config.certificate.certificate().clone();
@@ -145,37 +147,43 @@ impl NodeCore {
         };
         let restored =
             Restored { incarnation: number, opened, boot: incarnation.boot, hlc: state.hlc, logs: stored.logs };
-        let replica = Replica::new(replica, restored, now).context("the replica does not start")?;
-        for reject in replica.left_out() {
-            tracing::error!(%reject, "a stored log is left out until a charter admits it; peers give it again then");
+        let replica = Replica::new(replica, restored, now).context("failed to start the replica")?;
+        for reject in replica.skipped_logs() {
+            tracing::error!(%reject, "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
+                 admits it");
         }
         let metrics = config.metrics;
         let mut projector =
             Projector::open(&reader, incarnation, replica.trust().charter(), metrics.projector.clone())?;
         projector.crash_marker = config.crash_marker;
         let wait = Arc::new(DiskWait::new(&metrics));
-        let mut core =
-            NodeCore::new(me, replica, projector, NodeDisk::new((store, fence), unnoted, now.wall, wait), metrics);
-        core.use_sealing(config.sealing)?;
+        let mut core = NodeCore::new(
+            me,
+            replica,
+            projector,
+            NodeDisk::new((store, fence), pending_start, now.wall, wait),
+            metrics,
+        );
+        core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         Ok((core, store_id))
     }
 }
 
 /// A few bytes by chance for one purpose.
-fn draw<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
-    let drawn = Sha256::new().chain_update(seed).chain_update(purpose).finalize();
-    *drawn.first_chunk().expect("a hash is longer")
+fn derive_bytes<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
+    let digest = Sha256::new().chain_update(seed).chain_update(purpose).finalize();
+    *digest.first_chunk().expect("N is at most the SHA-256 output size")
 }
 
 /// Time that a start gives other processes to close the store: `vatra doctor` looks into that of a stopped node.
-const FREE_WITHIN: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn open_when_free(config: &NodeConfig) -> anyhow::Result<Store> {
-    let deadline = Instant::now() + FREE_WITHIN;
+fn open_waiting_for_lock(config: &NodeConfig) -> anyhow::Result<Store> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open(config) {
-            Err(error) if is_locked(&error) && Instant::now() < deadline => std::thread::sleep(FREE_WITHIN / 100),
+            Err(error) if is_locked(&error) && Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 100),
             result => return result,
         }
     }
@@ -221,18 +229,18 @@ fn next_incarnation(
     me: &NodeCertificate,
     first: IncarnationRow,
 ) -> anyhow::Result<(IncarnationRow, Option<&'static str>)> {
-    let Some(incarnation) = present_incarnation(reader)? else {
-        let lost = "the store is empty, but the fence beside it tells of an earlier one: it was lost or removed";
+    let Some(incarnation) = current_incarnation(reader)? else {
+        let lost = "the store is empty but a fence file exists: the previous store was lost or deleted";
         return Ok((first, (*fence.state() != FenceState::Absent).then_some(lost)));
     };
-    match why_a_new_incarnation(reader, fence, stored, me, incarnation)? {
+    match new_incarnation_reason(reader, fence, stored, me, incarnation)? {
         None => Ok((IncarnationRow { boot: incarnation.boot + 1, ..incarnation }, None)),
         Some(reason) => Ok((first, Some(reason))),
     }
 }
 
 /// Why a start must open a new incarnation instead of going on in this one, if it must.
-pub(crate) fn why_a_new_incarnation(
+pub(crate) fn new_incarnation_reason(
     reader: &Reader,
     fence: &Fence,
     stored: &StoredLogs,
@@ -241,27 +249,30 @@ pub(crate) fn why_a_new_incarnation(
 ) -> anyhow::Result<Option<&'static str>> {
     Ok(match fence.state() {
         // Where an own log ends is not known: numbering its entries again would be a fork.
-        _ if !stored.tells_ends_of(me, incarnation.number) => {
-            Some("a row of a log, or one of the newest entries, is damaged")
+        _ if !stored.knows_log_ends(me, incarnation.number) => {
+            Some("a log row or one of the newest entries is corrupt")
         }
-        FenceState::Held(mark) if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot => None,
-        FenceState::Held(mark) if mark.incarnation == incarnation.number => {
-            Some("the store knows of fewer starts than the fence: an old copy of it was put back")
+        FenceState::Valid(mark) if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot => None,
+        FenceState::Valid(mark) if mark.incarnation == incarnation.number => {
+            Some("the store records fewer starts than the fence: it was restored from an older copy")
         }
-        FenceState::Held(_) => Some("the fence is of another incarnation: the store was restored or cloned"),
+        FenceState::Valid(_) => Some("the fence belongs to another incarnation: the store was restored or cloned"),
         // A node that never wrote has no fence and loses nothing by going on.
         FenceState::Absent if reader.counts()?.entries == 0 => None,
-        FenceState::Absent => Some("the store has entries but no fence beside it: it was copied here"),
-        FenceState::Damaged { .. } => Some("the fence is damaged"),
+        FenceState::Absent => Some("the store has entries but there is no fence file: it was copied from elsewhere"),
+        FenceState::Corrupt { .. } => Some("the fence file is corrupt"),
     })
 }
 
 /// What the charters in the store and beside the configuration say together; they must be of one federation.
 pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> anyhow::Result<Charter> {
     let Some(bytes) = reader.meta(MetaKey::CHARTER)? else { return Ok(configured.clone()) };
-    let stored = Charter::decode(&bytes).context("the charter in the store does not verify; run `vatra fsck`")?;
+    let stored = Charter::decode(&bytes).context("the stored charter failed verification; run `vatra fsck`")?;
     if stored.founding_hash() != configured.founding_hash() {
-        bail!("the charter file is of another federation than the store; put the right file beside node.toml");
+        bail!(
+            "the charter file and the store belong to different federations; put the correct charter file next to \
+             node.toml"
+        );
     }
     let merged = stored.merged(&configured.encode())?;
     // Where the two go different ways, the operator says which one holds by putting a longer one in place.
@@ -276,49 +287,50 @@ pub(crate) struct StoredLogs {
     /// Each with what lies beyond its gaps.
     pub(crate) logs: Vec<RestoredLog>,
     /// Logs whose row cannot be read.
-    damaged_rows: usize,
+    corrupt_rows: usize,
     /// Logs of which entries past the height in their row cannot be read.
-    holed: BTreeSet<LogId>,
+    corrupt_tails: BTreeSet<LogId>,
 }
 
 impl StoredLogs {
     /// Whether it is known how far the logs go that a node wrote in an incarnation.
-    pub(crate) fn tells_ends_of(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
+    pub(crate) fn knows_log_ends(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
         let own = self
             .logs
             .iter()
             .map(|log| log.row.descriptor.realm.log(node.log(incarnation, &log.row.descriptor.audience)));
-        self.damaged_rows == 0 && (self.holed.is_empty() || !own.into_iter().any(|log| self.holed.contains(&log)))
+        self.corrupt_rows == 0
+            && (self.corrupt_tails.is_empty() || !own.into_iter().any(|log| self.corrupt_tails.contains(&log)))
     }
 }
 
 /// All logs as the store has them, with what lies beyond their gaps.
 pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
     let page = reader.log_rows()?;
-    for damage in &page.damaged {
-        tracing::error!(%damage, "a log's row is damaged; run `vatra fsck`");
+    for corruption in &page.corrupt {
+        tracing::error!(%corruption, "log row is corrupt; run `vatra fsck`");
     }
     let mut logs = Vec::with_capacity(page.rows.len());
-    let mut holed = BTreeSet::new();
+    let mut corrupt_tails = BTreeSet::new();
     let mut forks = strays::forks(reader)?;
     let snapshot = reader.snapshot()?;
     for (log, bytes) in page.rows {
-        let mut row: LogRow = codec::decode(&bytes, "a log's row")?;
+        let mut row: LogRow = codec::decode(&bytes, "log row")?;
         let fork = forks.remove(&log);
-        let end = fork.as_ref().map_or(u64::MAX, |fork| fork.place);
+        let end = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
         if row.head.height > end {
             // The row is of the time before the fork was known.
             let trunk = strays::trunk_hash(&snapshot, log, end);
             row.head = trunk.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
-        let rows = rows_from(reader, log, row.head.height, end, &mut holed)?;
+        let rows = rows_from(reader, log, row.head.height, end, &mut corrupt_tails)?;
         let (mut beyond, ahead): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.seq >= end);
         if fork.is_some() {
             beyond.extend(strays::listed(reader, log)?);
         }
         logs.push(RestoredLog { row, ahead, fork: fork.map(|fork| fork.proof), strays: beyond });
     }
-    Ok(StoredLogs { logs, damaged_rows: page.damaged.len(), holed })
+    Ok(StoredLogs { logs, corrupt_rows: page.corrupt.len(), corrupt_tails })
 }
 
 /// Entries of a log in their places, from one on; at and past the fork no more than can be strays.
@@ -327,7 +339,7 @@ fn rows_from(
     log: LogId,
     from: u64,
     end: u64,
-    holed: &mut BTreeSet<LogId>,
+    corrupt_tails: &mut BTreeSet<LogId>,
 ) -> anyhow::Result<Vec<AheadRow>> {
     let mut rows = Vec::new();
     let mut from = Seq(from);
@@ -335,8 +347,8 @@ fn rows_from(
     loop {
         let limits = PageLimits { rows_max: PAGE_ROWS_MAX, bytes_max: 16 << 20 };
         let entries = reader.entries(log, from, Seq(u64::MAX), limits)?;
-        if !entries.damaged.is_empty() {
-            holed.insert(log);
+        if !entries.corrupt.is_empty() {
+            corrupt_tails.insert(log);
         }
         for entry in &entries.rows {
             let (header, hash) = unpack_header(&entry.bytes)?;
@@ -344,7 +356,7 @@ fn rows_from(
             rows.push(AheadRow { seq: entry.seq.0, hash, prev: header.prev });
         }
         match entries.last.and_then(Seq::next) {
-            Some(next) if entries.is_cut && past_end < STRAYS_MAX => from = next,
+            Some(next) if entries.has_more && past_end < STRAYS_MAX => from = next,
             _ => return Ok(rows),
         }
     }
@@ -353,6 +365,7 @@ fn rows_from(
 /// Random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow::anyhow!("the system gives no random bytes: {error}"))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| anyhow::anyhow!("failed to get random bytes from the operating system: {error}"))?;
     Ok(bytes)
 }

@@ -11,8 +11,8 @@ use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
 
-use super::local::{LocalError, LocalOp, LocalResult, Receipt, Terms, Writes, encode_change, is_played};
-use super::sealing::KnownReaders;
+use super::local::{CallOptions, LocalError, LocalOp, LocalResult, Receipt, Writes, encode_change, is_exercise};
+use super::sealing::ReadersCache;
 use super::{NodeCore, Output};
 use crate::config::NotAdmitted;
 
@@ -22,25 +22,25 @@ pub(super) struct Calls {
     pending: BTreeMap<u64, PendingCall>,
     publications: BTreeMap<u64, Publication>,
     next_token: u64,
-    pub(super) readers: KnownReaders,
+    pub(super) readers: ReadersCache,
     /// Records with a change of this round: what else touches them waits for the next.
     touched: BTreeSet<RecordId>,
     deferred: Vec<(u64, usize, LocalOp)>,
-    answered: Vec<(u64, Vec<LocalResult>)>,
+    completed: Vec<(u64, Vec<LocalResult>)>,
 }
 
 /// A call with the results so far.
 struct PendingCall {
-    terms: Terms,
+    options: CallOptions,
     results: Vec<Option<LocalResult>>,
-    missing: usize,
+    outstanding: usize,
 }
 
 /// Changes that the replica was asked to publish: for which operation, and what the caller is told beside its receipt.
 struct Publication {
     call: u64,
     index: usize,
-    kept: Vec<String>,
+    kept_fields: Vec<String>,
     /// They are of the record's parts, or of what it supersedes: the answer is about the record, and waits for them.
     is_secondary: bool,
     /// The answer, if they are statements: these get no position.
@@ -53,27 +53,27 @@ impl Calls {
         !self.deferred.is_empty()
     }
 
-    fn answer(&mut self, call: u64, index: usize, result: LocalResult) {
-        self.one_less(call, index, Some(result));
+    fn set_result(&mut self, call: u64, index: usize, result: LocalResult) {
+        self.complete_one(call, index, Some(result));
     }
 
     /// One thing less to wait for before a call is answered. Where an alert was stored and its parts were not, that is the
     /// answer: the same call brings them again.
-    fn one_less(&mut self, call: u64, index: usize, result: Option<LocalResult>) {
+    fn complete_one(&mut self, call: u64, index: usize, result: Option<LocalResult>) {
         let Some(pending) = self.pending.get_mut(&call) else { return };
         if let Some(result) = result.filter(|new| new.is_err() || pending.results[index].is_none()) {
             pending.results[index] = Some(result);
         }
-        pending.missing -= 1;
-        if pending.missing == 0 {
+        pending.outstanding -= 1;
+        if pending.outstanding == 0 {
             self.finish(call);
         }
     }
 
     fn finish(&mut self, call: u64) {
         let Some(pending) = self.pending.remove(&call) else { return };
-        let results = pending.results.into_iter().map(|result| result.expect("none is missing")).collect();
-        self.answered.push((call, results));
+        let results = pending.results.into_iter().map(|result| result.expect("every operation has a result")).collect();
+        self.completed.push((call, results));
     }
 }
 
@@ -82,20 +82,23 @@ pub(super) enum Outcome {
     /// Something is written.
     Writes(Writes),
     /// It was so already, but some of its parts were not stored.
-    Parts(Receipt, Writes),
+    MissingParts(Receipt, Writes),
     /// Statements are written.
     Statements(Receipt, Vec<Vec<u8>>),
     /// It was so already.
-    Nothing(Receipt),
+    Unchanged(Receipt),
 }
 
 impl Outcome {
     /// Of a call that was made before, and whose parts may not have been stored then.
-    pub(super) fn repeated(receipt: Receipt, class: Class, lost: Vec<Change>) -> Outcome {
-        if lost.is_empty() {
-            return Outcome::Nothing(receipt);
+    pub(super) fn repeated(receipt: Receipt, class: Class, missing_parts: Vec<Change>) -> Outcome {
+        if missing_parts.is_empty() {
+            return Outcome::Unchanged(receipt);
         }
-        Outcome::Parts(receipt, Writes { class, own: Vec::new(), parts: lost, kept: Vec::new(), superseded: None })
+        Outcome::MissingParts(
+            receipt,
+            Writes { class, own: Vec::new(), parts: missing_parts, kept_fields: Vec::new(), superseded: None },
+        )
     }
 }
 
@@ -108,11 +111,11 @@ impl NodeCore {
         now: Now,
         call: u64,
         ops: Vec<LocalOp>,
-        terms: Terms,
+        options: CallOptions,
         effects: &mut Vec<Effect>,
     ) {
         let count = ops.len();
-        self.calls.pending.insert(call, PendingCall { terms, results: vec![None; count], missing: count });
+        self.calls.pending.insert(call, PendingCall { options, results: vec![None; count], outstanding: count });
         if count == 0 {
             self.calls.finish(call);
         }
@@ -133,7 +136,7 @@ impl NodeCore {
         for (call, index, op) in ops {
             match &snapshot {
                 Ok(snapshot) => self.begin_op(now, snapshot, (call, index), op, effects),
-                Err(error) => self.calls.answer(call, index, Err(self.unreadable(error))),
+                Err(error) => self.calls.set_result(call, index, Err(self.read_error(error))),
             }
         }
     }
@@ -141,15 +144,15 @@ impl NodeCore {
     /// All that was to be published in this round is stored or refused.
     pub(super) fn finish_calls(&mut self) {
         self.calls.touched.clear();
-        let answered = self.calls.answered.drain(..);
-        self.outputs.extend(answered.map(|(call, results)| Output::Answered { call, results }));
+        let completed = self.calls.completed.drain(..);
+        self.outputs.extend(completed.map(|(call, results)| Output::CallCompleted { call, results }));
     }
 
     /// A publication is durable, with positions for those of its changes that have an effect.
-    pub(super) fn published(&mut self, token: u64, log: LogId, places: &[(Seq, u16)], positions: &Positions) {
+    pub(super) fn on_published(&mut self, token: u64, log: LogId, locations: &[(Seq, u16)], positions: &Positions) {
         let Some(publication) = self.calls.publications.remove(&token) else { return };
-        let (first, index) = *places.first().expect("a change was published for each token");
-        let has_effect = places.iter().all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
+        let (first, index) = *locations.first().expect("a change was published for each token");
+        let has_effect = locations.iter().all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
         let result = match positions.get(&(log, first, index)).filter(|_| has_effect) {
             Some(_) if publication.is_secondary => None,
             Some(stored) => Some(Ok(Receipt {
@@ -159,8 +162,8 @@ impl NodeCore {
                 seq: first,
                 changed: true,
                 created: stored.is_new,
-                kept: publication.kept,
-                without_key: self.without_key(&log, (!stored.is_new).then_some(stored.record)),
+                kept_fields: publication.kept_fields,
+                without_key: self.members_without_key(&log, (!stored.is_new).then_some(stored.record)),
             })),
             None => Some(
                 publication
@@ -169,25 +172,25 @@ impl NodeCore {
                     .ok_or(LocalError::NoEffect),
             ),
         };
-        self.calls.one_less(publication.call, publication.index, result);
+        self.calls.complete_one(publication.call, publication.index, result);
     }
 
     /// A publication was not made.
-    pub(super) fn refused(&mut self, token: u64, error: LocalError) {
+    pub(super) fn fail_publication(&mut self, token: u64, error: LocalError) {
         if let Some(Publication { call, index, .. }) = self.calls.publications.remove(&token) {
-            self.calls.answer(call, index, Err(error));
+            self.calls.set_result(call, index, Err(error));
         }
     }
 
     /// No publication of which the replica was asked can be made now.
-    pub(super) fn refuse_publications_asked(&mut self, error: &LocalError) {
+    pub(super) fn fail_all_publications(&mut self, error: &LocalError) {
         for publication in std::mem::take(&mut self.calls.publications).into_values() {
-            self.calls.answer(publication.call, publication.index, Err(error.clone()));
+            self.calls.set_result(publication.call, publication.index, Err(error.clone()));
         }
     }
 
     /// The store cannot be read: because of its disk, or of what was read.
-    fn unreadable(&self, error: &ReadError) -> LocalError {
+    fn read_error(&self, error: &ReadError) -> LocalError {
         match self.disk.store_health() {
             Health::ReadOnly { reason, .. } => LocalError::read_only(reason),
             Health::Writable => LocalError::Unreadable(error.to_string()),
@@ -207,12 +210,12 @@ impl NodeCore {
             self.calls.deferred.push((call, index, op));
             return;
         }
-        let outcome = self.work_out(now, snapshot, record, op, call);
+        let outcome = self.evaluate_op(now, snapshot, record, op, call);
         let result = match outcome {
-            Ok(Outcome::Writes(writes)) => self.ask_to_sign(now, (call, index), record, writes, effects),
-            Ok(Outcome::Parts(receipt, writes)) => {
-                let published = self.ask_to_sign(now, (call, index), record, writes, effects);
-                published.map(|()| self.calls.answer(call, index, Ok(receipt)))
+            Ok(Outcome::Writes(writes)) => self.submit_writes(now, (call, index), record, writes, effects),
+            Ok(Outcome::MissingParts(receipt, writes)) => {
+                let published = self.submit_writes(now, (call, index), record, writes, effects);
+                published.map(|()| self.calls.set_result(call, index, Ok(receipt)))
             }
             Ok(Outcome::Statements(receipt, changes)) => {
                 self.calls.touched.insert(record);
@@ -220,7 +223,7 @@ impl NodeCore {
                 let (token, receipt) = (self.calls.next_token, Some(receipt));
                 self.calls
                     .publications
-                    .insert(token, Publication { call, index, kept: Vec::new(), is_secondary: false, receipt });
+                    .insert(token, Publication { call, index, kept_fields: Vec::new(), is_secondary: false, receipt });
                 self.replica.handle(
                     now,
                     Input::Publish { token, readers: None, class: Class::Priority, changes },
@@ -228,20 +231,20 @@ impl NodeCore {
                 );
                 Ok(())
             }
-            Ok(Outcome::Nothing(receipt)) => {
-                self.calls.answer(call, index, Ok(receipt));
+            Ok(Outcome::Unchanged(receipt)) => {
+                self.calls.set_result(call, index, Ok(receipt));
                 Ok(())
             }
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            self.calls.answer(call, index, Err(error));
+            self.calls.set_result(call, index, Err(error));
         }
     }
 
     /// Has the core sign what an operation writes. An alert goes before what belongs to its parts: they are large, and
     /// others' urgent alerts must not wait for them on a thin line.
-    fn ask_to_sign(
+    fn submit_writes(
         &mut self,
         now: Now,
         (call, index): (u64, usize),
@@ -250,7 +253,7 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
         let groups = [
-            (false, writes.class, writes.own, writes.kept),
+            (false, writes.class, writes.own, writes.kept_fields),
             (true, writes.class.max(Class::Routine), writes.parts, Vec::new()),
             (true, writes.class, writes.superseded.into_iter().map(|change| *change).collect(), Vec::new()),
         ];
@@ -258,28 +261,34 @@ impl NodeCore {
         let mut checked = Vec::new();
         for (is_secondary, class, changes, kept) in groups {
             let Some(first) = changes.first() else { continue };
-            assert!(changes.iter().all(|change| change.audience() == first.audience()), "a record has one audience");
+            assert!(
+                changes.iter().all(|change| change.audience() == first.audience()),
+                "all changes of a record have the same audience"
+            );
             let readers = self.readers_of(first)?;
-            let changes = changes.into_iter().map(|change| self.encoded(now, change)).collect::<Result<_, _>>()?;
+            let changes =
+                changes.into_iter().map(|change| self.encode_with_time(now, change)).collect::<Result<_, _>>()?;
             checked.push((is_secondary, class, readers, changes, kept));
         }
         self.calls.touched.insert(record);
         for (is_secondary, class, readers, changes, kept) in checked {
             if is_secondary && let Some(pending) = self.calls.pending.get_mut(&call) {
-                pending.missing += 1;
+                pending.outstanding += 1;
             }
             self.calls.next_token += 1;
             let token = self.calls.next_token;
-            self.calls.publications.insert(token, Publication { call, index, kept, is_secondary, receipt: None });
+            self.calls
+                .publications
+                .insert(token, Publication { call, index, kept_fields: kept, is_secondary, receipt: None });
             self.replica.handle(now, Input::Publish { token, readers, class, changes }, effects);
         }
         Ok(())
     }
 
     /// Has statements signed in the next round. Nobody waits for them: if they are refused, they are found to be due again.
-    pub(super) fn sign_later(&mut self, changes: Vec<Vec<u8>>) {
+    pub(super) fn queue_statements(&mut self, changes: Vec<Vec<u8>>) {
         // Tokens of callers begin at 1.
-        self.recalled.extend((!changes.is_empty()).then_some(Input::Publish {
+        self.queued_inputs.extend((!changes.is_empty()).then_some(Input::Publish {
             token: 0,
             readers: None,
             class: Class::Priority,
@@ -289,14 +298,14 @@ impl NodeCore {
 
     /// A change as bytes. Stamps never go back: after the clock ran ahead and was set right, the change says itself when
     /// it was made.
-    fn encoded(&self, now: Now, mut change: Change) -> Result<Vec<u8>, LocalError> {
-        if self.replica.latest_stamp().wall().0 > now.wall.0.saturating_add(STAMP_AHEAD_MS_MAX) {
-            change.say_made_at(now.wall);
+    fn encode_with_time(&self, now: Now, mut change: Change) -> Result<Vec<u8>, LocalError> {
+        if self.replica.latest_hlc().wall().0 > now.wall.0.saturating_add(STAMP_AHEAD_MS_MAX) {
+            change.set_authored_at(now.wall);
         }
         encode_change(&change)
     }
 
-    fn work_out(
+    fn evaluate_op(
         &self,
         now: Now,
         snapshot: &Snapshot,
@@ -307,7 +316,7 @@ impl NodeCore {
         if let Health::ReadOnly { reason, .. } = self.disk.store_health() {
             return Err(LocalError::read_only(reason));
         }
-        if let Some(error) = self.not_admitted() {
+        if let Some(error) = self.admission_error() {
             return Err(LocalError::NotAdmitted(error));
         }
         let charter = self.replica.trust().charter();
@@ -315,71 +324,71 @@ impl NodeCore {
             return Err(LocalError::Observer(self.me.member));
         }
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
-        let terms = &self.calls.pending.get(&call).ok_or(LocalError::Unknown(record))?.terms;
-        if let LocalOp::Create { .. } | LocalOp::Follow { .. } = op {
-            if self.backlog.erasing.own.contains(&record) {
+        let options = &self.calls.pending.get(&call).ok_or(LocalError::NotFound(record))?.options;
+        if let LocalOp::Create { .. } | LocalOp::Upsert { .. } = op {
+            if self.backlog.erasure.own.contains(&record) {
                 return Err(LocalError::Erased(record));
             }
             let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
             let view =
                 if id.is_some() { self.projector.views.view(snapshot, record).map_err(unreadable)? } else { None };
             return match (op, id.zip(view)) {
-                (LocalOp::Create { create, parts, class } | LocalOp::Follow { create, parts, class, .. }, None) => {
-                    if terms.versions.is_some() {
-                        return Err(LocalError::Unknown(record));
+                (LocalOp::Create { create, parts, class } | LocalOp::Upsert { create, parts, class, .. }, None) => {
+                    if options.versions.is_some() {
+                        return Err(LocalError::NotFound(record));
                     }
                     let parts = parts.into_iter().map(Change::Create).collect();
-                    let create = self.numbered(now, record, *create);
+                    let create = self.with_serial(now, record, *create);
                     Ok(Outcome::Writes(Writes { parts, ..Writes::one(class, Change::Create(create)) }))
                 }
-                (op, Some((id, view))) => self.create_again(snapshot, op, id, &view, terms),
-                (op, None) => Err(LocalError::Unknown(op.record(self.me.member))),
+                (op, Some((id, view))) => self.create_existing(snapshot, op, id, &view, options),
+                (op, None) => Err(LocalError::NotFound(op.record(self.me.member))),
             };
         }
         let loaded = self.projector.views.record(snapshot, record).map_err(unreadable)?;
-        let shown = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
-        let Some((loaded, view)) = shown else { return Err(LocalError::Unknown(record)) };
-        terms.check(&view)?;
+        let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
+        let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
+        options.check(&view)?;
         let is_receipt = matches!(&op, LocalOp::Respond { draft, .. } if draft.received_at.is_some());
-        if is_receipt && view.audience().is_some_and(|audience| !self.replica.has_room_to_spare(audience)) {
+        if is_receipt && view.audience().is_some_and(|audience| !self.replica.has_spare_exercise_quota(audience)) {
             return Err(LocalError::TooManyAudiences);
         }
         if let LocalOp::Erase { reason, .. } = &op {
             return self.erase(snapshot, &view, reason);
         }
-        if let (LocalOp::Readdress { order, .. }, Some(alert)) = (&op, view.as_alert()) {
-            return self.readdress(now, snapshot, (&loaded, alert), order.clone());
+        if let (LocalOp::Readdress { request, .. }, Some(alert)) = (&op, view.as_alert()) {
+            return self.readdress(now, snapshot, (&loaded, alert), request.clone());
         }
-        let parts = |alert: &AlertView| self.projector.views.held_parts(snapshot, alert).map_err(unreadable);
+        let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
         match op.into_writes(self.me.member, &loaded, &view, parts, now.wall)? {
             Some(writes) => Ok(Outcome::Writes(writes)),
             None => {
                 let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
-                self.existing_receipt(snapshot, record, latest).map(Outcome::Nothing)
+                self.existing_receipt(snapshot, record, latest).map(Outcome::Unchanged)
             }
         }
     }
 
     /// A create with the number that the alert gets, if there is one at hand.
-    pub(super) fn numbered(&self, now: Now, record: RecordId, mut create: Create) -> Create {
-        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert && !is_played(&create));
-        let serial = serials.and_then(|serials| serials.take(record, now.wall));
+    pub(super) fn with_serial(&self, now: Now, record: RecordId, mut create: Create) -> Create {
+        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert && !is_exercise(&create));
+        let serial = serials.and_then(|serials| serials.allocate(record, now.wall));
         create.ops.extend(serial.map(|text| Op::Set { field: SERIAL.to_owned(), value: Value::Text(text) }));
         create
     }
 
     /// Why this node may publish nothing, if the charter in force has revoked its key or left its member out. The
     /// certificate was checked at the start.
-    pub(super) fn not_admitted(&self) -> Option<NotAdmitted> {
+    pub(super) fn admission_error(&self) -> Option<NotAdmitted> {
         let (charter, key, member) = (self.replica.trust().charter(), self.me.key, self.me.member);
-        let why = if charter.is_revoked(member, &key) {
+        let reason = if charter.is_revoked(member, &key) {
             AdmitError::Revoked(key)
         } else if charter.current().member(member).is_none() {
             AdmitError::UnknownMember(member)
         } else {
             return None;
         };
-        Some(NotAdmitted { epoch: charter.current().epoch, member, why })
+        Some(NotAdmitted { epoch: charter.current().epoch, member, reason })
     }
 
     /// The receipt of what is there already.
@@ -390,7 +399,7 @@ impl NodeCore {
         position: Position,
     ) -> Result<Receipt, LocalError> {
         let row = snapshot.stream_row(position)?;
-        let row = row.ok_or_else(|| LocalError::Unreadable(format!("position {position} is gone")))?;
+        let row = row.ok_or_else(|| LocalError::Unreadable(format!("stream position {position} is missing")))?;
         Ok(Receipt {
             record,
             position,
@@ -398,19 +407,19 @@ impl NodeCore {
             seq: row.seq,
             changed: false,
             created: false,
-            kept: Vec::new(),
-            without_key: self.without_key(&row.log, Some(record)),
+            kept_fields: Vec::new(),
+            without_key: self.members_without_key(&row.log, Some(record)),
         })
     }
 
     /// Who cannot follow a change of this log: also who could not open an earlier change of the record that it edits.
-    fn without_key(&self, log: &LogId, edited: Option<RecordId>) -> Vec<MemberCode> {
+    fn members_without_key(&self, log: &LogId, edited: Option<RecordId>) -> Vec<MemberCode> {
         let views = self.views();
         if views.origins.key_of(log).is_none() {
             return Vec::new();
         }
         let earlier = edited.and_then(|record| views.source_entries(&views.reader.snapshot().ok()?, record).ok());
         let logs = earlier.iter().flatten().map(|entry| &entry.log).chain([log]);
-        views.origins.without_key(logs, self.replica.trust().charter())
+        views.origins.members_without_key(logs, self.replica.trust().charter())
     }
 }

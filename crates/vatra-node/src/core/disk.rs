@@ -21,17 +21,17 @@ pub struct NodeDisk {
     pub(super) store: Store,
     pub(super) fence: Fence,
     /// Why and since when the fence cannot be raised.
-    fence_trouble: Option<(ReadOnlyReason, WallMs)>,
+    fence_failure: Option<(ReadOnlyReason, WallMs)>,
     /// What notes the start in the store, while the disk has not taken it.
-    unnoted_start: Option<Commit>,
+    pending_start: Option<Commit>,
     /// A batch that was not stored, until the store can be read and says what it holds.
     pub(super) lost_batch: Option<LostBatch>,
     /// When its node started.
     started: WallMs,
     /// When it was last tried whether writes are taken again.
-    tried: Option<MonoMs>,
+    last_attempt: Option<MonoMs>,
     /// Whether the replica was told that writes are taken.
-    is_told_writable: bool,
+    is_reported_writable: bool,
     /// Shows others that a write is under way.
     pub(super) wait: Arc<DiskWait>,
 }
@@ -43,33 +43,33 @@ pub(super) struct LostBatch {
     pub(super) incarnation: Incarnation,
     pub(super) since: WallMs,
     /// When the store was last tried to be read.
-    pub(super) tried: Option<MonoMs>,
+    pub(super) last_attempt: Option<MonoMs>,
 }
 
 impl LostBatch {
     /// Whether it is time to read the store once more.
     pub(super) fn is_due(&self, now: Now) -> bool {
-        self.tried.is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
+        self.last_attempt.is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
     }
 }
 
 impl NodeDisk {
     pub(super) fn new(
         (store, fence): (Store, Fence),
-        unnoted_start: Option<Commit>,
+        pending_start: Option<Commit>,
         started: WallMs,
         wait: Arc<DiskWait>,
     ) -> NodeDisk {
-        let (fence_trouble, lost_batch, tried) = (None, None, None);
+        let (fence_failure, lost_batch, last_attempt) = (None, None, None);
         NodeDisk {
             store,
             fence,
-            fence_trouble,
-            unnoted_start,
+            fence_failure,
+            pending_start,
             lost_batch,
             started,
-            tried,
-            is_told_writable: true,
+            last_attempt,
+            is_reported_writable: true,
             wait,
         }
     }
@@ -81,9 +81,9 @@ impl NodeDisk {
 
     /// Writes to the store. A start that could not be noted is noted first.
     pub(super) fn commit(&mut self, incarnation: IncarnationRow, commit: &Commit) -> Result<(), CommitError> {
-        if let Some(start) = &self.unnoted_start {
+        if let Some(start) = &self.pending_start {
             self.wait.commit(|| self.store.commit(start))?;
-            self.unnoted_start = None;
+            self.pending_start = None;
             self.begin_incarnation(incarnation, self.started);
         }
         self.wait.commit(|| self.store.commit(commit))
@@ -92,8 +92,8 @@ impl NodeDisk {
     /// An incarnation that began while the node runs is in the store: the fence goes with it at once, as at a start, or the
     /// next start would take the store for another one's. That it failed was told, and it is tried again.
     pub(super) fn begin_incarnation(&mut self, incarnation: IncarnationRow, now: WallMs) {
-        let begun = self.wait.during(|| self.fence.begin(incarnation.number, incarnation.boot));
-        let _ = self.note_fence(begun, now);
+        let begun = self.wait.track(|| self.fence.record_start(incarnation.number, incarnation.boot));
+        let _ = self.record_fence_result(begun, now);
     }
 
     /// Promises outside the store that the places up to one are used, before they are signed.
@@ -103,23 +103,23 @@ impl NodeDisk {
         seq: Seq,
         now: WallMs,
     ) -> Result<(), ReadOnlyReason> {
-        let raised = self.wait.during(|| self.fence.raise(incarnation, seq));
-        self.note_fence(raised, now)
+        let raised = self.wait.track(|| self.fence.raise(incarnation, seq));
+        self.record_fence_result(raised, now)
     }
 
     /// What became of a write of the fence: while it fails, nothing can be published.
-    fn note_fence(&mut self, written: Result<(), FenceError>, now: WallMs) -> Result<(), ReadOnlyReason> {
+    fn record_fence_result(&mut self, written: Result<(), FenceError>, now: WallMs) -> Result<(), ReadOnlyReason> {
         let Err(error) = written else {
-            if self.fence_trouble.take().is_some() {
-                tracing::info!("the fence can be raised again");
+            if self.fence_failure.take().is_some() {
+                tracing::info!("fence is writable again");
             }
             return Ok(());
         };
         let reason = error.reason();
-        if self.fence_trouble.is_none() {
+        if self.fence_failure.is_none() {
             let error = format!("{:#}", anyhow::Error::new(error));
-            tracing::error!(error, "the fence beside the store cannot be raised: nothing can be published");
-            self.fence_trouble = Some((reason, now));
+            tracing::error!(error, "failed to write fence file; publishing is suspended");
+            self.fence_failure = Some((reason, now));
         }
         Err(reason)
     }
@@ -134,7 +134,7 @@ impl NodeDisk {
 
     /// Whether local writes are taken: by the store, and by the fence beside it.
     pub(super) fn health(&self) -> Health {
-        match (self.store_health(), self.fence_trouble) {
+        match (self.store_health(), self.fence_failure) {
             (Health::Writable, Some((reason, since))) => Health::ReadOnly { reason, since },
             (health, _) => health,
         }
@@ -148,7 +148,7 @@ impl NodeDisk {
     pub(super) fn deadline(&self, now: Now) -> MonoMs {
         match self.health() {
             Health::Writable => MonoMs(u64::MAX),
-            Health::ReadOnly { .. } => self.tried.map_or(now.mono, |tried| tried.plus(RETRY_MS)),
+            Health::ReadOnly { .. } => self.last_attempt.map_or(now.mono, |tried| tried.plus(RETRY_MS)),
         }
     }
 }
@@ -163,32 +163,32 @@ impl NodeCore {
 
     /// While the disk refuses writes, tries again now and then, so that it resumes without anybody's help; and tells the
     /// replica when that has changed.
-    pub(super) fn follow_disk(&mut self, now: Now) {
+    pub(super) fn poll_disk_health(&mut self, now: Now) {
         if !matches!(self.disk.health(), Health::Writable) && now.mono >= self.disk.deadline(now) {
-            self.disk.tried = Some(now.mono);
-            if self.disk.fence_trouble.is_some() {
+            self.disk.last_attempt = Some(now.mono);
+            if self.disk.fence_failure.is_some() {
                 // What is wrong was logged when it began.
                 let _ = self.raise_fence(now);
             }
             let mut commit = Commit::default();
             commit.meta.push((STATE, codec::encode(&self.projector.state)));
-            if let Err(error) = self.keep(&commit) {
-                tracing::debug!(%error, "the store still refuses writes");
+            if let Err(error) = self.commit_rows(&commit) {
+                tracing::debug!(%error, "store is still read-only");
             }
         }
         self.metrics.writable.set(i64::from(matches!(self.health(), Health::Writable)));
         let is_writable = self.is_writable();
-        if is_writable == self.disk.is_told_writable {
+        if is_writable == self.disk.is_reported_writable {
             return;
         }
-        self.disk.is_told_writable = is_writable;
+        self.disk.is_reported_writable = is_writable;
         self.replica.set_writable(is_writable);
         match self.disk.store.health() {
             Health::Writable => {
-                tracing::info!("the store takes writes again");
+                tracing::info!("store is writable again");
                 self.projector.crash_marker.resume();
             }
-            Health::ReadOnly { reason, .. } => tracing::error!(%reason, "the store takes no writes; reads go on"),
+            Health::ReadOnly { reason, .. } => tracing::error!(%reason, "store is read-only; reads continue"),
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use vatra_model::erasure::{ChangeRef, ERASED_MAX, Forgotten, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::erasure::{ChangeRef, ERASED_MAX, ErasureLedger, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::view::View;
 use vatra_model::{MonoMs, Position, RecordId};
 use vatra_projection::ProjectionError;
-use vatra_projection::rows::FORGOTTEN;
+use vatra_projection::rows::ERASURE_LEDGER;
 use vatra_projection::views::has_position;
 use vatra_replica::Now;
 use vatra_store::{Commit, Snapshot};
@@ -17,23 +17,23 @@ use super::calls::Outcome;
 use super::local::{LocalError, check_writer};
 
 /// Rest between two steps of dropping, or of looking for what to prune, in milliseconds.
-pub(super) const PACE_MS: u64 = 4;
+pub(super) const STEP_INTERVAL_MS: u64 = 4;
 /// Steps that are taken before anybody hears that a statement is stored; most records are gone by then.
-const STEPS_AT_ONCE: usize = 4;
+const IMMEDIATE_STEPS: usize = 4;
 /// Least and most time between two looks at what this member owes to erasures, in milliseconds.
-const LOOK_MS: (u64, u64) = (1_000, 60_000);
+const CHECK_INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 
 #[derive(Default)]
-pub(super) struct Erasing {
+pub(super) struct ErasureState {
     /// Records that this member's statements name.
     pub(super) own: BTreeSet<RecordId>,
     /// What the file beside the fence has.
-    kept: Forgotten,
+    persisted: ErasureLedger,
     next_step: MonoMs,
-    next_look: MonoMs,
+    next_check: MonoMs,
 }
 
-fn statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
+fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
     changes
         .chunks(STATEMENT_ITEMS_MAX)
         .map(|changes| Statement::Erase { reason: reason.to_owned(), changes: changes.to_vec() }.encode())
@@ -59,139 +59,141 @@ impl NodeCore {
         }
         let receipt =
             self.existing_receipt(snapshot, view.id(), snapshot.id(view.id())?.map_or(Position(0), |id| id.latest))?;
-        Ok(Outcome::Statements(receipt, statements(if view.audience().is_some() { "" } else { reason }, &named)))
+        Ok(Outcome::Statements(receipt, encode_statements(if view.audience().is_some() { "" } else { reason }, &named)))
     }
 
     /// Leaves room for what other nodes of this member erase meanwhile.
     fn may_erase(&self, changes: usize) -> bool {
-        self.replica.forgotten().of(self.me.member).erased.len() + changes <= ERASED_MAX / 4 * 3
+        self.replica.removals().for_member(self.me.member).erased.len() + changes <= ERASED_MAX / 4 * 3
     }
 
     /// At a start: the store drops what it has not yet, and what only the list beside the fence knows of, before anything is
     /// served.
     pub(super) fn restore_erasures(&mut self, now: Now) -> anyhow::Result<()> {
-        const OLD: &str = "the store is an old copy with records that were erased since, and they cannot be dropped";
-        let stored = self.views().origins.forgotten();
-        let mut all = Forgotten::decode(&self.disk.fence.erasures())?;
-        self.backlog.erasing.kept = all.clone();
+        const STALE_STORE: &str = "failed to remove records that were erased after this copy of the store was made";
+        let stored = self.views().origins.erasure_ledger();
+        let mut all = ErasureLedger::decode(&self.disk.fence.erasures())?;
+        self.backlog.erasure.persisted = all.clone();
         all.merge(&stored);
         if all != stored {
-            self.keep(&Commit { meta: vec![(FORGOTTEN, all.encode())], ..Commit::default() }).context(OLD)?;
+            self.commit_rows(&Commit { meta: vec![(ERASURE_LEDGER, all.encode())], ..Commit::default() })
+                .context(STALE_STORE)?;
             self.projector.apply_statements(all.clone());
-            while self.projector.is_forgetting() {
-                self.forget_some(now).context(OLD)?;
+            while self.projector.has_removal_work() {
+                self.removal_step(now).context(STALE_STORE)?;
             }
         }
         // A full disk keeps no node from starting; the rest is done when there is room.
-        while self.projector.is_erasing() && self.forget_some(now).is_ok() {}
+        while self.projector.is_erasing() && self.removal_step(now).is_ok() {}
         // Readers begin with what the store has now.
         self.outputs.clear();
-        self.replica.restore_forgotten(all, &mut Vec::new());
-        self.note_own_erasures();
+        self.replica.restore_removals(all, &mut Vec::new());
+        self.refresh_own_erasures();
         Ok(())
     }
 
     /// New statements are durable. What fails here is tried again with the backlog.
-    pub(super) fn statements_stored(&mut self, now: Now) {
-        self.note_own_erasures();
-        self.backlog.erasing.next_look = self.backlog.erasing.next_look.min(now.mono.plus(LOOK_MS.0));
-        let _ = self.keep_beside_fence();
-        for _ in 0..STEPS_AT_ONCE {
-            if !self.projector.is_erasing() || self.forget_some(now).is_err() {
+    pub(super) fn on_statements_stored(&mut self, now: Now) {
+        self.refresh_own_erasures();
+        self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL_MS.0));
+        let _ = self.persist_erasure_list();
+        for _ in 0..IMMEDIATE_STEPS {
+            if !self.projector.is_erasing() || self.removal_step(now).is_err() {
                 break;
             }
         }
     }
 
-    fn note_own_erasures(&mut self) {
+    fn refresh_own_erasures(&mut self) {
         let origins = &self.projector.views.origins;
-        let named = origins.forgotten().of(self.me.member).clone();
-        self.backlog.erasing.own =
+        let named = origins.erasure_ledger().for_member(self.me.member).clone();
+        self.backlog.erasure.own =
             named.erased.iter().map(|(change, erased)| origins.masked_record(change, erased.record)).collect();
     }
 
-    fn keep_beside_fence(&mut self) -> anyhow::Result<()> {
-        let forgotten = self.views().origins.forgotten();
-        if forgotten != self.backlog.erasing.kept {
-            self.disk.wait.during(|| self.disk.fence.keep_erasures(&forgotten.encode()))?;
-            self.backlog.erasing.kept = forgotten;
+    fn persist_erasure_list(&mut self) -> anyhow::Result<()> {
+        let forgotten = self.views().origins.erasure_ledger();
+        if forgotten != self.backlog.erasure.persisted {
+            self.disk.wait.track(|| self.disk.fence.save_erasures(&forgotten.encode()))?;
+            self.backlog.erasure.persisted = forgotten;
         }
         Ok(())
     }
 
-    fn forget_some(&mut self, now: Now) -> anyhow::Result<()> {
-        let projected = self.projector.forget_some(self.me.key, self.disk.next_position(), now.wall)?;
+    fn removal_step(&mut self, now: Now) -> anyhow::Result<()> {
+        let projected = self.projector.project_removal_step(self.me.key, self.disk.next_position(), now.wall)?;
         if !projected.commit.is_empty() {
-            self.keep(&projected.commit)?;
+            self.commit_rows(&projected.commit)?;
         }
         self.publish(projected);
         Ok(())
     }
 
-    pub(super) fn forgetting_due(&self) -> Option<MonoMs> {
-        let Erasing { next_step, next_look, .. } = self.backlog.erasing;
-        if self.projector.is_forgetting() {
+    pub(super) fn removal_deadline(&self) -> Option<MonoMs> {
+        let ErasureState { next_step, next_check: next_look, .. } = self.backlog.erasure;
+        if self.projector.has_removal_work() {
             Some(next_step)
         } else {
-            (!self.replica.forgotten().is_empty()).then_some(next_look)
+            (!self.replica.removals().is_empty()).then_some(next_look)
         }
     }
 
-    pub(super) fn continue_forgetting(&mut self, now: Now) -> anyhow::Result<()> {
-        if !self.projector.is_forgetting() || now.mono < self.backlog.erasing.next_step {
+    pub(super) fn continue_removal(&mut self, now: Now) -> anyhow::Result<()> {
+        if !self.projector.has_removal_work() || now.mono < self.backlog.erasure.next_step {
             return Ok(());
         }
-        self.backlog.erasing.next_step = now.mono.plus(PACE_MS);
-        self.forget_some(now)
+        self.backlog.erasure.next_step = now.mono.plus(STEP_INTERVAL_MS);
+        self.removal_step(now)
     }
 
     /// Erases what this member wrote of records that were erased: its answers, and edits that crossed the statement.
-    pub(super) fn follow_erasures(&mut self, now: Now) -> anyhow::Result<()> {
-        if self.replica.forgotten().is_empty()
+    pub(super) fn erase_own_contributions(&mut self, now: Now) -> anyhow::Result<()> {
+        if self.replica.removals().is_empty()
             || self.projector.is_erasing()
-            || now.mono < self.backlog.erasing.next_look
+            || now.mono < self.backlog.erasure.next_check
         {
             return Ok(());
         }
-        self.backlog.erasing.next_look = now.mono.plus(LOOK_MS.1);
-        self.note_own_erasures();
+        self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL_MS.1);
+        self.refresh_own_erasures();
         let views = self.views().clone();
-        let (snapshot, forgotten, mut due) = (views.reader.snapshot()?, views.origins.forgotten(), BTreeSet::new());
+        let (snapshot, forgotten, mut due) =
+            (views.reader.snapshot()?, views.origins.erasure_ledger(), BTreeSet::new());
         let named = forgotten.iter().flat_map(|(_, dropped)| &dropped.erased);
         for record in
             BTreeSet::from_iter(named.map(|(change, erased)| views.origins.masked_record(change, erased.record)))
         {
             // One that cannot be read has its turn at a later look.
-            due.extend(self.owed_for(&snapshot, record).unwrap_or_default());
+            due.extend(self.changes_to_erase(&snapshot, record).unwrap_or_default());
         }
         // A record that is not here may only not have come yet.
-        if !due.is_empty() && (!self.replica.is_level() || self.projector.has_work()) {
-            self.backlog.erasing.next_look = now.mono.plus(LOOK_MS.0);
+        if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
+            self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL_MS.0);
             due.clear();
         }
         if !self.may_erase(due.len()) {
             due.clear();
         }
         // Without its statement nobody new would take the entry. That may have been lost with a store, or cut off by a revocation.
-        if self.replica.holds_own_logs() {
+        if self.replica.has_complete_own_logs() {
             let lost = forgotten
-                .of(self.me.member)
+                .for_member(self.me.member)
                 .erased
                 .iter()
                 .filter(|(_, erased)| views.valid_entry(&snapshot, &erased.by).is_none());
             due.extend(lost.map(|(change, erased)| (*change, erased.record)));
-            self.repeat_lost_checkpoint(&snapshot);
+            self.reissue_lost_checkpoint(&snapshot);
         }
-        self.sign_later(statements("", &Vec::from_iter(due)));
-        self.keep_beside_fence()
+        self.queue_statements(encode_statements("", &Vec::from_iter(due)));
+        self.persist_erasure_list()
     }
 
     /// This member's changes of a record that a statement names. Anybody can name a record; only its owner can make it vanish.
-    fn owed_for(&self, snapshot: &Snapshot, record: RecordId) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
+    fn changes_to_erase(&self, snapshot: &Snapshot, record: RecordId) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
         let views = self.views();
         let is_erased = match views.view(snapshot, record)? {
             Some(View::Part(part)) => !has_position(snapshot, part.alert)?,
-            Some(view) => view.summary().owner == self.me.member && self.backlog.erasing.own.contains(&record),
+            Some(view) => view.summary().owner == self.me.member && self.backlog.erasure.own.contains(&record),
             None => !has_position(snapshot, record)?,
         };
         let changes = if is_erased { views.changes_of(snapshot, record)? } else { Vec::new() };

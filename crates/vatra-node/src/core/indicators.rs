@@ -25,35 +25,36 @@ pub(super) struct IndicatorChanges {
     /// Creates and edits of parts.
     pub(super) parts: Vec<Change>,
     /// Names the indicators if source and people changed one differently: it stays as people wrote it.
-    pub(super) kept: Option<String>,
+    pub(super) kept_field: Option<String>,
 }
 
 /// Whether an op of an alert's core is about its indicators.
-pub(super) fn is_of_indicators(op: &Op) -> bool {
+pub(super) fn is_indicator_op(op: &Op) -> bool {
     matches!(op, Op::Add { set, .. } | Op::Remove { set, .. } if INDICATOR_SETS.contains(&set.as_str()))
 }
 
 impl NodeCore {
     /// Compares what the source lists now with what it listed before and with what is here. `now` are
     /// the ops of creates of the new state, or of a part of it.
-    pub(super) fn follow_indicators<'a>(
+    pub(super) fn merge_indicators<'a>(
         &self,
         snapshot: &Snapshot,
         alert: &AlertView,
-        now: impl IntoIterator<Item = &'a Op>,
+        new_ops: impl IntoIterator<Item = &'a Op>,
         is_partial: bool,
     ) -> Result<IndicatorChanges, LocalError> {
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let views = &self.projector.views;
-        let held = views.held_parts(snapshot, alert).map_err(unreadable)?;
+        let stored_parts = views.stored_parts(snapshot, alert).map_err(unreadable)?;
         let records = std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
-        let before = listed(&views.source_ops(snapshot, records).map_err(unreadable)?);
-        let here = alert.indicators.iter().chain(held.iter().flat_map(|part| &part.view.indicators));
-        let here: BTreeMap<&str, &Indicator> = here.map(|indicator| (indicator.iid.as_str(), indicator)).collect();
-        let now = listed(now);
+        let before = replay_indicators(&views.source_ops(snapshot, records).map_err(unreadable)?);
+        let current = alert.indicators.iter().chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+        let current: BTreeMap<&str, &Indicator> =
+            current.map(|indicator| (indicator.iid.as_str(), indicator)).collect();
+        let new_ops = replay_indicators(new_ops);
         let (mut add, mut remove, mut kept) = (Vec::new(), Vec::new(), None);
-        for iid in before.keys().chain(now.keys()).collect::<BTreeSet<_>>() {
-            let (old, new, present) = (before.get(iid), now.get(iid), here.get(iid.as_str()).copied());
+        for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {
+            let (old, new, present) = (before.get(iid), new_ops.get(iid), current.get(iid.as_str()).copied());
             if old == new || present == new || (is_partial && new.is_none()) {
                 continue;
             }
@@ -64,16 +65,16 @@ impl NodeCore {
             }
         }
         if add.is_empty() && remove.is_empty() {
-            return Ok(IndicatorChanges { kept, ..IndicatorChanges::default() });
+            return Ok(IndicatorChanges { kept_field: kept, ..IndicatorChanges::default() });
         }
         let patch = AlertPatch { indicators: SetPatch::Change { add, remove }, ..AlertPatch::default() };
-        let changes = patch.into_changes(self.me.member, alert, &held).map_err(LocalError::Invalid)?;
-        Ok(IndicatorChanges { core: changes.core, parts: changes.parts, kept })
+        let changes = patch.into_changes(self.me.member, alert, &stored_parts).map_err(LocalError::Invalid)?;
+        Ok(IndicatorChanges { core: changes.core, parts: changes.parts, kept_field: kept })
     }
 }
 
 /// The indicators that ops leave.
-fn listed<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<String, Indicator> {
+fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<String, Indicator> {
     let mut listed = BTreeMap::new();
     for op in ops {
         match op {

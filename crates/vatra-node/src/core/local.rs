@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
-use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, HeldPart, ResponseDraft};
+use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
 use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
@@ -11,28 +11,28 @@ use vatra_record::Record;
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
-use super::Readdress;
+use super::ReaddressParams;
 use crate::config::NotAdmitted;
 
 /// For whom a call is done, and under which condition.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct CallOptions {
     /// Records with a stricter label are not there for the caller.
     pub clearance: Tlp,
     /// The version tags of which the record must have one; any will do when `None`.
     pub versions: Option<Vec<String>>,
 }
 
-impl Terms {
+impl CallOptions {
     /// Those of a caller that may read up to a label.
-    pub fn cleared_for(clearance: Tlp) -> Terms {
-        Terms { clearance, versions: None }
+    pub fn with_clearance(clearance: Tlp) -> CallOptions {
+        CallOptions { clearance, versions: None }
     }
 
     /// Whether the caller may work on a record as it is.
     pub(crate) fn check(&self, view: &View) -> Result<(), LocalError> {
         if view.summary().tlp > self.clearance {
-            return Err(LocalError::Unknown(view.id()));
+            return Err(LocalError::NotFound(view.id()));
         }
         let tag = view.version_tag();
         match &self.versions {
@@ -44,7 +44,7 @@ impl Terms {
 
 /// One operation.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "fields without a comment are what their names say")]
+#[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum LocalOp {
     /// A new record with its parts; one that is already there is left as it is.
     Create {
@@ -54,7 +54,7 @@ pub enum LocalOp {
         class: Class,
     },
     /// An alert as its source has it now, or a part of that: made if it is not there, else brought up to date.
-    Follow {
+    Upsert {
         create: Box<Create>,
         /// What belongs to it and has no room in it.
         parts: Vec<Create>,
@@ -69,9 +69,9 @@ pub enum LocalOp {
     /// An edit of a contact.
     PatchContact { record: RecordId, patch: Box<ContactPatch> },
     /// A number for an alert that was made without one.
-    Number { record: RecordId, serial: String },
+    AssignSerial { record: RecordId, serial: String },
     /// A new alert for other readers takes the place of this one.
-    Readdress { record: RecordId, order: Readdress },
+    Readdress { record: RecordId, request: ReaddressParams },
     /// The record's contents are dropped everywhere.
     Erase { record: RecordId, reason: String },
 }
@@ -85,7 +85,7 @@ pub(crate) struct Writes {
     /// Changes of its parts.
     pub(crate) parts: Vec<Change>,
     /// Fields that stay although the record's source changed them.
-    pub(crate) kept: Vec<String>,
+    pub(crate) kept_fields: Vec<String>,
     /// The edit that ends the record whose place it takes.
     pub(crate) superseded: Option<Box<Change>>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Writes {
 impl Writes {
     /// One change of a record without parts.
     pub(crate) fn one(class: Class, change: Change) -> Writes {
-        Writes { class, own: vec![change], parts: Vec::new(), kept: Vec::new(), superseded: None }
+        Writes { class, own: vec![change], parts: Vec::new(), kept_fields: Vec::new(), superseded: None }
     }
 }
 
@@ -113,7 +113,7 @@ pub struct Receipt {
     /// Whether the record is new.
     pub created: bool,
     /// Fields that stayed as people here wrote them although the record's source changed them.
-    pub kept: Vec<String>,
+    pub kept_fields: Vec<String>,
     /// Members of its audience that cannot open the change.
     pub without_key: Vec<MemberCode>,
 }
@@ -125,19 +125,19 @@ pub type LocalResult = Result<Receipt, LocalError>;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LocalError {
     /// No such record here.
-    #[error("record {0} is not known here")]
-    Unknown(RecordId),
+    #[error("record {0} was not found on this node")]
+    NotFound(RecordId),
     /// A record that the caller may not read has this external id.
-    #[error("external_id names a record that this token has no access to")]
-    Taken,
+    #[error("external_id belongs to a record that this token cannot access")]
+    ExternalIdTaken,
     /// The same idempotency key came with other content before.
-    #[error("this Idempotency-Key was used for other content; nothing was stored")]
+    #[error("this Idempotency-Key was already used with different content; nothing was stored")]
     KeyReused,
     /// The record was changed since the caller read it.
-    #[error("the record was changed since; its version is now \"{0}\"")]
+    #[error("the record has been modified; its current version is \"{0}\"")]
     Stale(String),
     /// Another member's section.
-    #[error("only nodes of {owners} may change this; {member} can answer in its own section")]
+    #[error("only nodes of {owners} may edit this record; {member} can respond in its own section")]
     NotWriter {
         /// Who may.
         owners: String,
@@ -145,51 +145,54 @@ pub enum LocalError {
         member: MemberCode,
     },
     /// This member has erased the record.
-    #[error("record {0} was erased and cannot be made again")]
+    #[error("record {0} was erased and cannot be recreated")]
     Erased(RecordId),
     /// Each node remembers each erased change until it is pruned.
     #[error(
-        "this member has erased as many changes as nodes remember; they are forgotten after the charter's retention"
+        "this member has reached the limit of erased changes; erasures stop counting after the charter's \
+             retention period"
     )]
     TooManyErased,
     /// The alert has ended.
-    #[error("the alert is {0} and takes no more changes; publish a new one that supersedes it")]
+    #[error("the alert is {0} and can no longer be changed; publish a new alert that supersedes it")]
     Ended(AlertStatus),
     /// A field is not acceptable.
     #[error("{}: {}", .0.field, .0.problem)]
     Invalid(DraftError),
     /// This node's member may not originate.
-    #[error("{0} is an observer of this federation and originates nothing")]
+    #[error("{0} is an observer in this federation and cannot publish")]
     Observer(MemberCode),
     /// The charter does not admit this node.
-    #[error("{0}; it publishes nothing")]
+    #[error("{0}; this node cannot publish")]
     NotAdmitted(NotAdmitted),
     /// The sealing key that the charter names for this member is not here.
-    #[error("this node lacks its member's present sealing key, so it cannot write for an audience")]
+    #[error("this node does not have its member's current sealing key, so it cannot publish to a restricted audience")]
     NoSealingKey,
     /// Each audience takes a log.
     #[error(
-        "this node's key has no room for another sealed log: it has {AUDIENCES_MAX} audiences or too many exercises, \
-         or their keys changed too often"
+        "this node's key has reached its limit of sealed logs: it has {AUDIENCES_MAX} audiences or too many \
+             exercises, or their keys were rotated too often"
     )]
     TooManyAudiences,
     /// The label of a record that everybody can read was to be raised.
-    #[error("the whole federation can read this record, so its tlp cannot be stricter than green")]
+    #[error("this record is readable by the whole federation, so its tlp cannot be stricter than green")]
     NotSealed,
     /// The disk is full.
-    #[error("the disk of the store is full, so nothing was stored")]
+    #[error("the store's disk is full; nothing was stored")]
     StoreFull,
     /// The disk is failing or read-only, or the store is damaged.
-    #[error("the store takes no writes at present: {0}")]
+    #[error("the store is currently read-only: {0}")]
     StoreReadOnly(ReadOnlyReason),
     /// The store takes writes, but not this one.
-    #[error("the change could not be stored")]
+    #[error("failed to store the change")]
     NotStored,
     /// The record's section is at its limit.
-    #[error("the record has reached its limit of changes or bytes, so the change has no effect; publish a new one")]
+    #[error(
+        "the change has no effect because the record has reached its limit of changes or bytes; publish a new record"
+    )]
     NoEffect,
     /// A stored value is damaged.
-    #[error("the record cannot be read: {0}")]
+    #[error("failed to read the record: {0}")]
     Unreadable(String),
 }
 
@@ -213,20 +216,20 @@ impl LocalOp {
     /// The record that the operation is about.
     pub(crate) fn record(&self, member: MemberCode) -> RecordId {
         match self {
-            LocalOp::Create { create, .. } | LocalOp::Follow { create, .. } => record_id(member, create),
+            LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => record_id(member, create),
             LocalOp::PatchAlert { record, .. }
             | LocalOp::Respond { record, .. }
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
             | LocalOp::Erase { record, .. }
-            | LocalOp::Number { record, .. } => *record,
+            | LocalOp::AssignSerial { record, .. } => *record,
         }
     }
 
     /// How many changes the operation brings at least.
     pub(crate) fn change_count(&self) -> usize {
         match self {
-            LocalOp::Create { parts, .. } | LocalOp::Follow { parts, .. } => 1 + parts.len(),
+            LocalOp::Create { parts, .. } | LocalOp::Upsert { parts, .. } => 1 + parts.len(),
             _ => 1,
         }
     }
@@ -234,11 +237,11 @@ impl LocalOp {
     /// How urgent the operation is, before the record is known.
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
-            LocalOp::Create { create, class, .. } | LocalOp::Follow { create, class, .. } => {
-                class.is_urgent() && !is_played(create)
+            LocalOp::Create { create, class, .. } | LocalOp::Upsert { create, class, .. } => {
+                class.is_urgent() && !is_exercise(create)
             }
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
-            LocalOp::PatchContact { .. } | LocalOp::Number { .. } | LocalOp::Erase { .. } => false,
+            LocalOp::PatchContact { .. } | LocalOp::AssignSerial { .. } | LocalOp::Erase { .. } => false,
         }
     }
 
@@ -249,7 +252,7 @@ impl LocalOp {
         member: MemberCode,
         record: &Record,
         view: &View,
-        parts: impl FnOnce(&AlertView) -> Result<Vec<HeldPart>, LocalError>,
+        parts: impl FnOnce(&AlertView) -> Result<Vec<StoredPart>, LocalError>,
         now: WallMs,
     ) -> Result<Option<Writes>, LocalError> {
         let (section, class, ops) = match (self, view) {
@@ -259,13 +262,13 @@ impl LocalOp {
                 check_label(view, patch.tlp.as_new())?;
                 let class = patch.class(alert);
                 let parts = if patch.indicators.is_keep() { Vec::new() } else { parts(alert)? };
-                return patched(*patch, class, member, record, alert, &parts);
+                return patch_writes(*patch, class, member, record, alert, &parts);
             }
             (LocalOp::Respond { draft, .. }, View::Alert(alert)) => {
-                let answered = draft.answered(alert, member);
+                let response_ops = draft.responded_version_op(alert, member);
                 let mut ops = draft.into_ops(now, alert.responses.get(&member)).map_err(LocalError::Invalid)?;
                 if !ops.is_empty() {
-                    ops.extend(answered);
+                    ops.extend(response_ops);
                 }
                 (SectionId::Response(member), Class::Priority, ops)
             }
@@ -274,12 +277,12 @@ impl LocalOp {
                 check_label(view, patch.tlp.as_new())?;
                 (SectionId::Core, Class::Routine, patch.into_ops(contact).map_err(LocalError::Invalid)?)
             }
-            (LocalOp::Number { serial, .. }, View::Alert(alert)) => {
+            (LocalOp::AssignSerial { serial, .. }, View::Alert(alert)) => {
                 let serial = Op::Set { field: SERIAL.to_owned(), value: Value::Text(serial) };
                 let ops = if alert.serial.is_none() { vec![serial] } else { Vec::new() };
                 (SectionId::Core, Class::Routine, ops)
             }
-            (op, _) => return Err(LocalError::Unknown(op.record(member))),
+            (op, _) => return Err(LocalError::NotFound(op.record(member))),
         };
         if ops.is_empty() {
             return Ok(None);
@@ -289,19 +292,25 @@ impl LocalOp {
 }
 
 /// What a patch writes to an alert with these parts; `None` when it changes nothing.
-pub(crate) fn patched(
+pub(crate) fn patch_writes(
     patch: AlertPatch,
     class: Class,
     member: MemberCode,
     record: &Record,
     alert: &AlertView,
-    parts: &[HeldPart],
+    parts: &[StoredPart],
 ) -> Result<Option<Writes>, LocalError> {
     let changes = patch.into_changes(member, alert, parts).map_err(LocalError::Invalid)?;
     let edits = changes.core.into_iter().map(|ops| edit(record, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
     // Whatever changes parts changes the core too.
-    Ok((!own.is_empty()).then_some(Writes { class, own, parts: changes.parts, kept: Vec::new(), superseded: None }))
+    Ok((!own.is_empty()).then_some(Writes {
+        class,
+        own,
+        parts: changes.parts,
+        kept_fields: Vec::new(),
+        superseded: None,
+    }))
 }
 
 /// An edit of a section as it is here, if it has room for it: one without effect would only alarm others.
@@ -313,7 +322,7 @@ pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<
         ops,
         audience: record.audience().cloned(),
     };
-    if record.refuses(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }
+    if record.would_quarantine(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }
 }
 
 /// Refuses a change of an alert that has ended, unless it settles a dispute.
@@ -331,8 +340,8 @@ pub(crate) fn encode_change(change: &Change) -> Result<Vec<u8>, LocalError> {
     if bytes.len() > limit {
         return Err(LocalError::Invalid(DraftError::new(
             "",
-            format!("is {} bytes as a change, the limit is {limit}", bytes.len()),
-            "shorten the texts or leave out elements",
+            format!("is {} bytes when encoded, but the limit is {limit}", bytes.len()),
+            "shorten the text or remove some elements",
         )));
     }
     Ok(bytes)
@@ -351,6 +360,6 @@ pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result
 }
 
 /// Whether a record is made in an exercise.
-pub(super) fn is_played(create: &Create) -> bool {
+pub(super) fn is_exercise(create: &Create) -> bool {
     create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some())
 }

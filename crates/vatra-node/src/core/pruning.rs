@@ -14,12 +14,12 @@ use vatra_replica::{IncarnationReason, Now};
 use vatra_store::Snapshot;
 
 use super::NodeCore;
-use super::erasure::PACE_MS;
+use super::erasure::STEP_INTERVAL_MS;
 
 /// Least and most time between two searches, in milliseconds; between these it is an eighth of the retention.
-const EVERY_MS: (u64, u64) = (2_000, 86_400_000);
+const SCAN_INTERVAL_MS: (u64, u64) = (2_000, 86_400_000);
 /// Time after a start in which a node hears what the others hold, in milliseconds.
-const FIRST_MS: u64 = 120_000;
+const FIRST_SCAN_DELAY_MS: u64 = 120_000;
 /// Changes, and rows of the stream, that one step looks at.
 const STEP_CHANGES: usize = 32;
 const STEP_ROWS: usize = 2_048;
@@ -31,12 +31,12 @@ pub(super) struct Pruning {
     /// The retention that `due` was set for.
     retention: Option<Retention>,
     due: MonoMs,
-    search: Option<Search>,
+    scan: Option<PruneScan>,
 }
 
 impl Pruning {
-    pub(super) fn is_at_work(&self) -> bool {
-        self.search.is_some()
+    pub(super) fn is_scanning(&self) -> bool {
+        self.scan.is_some()
     }
 }
 
@@ -49,202 +49,209 @@ struct OwnLog {
     may_close: bool,
 }
 
-struct Search {
+struct PruneScan {
     views: Arc<Views>,
     member: MemberCode,
     /// What ended before this goes.
     cutoff: WallMs,
     /// How far every member holds each log.
-    held: BTreeMap<LogId, u64>,
+    replicated_heights: BTreeMap<LogId, u64>,
     /// Members that have written more than is held here.
     behind: BTreeSet<MemberCode>,
     /// This node has every sealing key that its member ever had.
     has_all_keys: bool,
     logs: BTreeMap<LogId, OwnLog>,
     /// Logs that are left to look through, each with its next change.
-    left: Vec<(LogId, u64, u16)>,
+    remaining: Vec<(LogId, u64, u16)>,
     pruned: Pruned,
-    chosen: BTreeSet<RecordId>,
+    selected: BTreeSet<RecordId>,
     /// A chosen record that changed after this position may be in force again.
-    unchanged_to: Position,
+    verified_to: Position,
 }
 
 impl NodeCore {
-    pub(super) fn pruning_due(&self) -> Option<MonoMs> {
+    pub(super) fn pruning_deadline(&self) -> Option<MonoMs> {
         self.backlog.pruning.retention.as_ref().map(|_| self.backlog.pruning.due)
     }
 
     pub(super) fn continue_pruning(&mut self, now: Now) -> anyhow::Result<()> {
         let retention = &self.replica.trust().charter().current().retention;
-        let every = retention
+        let interval = retention
             .as_ref()
             .map_or(0, |retention| u64::from(retention.seconds) * 1_000 / 8)
-            .clamp(EVERY_MS.0, EVERY_MS.1);
+            .clamp(SCAN_INTERVAL_MS.0, SCAN_INTERVAL_MS.1);
         if self.backlog.pruning.retention != *retention {
-            self.backlog.pruning =
-                Pruning { retention: retention.clone(), due: now.mono.plus(every.min(FIRST_MS)), search: None };
+            self.backlog.pruning = Pruning {
+                retention: retention.clone(),
+                due: now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS)),
+                scan: None,
+            };
         }
         let Some(retention) = retention.as_ref().filter(|_| self.backlog.pruning.due <= now.mono) else {
             return Ok(());
         };
         // What is still to come may be the edit that keeps an alert in force.
-        let is_informed = self.backlog.pruning.is_at_work()
-            || self.replica.is_level()
+        let is_in_sync = self.backlog.pruning.is_scanning()
+            || self.replica.is_caught_up()
             || self.replica.trust().nodes().all(|node| node.key == self.me.key);
-        if !is_informed || self.projector.has_work() || self.projector.is_forgetting() {
-            self.backlog.pruning.due = now.mono.plus(EVERY_MS.0);
+        if !is_in_sync || self.projector.has_work() || self.projector.has_removal_work() {
+            self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS.0);
             return Ok(());
         }
-        self.backlog.pruning.due = now.mono.plus(every);
-        let mut search = self.backlog.pruning.search.take().unwrap_or_else(|| self.begin_search(now, retention));
+        self.backlog.pruning.due = now.mono.plus(interval);
+        let mut scan = self.backlog.pruning.scan.take().unwrap_or_else(|| self.begin_scan(now, retention));
         let snapshot = self.views().reader.snapshot()?;
-        if search.left.is_empty() {
-            let since = snapshot.stream_after(search.unchanged_to, STEP_ROWS)?;
-            if since.rows.iter().any(|row| !row.is_notice() && search.chosen.contains(&row.record)) {
+        if scan.remaining.is_empty() {
+            let since = snapshot.stream_after(scan.verified_to, STEP_ROWS)?;
+            if since.rows.iter().any(|row| !row.is_notice() && scan.selected.contains(&row.record)) {
                 return Ok(());
             }
-            match since.last.filter(|_| since.is_cut) {
-                Some(last) => search.unchanged_to = last,
+            match since.last.filter(|_| since.has_more) {
+                Some(last) => scan.verified_to = last,
                 None => {
-                    self.finish_search(&snapshot, search);
+                    self.finish_scan(&snapshot, scan);
                     return Ok(());
                 }
             }
         }
-        (0..STEP_CHANGES).for_each(|_| search.look_at_next(&snapshot));
-        (self.backlog.pruning.search, self.backlog.pruning.due) = (Some(search), now.mono.plus(PACE_MS));
+        (0..STEP_CHANGES).for_each(|_| scan.scan_next_change(&snapshot));
+        (self.backlog.pruning.scan, self.backlog.pruning.due) = (Some(scan), now.mono.plus(STEP_INTERVAL_MS));
         Ok(())
     }
 
-    fn begin_search(&self, now: Now, retention: &Retention) -> Search {
+    fn begin_scan(&self, now: Now, retention: &Retention) -> PruneScan {
         let (status, trust, member) = (self.replica.status(now), self.replica.trust(), self.me.member);
-        let mut held = BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
+        let mut replicated_heights = BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
         let members = trust.charter().current().members.iter().map(|other| other.code);
         for other in members.filter(|other| *other != member && !retention.waived.contains(other)) {
             let nodes = Vec::from_iter(
                 trust.nodes().filter(|node| node.member == other).map(|node| self.replica.heights_of(&node.key)),
             );
-            for (log, height) in &mut held {
+            for (log, height) in &mut replicated_heights {
                 *height =
                     nodes.iter().filter_map(|heights| heights.get(log)).max().map_or(0, |theirs| *theirs.min(height));
             }
         }
         let own = status.logs.iter().filter(|log| log.member == member).map(|log| {
             let written_in = self.replica.descriptor(&log.log).map(|descriptor| descriptor.incarnation);
-            let heard = status.nodes.iter().find(|node| node.node == log.origin).and_then(|node| node.incarnation);
-            let present = if log.origin == self.me.key { Some(status.incarnation) } else { heard };
-            let is_left =
-                trust.charter().is_revoked(member, &log.origin) || (present.is_some() && present != written_in);
-            (log.log, OwnLog { height: log.head.height, may_close: is_left && log.forked.is_none() && log.ahead == 0 })
+            let reported = status.nodes.iter().find(|node| node.node == log.origin).and_then(|node| node.incarnation);
+            let current = if log.origin == self.me.key { Some(status.incarnation) } else { reported };
+            let is_abandoned =
+                trust.charter().is_revoked(member, &log.origin) || (current.is_some() && current != written_in);
+            (
+                log.log,
+                OwnLog { height: log.head.height, may_close: is_abandoned && log.forked.is_none() && log.ahead == 0 },
+            )
         });
         let logs = BTreeMap::from_iter(own);
         // A clock that has jumped ahead must not prune what is in force.
-        let today = self.replica.clock_of_others().map_or(now.wall, |theirs| theirs.min(now.wall));
-        Search {
+        let today = self.replica.median_remote_clock().map_or(now.wall, |theirs| theirs.min(now.wall));
+        PruneScan {
             views: self.views().clone(),
             member,
             cutoff: WallMs(today.0.saturating_sub(u64::from(retention.seconds) * 1_000)),
-            held,
+            replicated_heights,
             behind: status.behind.iter().filter(|(_, lag)| lag.entries > 0).map(|(member, _)| *member).collect(),
-            has_all_keys: trust.charter().sealing_keys(member).all(|key| self.projector.keys().holds(&key)),
-            left: logs.keys().map(|log| (*log, 1, 0)).collect(),
+            has_all_keys: trust.charter().sealing_keys(member).all(|key| self.projector.keys().contains(&key)),
+            remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
-            pruned: self.replica.forgotten().of(member).pruned.clone(),
-            chosen: BTreeSet::new(),
-            unchanged_to: Position(self.disk.next_position().0 - 1),
+            pruned: self.replica.removals().for_member(member).pruned.clone(),
+            selected: BTreeSet::new(),
+            verified_to: Position(self.disk.next_position().0 - 1),
         }
     }
 
-    fn finish_search(&mut self, snapshot: &Snapshot, mut search: Search) {
-        let known = self.replica.forgotten().of(self.me.member).clone();
+    fn finish_scan(&mut self, snapshot: &Snapshot, mut scan: PruneScan) {
+        let known = self.replica.removals().for_member(self.me.member).clone();
         // Another node of this member may have signed a checkpoint meanwhile.
-        search.pruned.merge(&known.pruned);
-        let mut is_news = search.pruned != known.pruned;
+        scan.pruned.merge(&known.pruned);
+        let mut has_changed = scan.pruned != known.pruned;
         for old in &known.checkpoints {
-            search.views.valid_entry(snapshot, old).into_iter().for_each(|entry| search.add(&entry, old.index));
+            scan.views.valid_entry(snapshot, old).into_iter().for_each(|entry| scan.add(&entry, old.index));
         }
         let mut idle = 0;
-        for (log, own) in &search.logs {
-            let Some(last) = own.height.checked_sub(1).filter(|last| search.pruned.has_changes(*log, 1, *last)) else {
+        for (log, own) in &scan.logs {
+            let Some(last) = own.height.checked_sub(1).filter(|last| scan.pruned.has_changes(*log, 1, *last)) else {
                 continue;
             };
             idle += usize::from(self.replica.is_own(log));
-            if own.may_close && !search.behind.contains(&self.me.member) && self.replica.head(log).height == own.height
-            {
-                search.pruned.add_change(*log, Seq(0), 0, 1);
-                [0, last].into_iter().for_each(|seq| search.pruned.add_header(*log, Seq(seq)));
-                is_news = true;
+            if own.may_close && !scan.behind.contains(&self.me.member) && self.replica.head(log).height == own.height {
+                scan.pruned.add_change(*log, Seq(0), 0, 1);
+                [0, last].into_iter().for_each(|seq| scan.pruned.add_header(*log, Seq(seq)));
+                has_changed = true;
             }
         }
         if idle > IDLE_LOGS_MAX {
-            self.replica.leave_own_logs(IncarnationReason::Pruned, &mut Vec::new());
+            self.replica.abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
         }
-        if is_news {
+        if has_changed {
             tracing::info!(
-                records = search.chosen.len(),
-                "a checkpoint prunes what has outlived the charter's retention"
+                records = scan.selected.len(),
+                "signing checkpoint to prune records past the retention period"
             );
-            self.sign_checkpoint(&search.pruned);
+            self.sign_checkpoint(&scan.pruned);
         }
     }
 
     fn sign_checkpoint(&mut self, pruned: &Pruned) {
         let ranges = Vec::from_iter(pruned.ranges());
-        self.sign_later(
+        self.queue_statements(
             ranges.chunks(STATEMENT_ITEMS_MAX).map(|ranges| Statement::Checkpoint(ranges.to_vec()).encode()).collect(),
         );
     }
 
     /// Signs all again if the valid checkpoints that are held here do not say all that this member has pruned.
-    pub(super) fn repeat_lost_checkpoint(&mut self, snapshot: &Snapshot) {
-        let (known, mut said) = (self.replica.forgotten().of(self.me.member).clone(), Pruned::default());
+    pub(super) fn reissue_lost_checkpoint(&mut self, snapshot: &Snapshot) {
+        let (known, mut covered) = (self.replica.removals().for_member(self.me.member).clone(), Pruned::default());
         for by in &known.checkpoints {
             if let Some(Statement::Checkpoint(ranges)) =
                 self.views().valid_entry(snapshot, by).and_then(|entry| entry.statement(by.index))
             {
-                ranges.into_iter().for_each(|range| said.insert(range));
+                ranges.into_iter().for_each(|range| covered.insert(range));
             }
         }
-        if said != known.pruned {
+        if covered != known.pruned {
             self.sign_checkpoint(&known.pruned);
         }
     }
 }
 
-impl Search {
-    fn look_at_next(&mut self, snapshot: &Snapshot) {
-        let Some((log, seq, index)) = self.left.pop() else { return };
+impl PruneScan {
+    fn scan_next_change(&mut self, snapshot: &Snapshot) {
+        let Some((log, seq, index)) = self.remaining.pop() else { return };
         let seq = self.pruned.next_kept(log, seq);
-        if seq >= self.held[&log] {
+        if seq >= self.replicated_heights[&log] {
             return;
         }
         // What cannot be read or opened stays.
-        let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else { return self.left.push((log, seq + 1, 0)) };
+        let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else {
+            return self.remaining.push((log, seq + 1, 0));
+        };
         // Stamps grow along a log.
         if entry.entry.header.hlc.wall() >= self.cutoff {
             return;
         }
-        let going = self.going_with(snapshot, &entry, index).unwrap_or_default();
+        let group = self.prune_group(snapshot, &entry, index).unwrap_or_default();
         // Near the bound only such go as join a range.
-        let has_room = self.pruned.ranges().len() < RANGES_MAX / 2 || self.pruned.has_entry(log, seq - 1);
-        if has_room && going.iter().all(|(entry, _)| self.is_held(entry)) {
-            going.iter().for_each(|(entry, index)| self.add(entry, *index));
+        let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 2 || self.pruned.has_entry(log, seq - 1);
+        if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
+            group.iter().for_each(|(entry, index)| self.add(entry, *index));
         }
         let is_done = index + 1 >= entry.entry.header.change_count || self.pruned.has_entry(log, seq);
-        self.left.push(if is_done { (log, seq + 1, 0) } else { (log, seq, index + 1) });
+        self.remaining.push(if is_done { (log, seq + 1, 0) } else { (log, seq, index + 1) });
     }
 
     /// The changes of this member that go if this one does, itself among them; none if it stays.
-    fn going_with(
+    fn prune_group(
         &mut self,
         snapshot: &Snapshot,
         entry: &Arc<DecodedEntry>,
         index: u16,
     ) -> anyhow::Result<Vec<(Arc<DecodedEntry>, u16)>> {
-        let (views, header, mut going) = (&self.views, &entry.entry.header, vec![(entry.clone(), index)]);
+        let (views, header, mut group) = (&self.views, &entry.entry.header, vec![(entry.clone(), index)]);
         if self.pruned.has_change(header.log, header.seq, index) {
             // Its header may have stayed as the last of the log.
-            return Ok(going);
+            return Ok(group);
         }
         if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
             // A member that hears of it late needs the statement to erase its answers.
@@ -262,19 +269,19 @@ impl Search {
             let own = changes.iter().map(|(change, _)| change).filter(|change| self.logs.contains_key(&change.log));
             for change in own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index)) {
                 let Some(erased) = views.valid_entry(snapshot, change) else { return Ok(Vec::new()) };
-                going.push((erased, change.index));
+                group.push((erased, change.index));
             }
-            return Ok(going);
+            return Ok(group);
         }
         // A sealed record may only seem gone, to a node that lacks one of its member's keys.
-        let opens_all = !entry.origin.is_sealed() || self.has_all_keys;
-        let sees_all = opens_all && self.behind.is_empty();
+        let can_decrypt = !entry.origin.is_sealed() || self.has_all_keys;
+        let sees_all = can_decrypt && self.behind.is_empty();
         let is_gone = |record| has_position(snapshot, record).map(|has| !has && sees_all);
         let record = match entry.change(index)? {
             Change::Create(create) => record_id(self.member, &create),
             Change::Edit(edit) if is_gone(edit.record)? => {
-                self.chosen.insert(edit.record);
-                return Ok(going);
+                self.selected.insert(edit.record);
+                return Ok(group);
             }
             _ => return Ok(Vec::new()),
         };
@@ -284,7 +291,7 @@ impl Search {
                 let is_old =
                     (has_ended || alert.expired_at(self.cutoff)) && alert.modified_at.0 / 1_000 < self.cutoff.0;
                 let may_lack_edit =
-                    alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(opens_all || has_ended);
+                    alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(can_decrypt || has_ended);
                 if !is_old || may_lack_edit {
                     return Ok(Vec::new());
                 }
@@ -294,18 +301,18 @@ impl Search {
             _ => return Ok(Vec::new()),
         };
         for record in parts.iter().map(|part| part.id).chain([record]) {
-            going.extend(
+            group.extend(
                 views.changes_of(snapshot, record)?.into_iter().filter(|(entry, _)| entry.origin.member == self.member),
             );
         }
-        self.chosen.insert(record);
-        Ok(going)
+        self.selected.insert(record);
+        Ok(group)
     }
 
     /// Whether every member holds an entry. Heights say nothing of what lies past a fork, so that is never pruned.
-    fn is_held(&self, entry: &DecodedEntry) -> bool {
+    fn is_replicated(&self, entry: &DecodedEntry) -> bool {
         self.views.is_past_end(entry)
-            || self.held.get(&entry.stored).is_some_and(|height| entry.entry.header.seq.0 < *height)
+            || self.replicated_heights.get(&entry.stored).is_some_and(|height| entry.entry.header.seq.0 < *height)
     }
 
     fn add(&mut self, entry: &DecodedEntry, index: u16) {

@@ -19,18 +19,18 @@ use vatra_store::Snapshot;
 
 use super::NodeCore;
 use super::calls::Outcome;
-use super::local::{LocalError, Writes, check_open, check_writer, patched};
+use super::local::{LocalError, Writes, check_open, check_writer, patch_writes};
 
 /// All that the earlier readers of an alert are told: the reason may be about them.
 const REPLACED: &str =
     "Replaced by a version for other readers. If you do not have it, no newer version is shared with you.";
 
 /// What the reason for a change of audience begins with in the timeline.
-const REASON: &str = "Readdressed: ";
+const REASON_PREFIX: &str = "Readdressed: ";
 
 /// What a node seals and opens with.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Sealing {
+pub struct SealingConfig {
     /// The member's sealing keys; none at a node that only relays.
     pub keys: SealingKeys,
     /// Members that get no wrap, because their key is thought to be stolen.
@@ -39,7 +39,7 @@ pub struct Sealing {
 
 /// An alert is to have other readers.
 #[derive(Clone, Debug)]
-pub struct Readdress {
+pub struct ReaddressParams {
     /// Who they are; `None` for the federation.
     pub audience: Option<Audience>,
     /// Its label from now on, if that changes.
@@ -50,24 +50,24 @@ pub struct Readdress {
 
 /// The readers of audiences, kept until the charter names other keys: trying a key takes longer than sealing an alert.
 #[derive(Default)]
-pub(super) struct KnownReaders {
+pub(super) struct ReadersCache {
     hold: Vec<MemberCode>,
-    known: BTreeMap<Audience, (CharterKeys, Arc<Readers>)>,
+    cache: BTreeMap<Audience, (CharterKeys, Arc<Readers>)>,
 }
 
 type CharterKeys = Vec<Option<[u8; 32]>>;
 
-impl KnownReaders {
-    fn of(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
+impl ReadersCache {
+    fn get(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
         let keys: CharterKeys = audience.members().iter().map(|member| charter.sealing_key(*member)).collect();
-        if let Some((_, readers)) = self.known.get(audience).filter(|(known, _)| *known == keys) {
+        if let Some((_, readers)) = self.cache.get(audience).filter(|(cached_keys, _)| *cached_keys == keys) {
             return readers.clone();
         }
-        if self.known.len() > AUDIENCES_MAX {
-            self.known.clear();
+        if self.cache.len() > AUDIENCES_MAX {
+            self.cache.clear();
         }
-        let readers = Arc::new(Readers::of(audience, charter, &self.hold));
-        self.known.insert(audience.clone(), (keys, readers.clone()));
+        let readers = Arc::new(Readers::from_charter(audience, charter, &self.hold));
+        self.cache.insert(audience.clone(), (keys, readers.clone()));
         readers
     }
 }
@@ -77,9 +77,9 @@ impl NodeCore {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub fn use_sealing(&mut self, sealing: Sealing) -> Result<bool, ProjectionError> {
-        self.calls.readers = KnownReaders { hold: sealing.hold, known: BTreeMap::new() };
-        let has_reopened = self.projector.use_keys(sealing.keys)?;
+    pub fn set_sealing(&mut self, sealing: SealingConfig) -> Result<bool, ProjectionError> {
+        self.calls.readers = ReadersCache { hold: sealing.hold, cache: BTreeMap::new() };
+        let has_reopened = self.projector.set_keys(sealing.keys)?;
         if has_reopened {
             // What was revoked while the key was away is taken back now.
             self.projector.apply_charter(self.replica.trust().charter(), &self.projector.views.reader.snapshot()?)?;
@@ -93,30 +93,31 @@ impl NodeCore {
     /// For whom a change is sealed; `None` if it is for the federation.
     pub(super) fn readers_of(&mut self, change: &Change) -> Result<Option<Arc<Readers>>, LocalError> {
         let Some(audience) = change.audience() else { return Ok(None) };
-        let readers = self.calls.readers.of(audience, self.replica.trust().charter());
+        let readers = self.calls.readers.get(audience, self.replica.trust().charter());
         self.check_readers(&readers, matches!(change, Change::Create(_)))?;
         Ok(Some(readers))
     }
 
     /// Whether this node can write for these readers. A new record must reach one of the others that it names.
     pub(crate) fn check_readers(&self, readers: &Readers, is_new: bool) -> Result<(), LocalError> {
-        if readers.key_of(self.me.member).is_none_or(|key| !self.projector.keys().holds(key)) {
+        if readers.key_of(self.me.member).is_none_or(|key| !self.projector.keys().contains(key)) {
             return Err(LocalError::NoSealingKey);
         }
         let members = readers.audience().members();
         if is_new && members.len() > 1 && members.iter().filter_map(|member| readers.key_of(*member)).count() == 1 {
-            let problem = "names nobody else who can read it: they are held back, or their sealing keys cannot be used";
+            let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
+                 sealing keys are unusable";
             return Err(LocalError::Invalid(DraftError::new(
                 "audience",
                 problem,
-                "tell them by telephone, or name others",
+                "contact them by telephone, or choose other members",
             )));
         }
-        let is_one_too_many = readers.audience().exercise().is_none()
+        let exceeds_limit = readers.audience().exercise().is_none()
             && !self.replica.writes_to(readers.audience())
             && self.replica.own_audiences().iter().filter(|audience| audience.exercise().is_none()).count()
                 >= AUDIENCES_MAX;
-        if is_one_too_many || !self.replica.has_room_for(readers, (self.me.member, self.me.key)) {
+        if exceeds_limit || !self.replica.has_log_quota_for(readers, (self.me.member, self.me.key)) {
             return Err(LocalError::TooManyAudiences);
         }
         Ok(())
@@ -128,40 +129,40 @@ impl NodeCore {
         now: Now,
         snapshot: &Snapshot,
         (record, alert): (&Record, &AlertView),
-        order: Readdress,
+        request: ReaddressParams,
     ) -> Result<Outcome, LocalError> {
         let member = self.me.member;
         check_writer(member, &alert.writers)?;
         if alert.exercise.is_some() {
             return Err(LocalError::Invalid(DraftError::new(
                 "audience",
-                "is that of the alert's exercise",
+                "cannot be changed for an alert in an exercise",
                 "publish a new alert",
             )));
         }
         let parts = self
             .projector
             .views
-            .held_parts(snapshot, alert)
+            .stored_parts(snapshot, alert)
             .map_err(|error| LocalError::Unreadable(format!("{error:#}")))?;
-        if parts.len() < alert.named_parts().len() {
+        if parts.len() < alert.active_parts().len() {
             return Err(LocalError::Invalid(DraftError::new(
                 "indicators",
-                "have not all arrived here",
-                "try again when they have",
+                "have not all been replicated to this node yet",
+                "retry once this node has caught up",
             )));
         }
-        let mut draft = AlertDraft::of(alert.clone());
+        let mut draft = AlertDraft::from_view(alert.clone());
         draft.indicators.extend(parts.into_iter().flat_map(|part| part.view.indicators));
-        draft.writers.retain(|writer| order.audience.as_ref().is_none_or(|audience| audience.contains(*writer)));
-        draft.audience = order.audience.as_ref().map(Audience::codes);
-        draft.tlp = order.tlp.unwrap_or(alert.tlp);
+        draft.writers.retain(|writer| request.audience.as_ref().is_none_or(|audience| audience.contains(*writer)));
+        draft.audience = request.audience.as_ref().map(Audience::codes);
+        draft.tlp = request.tlp.unwrap_or(alert.tlp);
         draft.supersedes = vec![alert.id];
         // Reasons for earlier changes of audience were meant for the readers of then.
-        draft.timeline.retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON));
-        draft
-            .timeline
-            .extend(order.reason.map(|entry| TimelineEntry { text: format!("{REASON}{}", entry.text), ..entry }));
+        draft.timeline.retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON_PREFIX));
+        draft.timeline.extend(
+            request.reason.map(|entry| TimelineEntry { text: format!("{REASON_PREFIX}{}", entry.text), ..entry }),
+        );
         draft.check().map_err(LocalError::Invalid)?;
         let class = draft.class();
         // Named after the old alert, so that a repeated call finds it.
@@ -187,10 +188,10 @@ impl NodeCore {
         };
         Ok(Outcome::Writes(Writes {
             parts: parts.into_iter().map(Change::Create).collect(),
-            superseded: patched(ending, class, member, record, alert, &[])?
+            superseded: patch_writes(ending, class, member, record, alert, &[])?
                 .and_then(|mut writes| writes.own.pop())
                 .map(Box::new),
-            ..Writes::one(class, Change::Create(self.numbered(now, new, create)))
+            ..Writes::one(class, Change::Create(self.with_serial(now, new, create)))
         }))
     }
 }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
-use vatra_api::{Refusal, RefusalKind};
+use vatra_api::{ServiceError, ServiceErrorKind};
 
 use crate::health::metrics::Metrics;
 
 /// How long a write takes before callers are told instead of waiting for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Since when the present write is under way, and how long writes take.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl DiskWait {
     /// The same of a commit, which is counted.
     pub(crate) fn commit<E>(&self, write: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         let began = Instant::now();
-        let written = self.during(write);
+        let written = self.track(write);
         match written {
             Ok(()) => {
                 self.commits.inc();
@@ -47,7 +47,7 @@ impl DiskWait {
     }
 
     /// Writes, and lets others see meanwhile that this thread waits.
-    pub(crate) fn during<T>(&self, write: impl FnOnce() -> T) -> T {
+    pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
         self.set(Some(Instant::now()));
         let result = write();
         self.set(None);
@@ -55,7 +55,7 @@ impl DiskWait {
     }
 
     /// When the write under way began, if there is one.
-    pub(crate) fn waits_since(&self) -> Option<Instant> {
+    pub(crate) fn write_started_at(&self) -> Option<Instant> {
         *self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -63,13 +63,15 @@ impl DiskWait {
     ///
     /// # Errors
     /// The write under way has taken too long already.
-    pub(crate) fn check(&self) -> Result<(), Refusal> {
-        let Some(waited) = self.waits_since().map(|since| since.elapsed()).filter(|waited| *waited > PATIENCE) else {
+    pub(crate) fn check(&self) -> Result<(), ServiceError> {
+        let Some(waited) =
+            self.write_started_at().map(|since| since.elapsed()).filter(|waited| *waited > STALL_THRESHOLD)
+        else {
             return Ok(());
         };
-        let detail = format!("the disk has not finished a write for {} s; reads go on", waited.as_secs());
-        Err(Refusal::new(RefusalKind::Unavailable, detail)
-            .with_remedy("look at the disk and in the system's log; the node resumes by itself when it works"))
+        let detail = format!("a disk write has been stalled for {} s; reads still work", waited.as_secs());
+        Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
+            .with_remedy("check the disk and the system log; the node resumes automatically when the disk recovers"))
     }
 
     fn set(&self, since: Option<Instant>) {

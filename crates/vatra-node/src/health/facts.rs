@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use vatra_api::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
-use vatra_projection::incarnations::IncarnationNote;
+use vatra_projection::incarnations::IncarnationInfo;
 use vatra_store::ReadOnlyReason;
 
-use super::{RosterContact, SETTLING_MS, SealingFacts};
+use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
 use crate::config::{Change, NodeConfig, NotAdmitted};
 
 /// Everything known about a node at one moment.
@@ -20,15 +20,15 @@ pub(crate) struct Facts {
     /// When it was looked at.
     pub at: WallMs,
     /// Key, name and member of the node.
-    pub who: (NodeKey, String, MemberCode),
+    pub identity: (NodeKey, String, MemberCode),
     /// Where its files are.
-    pub place: NodePaths,
+    pub paths: NodePaths,
     /// The process runs and is since when; `None` when the directory alone was looked at.
     pub running_since: Option<WallMs>,
     /// Incarnations of the store, the present one last.
-    pub incarnations: Vec<IncarnationNote>,
+    pub incarnations: Vec<IncarnationInfo>,
     /// Incarnations of this node's key that this store never began, with when the last entry that is held of each was written.
-    pub incarnations_elsewhere: Vec<(Incarnation, WallMs)>,
+    pub foreign_incarnations: Vec<(Incarnation, WallMs)>,
     /// Of a stopped node: why its next start opens a new incarnation, if it does.
     pub next_incarnation: Option<String>,
     /// The store.
@@ -42,7 +42,7 @@ pub(crate) struct Facts {
     /// Nodes that the configuration names as peers.
     pub peers: Vec<NodeKey>,
     /// It dials nobody: no peer is listed, and it does not take them from the charter.
-    pub dials_nobody: bool,
+    pub has_no_peers: bool,
     /// Keys with which two processes run, this node's or those of peers.
     pub shared_keys: Vec<SharedKey>,
     /// What the API shows clients over TLS.
@@ -50,7 +50,7 @@ pub(crate) struct Facts {
     /// Certificates in use: the node's own first, then those of the configured peers.
     pub certificates: Vec<NodeCertificate>,
     /// Certificates heard of meanwhile, which may be newer.
-    pub heard_certificates: Vec<NodeCertificate>,
+    pub received_certificates: Vec<NodeCertificate>,
     /// Why the charter in force does not admit this node, if it does not.
     pub not_admitted: Option<NotAdmitted>,
     /// Epochs of the charter in force and of the one beside the configuration.
@@ -60,7 +60,7 @@ pub(crate) struct Facts {
     /// The newest changes without effect.
     pub quarantine: Vec<QuarantineStatus>,
     /// Traffic since the start.
-    pub traffic: Traffic,
+    pub traffic: TrafficCounters,
     /// The node runs and reaches no majority of its site's voters.
     pub lacks_site_quorum: bool,
     /// Its sealing keys, if it runs: those of a stopped node may be with its service manager.
@@ -74,15 +74,15 @@ pub(crate) struct Facts {
     /// What a running node does not run with of the configuration on its disk, or why that cannot be used.
     pub unapplied: Result<Vec<Change>, String>,
     /// Time of the highest stamp that the store knows; stamps order changes and never go back.
-    pub stamp: WallMs,
+    pub hlc_time: WallMs,
     /// Contacts on the roster of the node's member, of a running node.
     pub contacts: Vec<RosterContact>,
 }
 
 impl Facts {
     /// Whether the node started a moment ago.
-    pub(super) fn is_settling(&self) -> bool {
-        self.running_since.is_some_and(|since| self.at.0.saturating_sub(since.0) < SETTLING_MS)
+    pub(super) fn is_in_grace_period(&self) -> bool {
+        self.running_since.is_some_and(|since| self.at.0.saturating_sub(since.0) < STARTUP_GRACE_MS)
     }
 
     /// Whether a drill cuts the node off from a member.
@@ -126,7 +126,7 @@ pub(crate) struct SharedKey {
     /// Whose key it is, as `LT/lt-1`; `None` for this node's.
     pub node: Option<String>,
     /// Where the two are.
-    pub holders: [SocketAddr; 2],
+    pub addresses: [SocketAddr; 2],
     /// Since when it is known.
     pub since: WallMs,
 }
@@ -143,7 +143,7 @@ pub struct RevokedEntries {
     /// How many more cannot be read, and so tell nothing of what they touch.
     pub unreadable: u64,
     /// There are more entries or records than these.
-    pub is_cut: bool,
+    pub is_truncated: bool,
     /// The records that they touch.
     pub records: Vec<RecordId>,
 }
@@ -152,11 +152,11 @@ pub struct RevokedEntries {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFacts {
     /// Why it takes no writes, if it does not.
-    pub refuses_writes: Option<ReadOnlyReason>,
+    pub read_only_reason: Option<ReadOnlyReason>,
     /// Since when it takes none.
-    pub refuses_since: Option<WallMs>,
+    pub read_only_since: Option<WallMs>,
     /// Rows found damaged.
-    pub damaged: u64,
+    pub corrupt_rows: u64,
     /// Bytes free on its disk for this process; `None` when the system does not say.
     pub free_bytes: Option<u64>,
     /// Whether there is a store at all.
@@ -166,7 +166,7 @@ pub(crate) struct StoreFacts {
     /// No peer has said what it holds since the present incarnation began.
     pub is_unconfirmed: bool,
     /// It was not compacted since something was erased.
-    pub keeps_erased: bool,
+    pub has_erased_pages: bool,
     /// Members that pruning does not wait for; `None` if nothing is pruned.
     pub waived: Option<Vec<MemberCode>>,
     /// Stores put aside beside it, or left behind by a command that was cut short, with their bytes.
@@ -175,11 +175,11 @@ pub(crate) struct StoreFacts {
 
 /// What went through a running node since it started.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficCounters {
     /// Items that wait for the driver.
-    pub waiting: u64,
+    pub queued: u64,
     /// What peers sent and was refused, by reason.
-    pub refused: Vec<(&'static str, u64)>,
+    pub rejected: Vec<(&'static str, u64)>,
     /// Pushes left to catch-up because a queue was full.
     pub shed: u64,
     /// Pushed entries left to catch-up because their origin was too fast.
@@ -195,7 +195,7 @@ pub(crate) struct Traffic {
 }
 
 /// Bytes free for this process on the disk of a path.
-pub(crate) fn space_of(path: &Path) -> Option<u64> {
+pub(crate) fn free_space(path: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(path).ok()?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
@@ -213,17 +213,17 @@ pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
         path.is_dir() && name.is_some_and(|name| name.starts_with(&prefix))
     };
     let mut copies: Vec<(PathBuf, u64)> =
-        beside.filter(is_copy).map(|path| (path.clone(), bytes_below(&path).unwrap_or(0))).collect();
+        beside.filter(is_copy).map(|path| (path.clone(), directory_size(&path).unwrap_or(0))).collect();
     copies.sort();
     copies
 }
 
-fn bytes_below(dir: &Path) -> io::Result<u64> {
+fn directory_size(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for item in fs::read_dir(dir)? {
         let item = item?;
         let metadata = item.metadata()?;
-        bytes += if metadata.is_dir() { bytes_below(&item.path())? } else { metadata.len() };
+        bytes += if metadata.is_dir() { directory_size(&item.path())? } else { metadata.len() };
     }
     Ok(bytes)
 }

@@ -26,11 +26,11 @@ impl fmt::Debug for MeshCollector {
 type PerLane = (&'static str, &'static str, fn(&LaneCounters) -> u64);
 
 const PER_LANE: [PerLane; 5] = [
-    ("vatra_mesh_sent_bytes", "Bytes written to links, frame headers included", |lane| lane.sent_bytes),
-    ("vatra_mesh_received_bytes", "Bytes read from links, frame headers included", |lane| lane.received_bytes),
-    ("vatra_mesh_sent_frames", "Frames written to links", |lane| lane.sent_frames),
-    ("vatra_mesh_received_frames", "Frames read from links", |lane| lane.received_frames),
-    ("vatra_mesh_shed_frames", "Frames that found a link's queue full", |lane| lane.shed),
+    ("vatra_mesh_sent_bytes", "Bytes sent on links, including frame headers", |lane| lane.sent_bytes),
+    ("vatra_mesh_received_bytes", "Bytes received on links, including frame headers", |lane| lane.received_bytes),
+    ("vatra_mesh_sent_frames", "Frames sent on links", |lane| lane.sent_frames),
+    ("vatra_mesh_received_frames", "Frames received on links", |lane| lane.received_frames),
+    ("vatra_mesh_shed_frames", "Frames dropped because a link's send queue was full", |lane| lane.shed),
 ];
 
 impl Collector for MeshCollector {
@@ -39,17 +39,17 @@ impl Collector for MeshCollector {
         let gauge = ConstGauge::new(links);
         gauge.encode(encoder.encode_descriptor(
             "vatra_mesh_links",
-            "Links that are up",
+            "Number of established links",
             None,
             gauge.metric_type(),
         )?)?;
         let totals = self.0.totals();
         for (name, help, value) in [
-            ("vatra_mesh_links_up", "Links that came up", totals.links_up),
-            ("vatra_mesh_links_down", "Links that went down", totals.links_down),
-            ("vatra_mesh_dials", "Dials begun", totals.dials),
-            ("vatra_mesh_dials_failed", "Dials that brought no connection", totals.dials_failed),
-            ("vatra_mesh_refused", "Connections refused", totals.refused),
+            ("vatra_mesh_links_up", "Links that have been established", totals.links_up),
+            ("vatra_mesh_links_down", "Links that have been closed or lost", totals.links_down),
+            ("vatra_mesh_dials", "Outgoing connection attempts", totals.dials),
+            ("vatra_mesh_dials_failed", "Outgoing connection attempts that failed", totals.dials_failed),
+            ("vatra_mesh_refused", "Connections that were rejected", totals.rejected),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;

@@ -36,23 +36,23 @@ pub struct Metrics {
     pub(crate) commits: Counter,
     pub(crate) commits_failed: Counter,
     pub(crate) commit_seconds: Histogram,
-    pub(crate) waiting: Gauge,
+    pub(crate) queued: Gauge,
     pub(crate) rejected_logs: Gauge,
     pub(crate) writable: Gauge,
     pub(crate) forks: Counter,
     pub(crate) unsent: Counter,
-    pub(crate) doubts_dropped: Counter,
-    pub(crate) damaged: Counter,
-    pub(crate) mended: Counter,
-    pub(crate) told_again: Counter,
+    pub(crate) fork_checks_dropped: Counter,
+    pub(crate) corrupt: Counter,
+    pub(crate) repaired: Counter,
+    pub(crate) reemitted: Counter,
     pub(crate) bundles_exported: Counter,
     pub(crate) bundles_imported: Counter,
-    pub(crate) bundles_refused: Counter,
+    pub(crate) bundles_rejected: Counter,
     pub(crate) bundle_entries: Family<Outcome, Counter>,
 }
 
 /// A new counter with its name in a registry.
-fn named<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
     metric
@@ -65,45 +65,81 @@ impl Metrics {
         projector.register(registry);
         registry.register_collector(Box::new(process::ProcessCollector));
         let commit_seconds = Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
-        registry.register("vatra_commit_seconds", "Duration of durable commits", commit_seconds.clone());
+        registry.register("vatra_commit_seconds", "Latency of durable commits", commit_seconds.clone());
         let metrics = Metrics {
             projector,
             commit_seconds,
-            rejects: named(registry, "vatra_rejects", "What peers sent and was refused, by reason"),
-            pushed: named(registry, "vatra_entries_pushed", "Entries pushed, per peer"),
-            served: named(registry, "vatra_entries_served", "Entries sent as answers"),
-            shed: named(registry, "vatra_pushes_shed", "Pushes left to catch-up"),
-            throttled: named(registry, "vatra_pushes_throttled", "Pushes past an origin's rate"),
-            slow_frames: named(registry, "vatra_frames_slow", "Frames that took long to check"),
-            stored: named(registry, "vatra_entries_stored", "Entries stored"),
-            commits: named(registry, "vatra_commits", "Durable commits"),
-            commits_failed: named(registry, "vatra_commits_failed", "Commits that failed"),
-            waiting: named(registry, "vatra_driver_waiting", "Items waiting for the driver"),
-            rejected_logs: named(registry, "vatra_logs_turned_away", "Logs of peers that are not taken here"),
-            writable: named(registry, "vatra_store_writable", "1 while the store takes writes"),
-            forks: named(registry, "vatra_forks", "Forks that were proved"),
-            unsent: named(registry, "vatra_messages_unsent", "Control messages that were too large"),
-            doubts_dropped: named(
+            rejects: register_metric(
                 registry,
-                "vatra_doubts_dropped",
-                "Entries not looked into for a fork, as others waited",
+                "vatra_rejects",
+                "Messages and entries from peers that were rejected, by reason",
             ),
-            damaged: named(registry, "vatra_entries_damaged", "Entries found damaged in the store"),
-            mended: named(registry, "vatra_entries_mended", "Damaged entries that were put back"),
-            told_again: named(registry, "vatra_events_told_again", "Events told again after a repair"),
-            bundles_exported: named(registry, "vatra_bundles_exported", "Bundles written"),
-            bundles_imported: named(registry, "vatra_bundles_imported", "Bundles taken in"),
-            bundles_refused: named(registry, "vatra_bundles_refused", "Bundles refused as a whole"),
-            bundle_entries: named(registry, "vatra_bundle_entries", "Entries of bundles by outcome"),
+            pushed: register_metric(registry, "vatra_entries_pushed", "Entries pushed to peers, counted once per peer"),
+            served: register_metric(registry, "vatra_entries_served", "Entries sent in response to catch-up requests"),
+            shed: register_metric(
+                registry,
+                "vatra_pushes_shed",
+                "Pushes dropped because a peer's queue was full (delivered later by catch-up)",
+            ),
+            throttled: register_metric(
+                registry,
+                "vatra_pushes_throttled",
+                "Pushed entries dropped because their origin exceeded its rate limit (delivered later by catch-up)",
+            ),
+            slow_frames: register_metric(registry, "vatra_frames_slow", "Received frames that were slow to verify"),
+            stored: register_metric(registry, "vatra_entries_stored", "Entries written to the store"),
+            commits: register_metric(registry, "vatra_commits", "Successful durable commits"),
+            commits_failed: register_metric(registry, "vatra_commits_failed", "Failed commits"),
+            queued: register_metric(registry, "vatra_driver_waiting", "Items queued for the driver thread"),
+            rejected_logs: register_metric(
+                registry,
+                "vatra_logs_rejected",
+                "Number of peer logs that this node does not accept",
+            ),
+            writable: register_metric(
+                registry,
+                "vatra_store_writable",
+                "Whether the store accepts writes (1) or is read-only (0)",
+            ),
+            forks: register_metric(registry, "vatra_forks", "Log forks that have been proven"),
+            unsent: register_metric(
+                registry,
+                "vatra_messages_unsent",
+                "Control messages dropped because they exceeded the size limit",
+            ),
+            fork_checks_dropped: register_metric(
+                registry,
+                "vatra_fork_checks_dropped",
+                "Conflicting entries that were not checked for a fork because too many checks were pending",
+            ),
+            corrupt: register_metric(registry, "vatra_entries_damaged", "Corrupt entries found in the store"),
+            repaired: register_metric(registry, "vatra_entries_repaired", "Corrupt entries that were repaired"),
+            reemitted: register_metric(
+                registry,
+                "vatra_events_reemitted",
+                "Events re-emitted after an entry was repaired",
+            ),
+            bundles_exported: register_metric(registry, "vatra_bundles_exported", "Bundles exported"),
+            bundles_imported: register_metric(registry, "vatra_bundles_imported", "Bundles imported"),
+            bundles_rejected: register_metric(
+                registry,
+                "vatra_bundles_refused",
+                "Bundle imports that failed or were rejected as a whole",
+            ),
+            bundle_entries: register_metric(
+                registry,
+                "vatra_bundle_entries",
+                "Entries in imported bundles, by outcome",
+            ),
         };
         metrics.writable.set(1);
-        metrics.name_labels();
+        metrics.init_labels();
         metrics
     }
 
     /// What is counted by a label of a fixed set is there from the start, with 0: a rise from nothing is no rise to
     /// whoever reads the numbers.
-    fn name_labels(&self) {
+    fn init_labels(&self) {
         for reason in REJECT_REASONS {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);
         }
@@ -111,21 +147,21 @@ impl Metrics {
     }
 
     /// Counts entries of an imported bundle.
-    pub(crate) fn count_bundle_entries(&self, new: u64, held: u64, refused: u64) {
-        for (outcome, count) in [("new", new), ("held", held), ("refused", refused)] {
+    pub(crate) fn count_bundle_entries(&self, new: u64, duplicates: u64, rejected: u64) {
+        for (outcome, count) in [("new", new), ("held", duplicates), ("refused", rejected)] {
             self.bundle_entries.get_or_create(&Outcome { outcome }).inc_by(count);
         }
     }
 
     /// Counts a refusal by its kind.
-    pub(crate) fn rejected(&self, reject: &Reject) {
-        let reason = reason_of(reject);
-        debug_assert!(REJECT_REASONS.contains(&reason), "{reason} is missing in the list");
+    pub(crate) fn count_rejection(&self, reject: &Reject) {
+        let reason = reject_reason(reject);
+        debug_assert!(REJECT_REASONS.contains(&reason), "{reason} is missing from REJECT_REASONS");
         self.rejects.get_or_create(&Reason { reason }).inc();
     }
 
     /// Refusals so far, by reason.
-    pub(crate) fn refusals(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn rejection_counts(&self) -> Vec<(&'static str, u64)> {
         let count = |reason| self.rejects.get(&Reason { reason }).map_or(0, |count| count.get());
         REJECT_REASONS.map(|reason| (reason, count(reason))).to_vec()
     }
@@ -148,7 +184,7 @@ const REJECT_REASONS: [&str; 12] = [
 ];
 
 /// The kind of a refusal, as metrics and answers name it.
-pub(crate) fn reason_of(reject: &Reject) -> &'static str {
+pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
     match reject {
         Reject::Version { .. } => "version",
         Reject::OtherFederation => "other_federation",
@@ -170,16 +206,16 @@ mod tests {
     use super::*;
 
     /// Others are registered by the mesh and by the API.
-    const OF_OTHERS: [&str; 7] =
+    const EXCLUDED_PREFIXES: [&str; 7] =
         ["vatra_mesh_", "vatra_api_", "vatra_behind_", "vatra_member_", "vatra_finding", "vatra_build", "process_"];
 
     #[test]
-    fn labels_of_a_fixed_set_are_there_from_the_start() {
+    fn known_label_values_are_initialised_to_zero() {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
-        metrics.rejected(&Reject::OtherFederation);
+        metrics.count_rejection(&Reject::OtherFederation);
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("a text takes everything");
+        prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");
         for line in [
             r#"vatra_rejects_total{reason="other_federation"} 1"#,
             r#"vatra_rejects_total{reason="full"} 0"#,
@@ -188,26 +224,27 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
-        let counted: Vec<_> = metrics.refusals().into_iter().filter(|(_, count)| *count > 0).collect();
+        let counted: Vec<_> = metrics.rejection_counts().into_iter().filter(|(_, count)| *count > 0).collect();
         assert_eq!(counted, [("other_federation", 1)]);
     }
 
     #[test]
-    fn what_the_operations_manual_names_is_there() {
+    fn documented_metrics_are_registered() {
         let manual = include_str!("../../../../docs/operations.md");
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
         // Which members there are is not known from the start.
-        metrics.projector.show_quarantine([("UA".parse().expect("a code"), 1)].into());
+        metrics.projector.set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("a text takes everything");
+        prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");
         let rows = manual.lines().filter(|line| line.starts_with("| `vatra_"));
         let names = rows.flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2));
-        let ours: Vec<&str> = names.filter(|name| OF_OTHERS.iter().all(|other| !name.starts_with(other))).collect();
+        let ours: Vec<&str> =
+            names.filter(|name| EXCLUDED_PREFIXES.iter().all(|other| !name.starts_with(other))).collect();
         assert!(ours.len() > 20, "{ours:?}");
         for name in ours {
             let name = name.split('{').next().unwrap_or_default().trim_end_matches("_total");
-            assert!(text.contains(&format!("# TYPE {name} ")), "{name} is in the manual and not in the program");
+            assert!(text.contains(&format!("# TYPE {name} ")), "{name} is documented but not registered");
         }
     }
 }

@@ -2,246 +2,261 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api::Gravity::{Critical, Note, Warning};
-use vatra_api::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Standing};
+use vatra_api::IssueSeverity::{Critical, Note, Warning};
+use vatra_api::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::{AudienceId, LogId, MemberCode};
 use vatra_projection::incarnations::REVEALED;
 
-use super::{Facts, FindingDetail, Findings, IncarnationNote, RevokedEntries, finding};
+use super::{Facts, FindingExt, Findings, IncarnationInfo, RevokedEntries, finding};
 
 /// Lag from which a person should look, in seconds.
-const BEHIND_SECONDS: u64 = 60;
+const LAG_WARNING_SECONDS: u64 = 60;
 
-pub(super) fn judge(facts: &Facts, found: &mut Findings) {
-    judge_members(facts, found);
-    judge_forks(facts, found);
-    judge_revoked(facts, found);
-    judge_quarantine(facts, found);
-    judge_clocks(facts, found);
-    judge_certificates(facts, found);
-    judge_charters(facts, found);
+pub(super) fn check(facts: &Facts, findings: &mut Findings) {
+    check_members(facts, findings);
+    check_forks(facts, findings);
+    check_revoked_entries(facts, findings);
+    check_quarantine(facts, findings);
+    check_clock_skew(facts, findings);
+    check_certificates(facts, findings);
+    check_charters(facts, findings);
     for cut in &facts.cuts {
         let members: Vec<String> = cut.members.iter().map(ToString::to_string).collect();
         let members = if members.is_empty() { "all members".to_owned() } else { members.join(", ") };
-        let what = format!("a drill of {} cuts this node from {members}: {}", cut.by, cut.reason);
-        let remedy = format!("wait for its end, or run `vatra link heal --dir {}`", facts.place.dir.display());
-        found.add(finding(Note, "drill", what, remedy).since(Some(cut.since)));
+        let message = format!("a drill started by {} has cut this node off from {members}: {}", cut.by, cut.reason);
+        let remedy = format!("wait for the drill to end, or run `vatra link heal --dir {}`", facts.paths.dir.display());
+        findings.add(finding(Note, "drill", message, remedy).since(Some(cut.since)));
     }
 }
 
 /// Members signed two epochs of one number, and both had enough signatures.
-fn judge_charters(facts: &Facts, found: &mut Findings) {
+fn check_charters(facts: &Facts, findings: &mut Findings) {
     if facts.other_charters.is_empty() {
         return;
     }
     let (epoch, _) = facts.charter_epochs;
-    let what = format!(
-        "the federation has two charters: at {} the epochs up to {epoch} are not those of this node, so members and \
-         revocations of the one do not hold under the other",
+    let message = format!(
+        "the federation has two conflicting charters: the epochs up to {epoch} at {} differ from this node's, \
+             so members and revocations in one charter do not apply under the other",
         facts.other_charters.join(", ")
     );
     let remedy = format!(
-        "agree by telephone which one goes on. At a node that has it run `vatra charter new --dir {} --out DRAFT`, add the \
-         members and revocations that only the other one has (`vatra charter show --dir DIR` at both tells them), have it \
-         signed and put it into force there: all take it over. Where both went on since, stop the nodes of the half that gives \
-         way, put that charter in place of their charter.vatra, and start them",
-        facts.place.dir.display()
+        "agree by telephone which charter to keep. On a node that has it, run `vatra charter new --dir {} --out \
+             DRAFT` and add the members and revocations that only the other charter has (compare `vatra charter show \
+             --dir DIR` on both sides). Collect the signatures and apply the draft on that node; all nodes then \
+             adopt it. If both charters have gained further epochs since the split, stop the nodes that have the \
+             discarded one, replace their charter.vatra with the new charter, and start them again",
+        facts.paths.dir.display()
     );
-    found.add(finding(Critical, "charter-split", what, remedy));
+    findings.add(finding(Critical, "charter-split", message, remedy));
 }
 
 /// What came before the revocation has lost its effect, but people may have acted on it.
-fn judge_revoked(facts: &Facts, found: &mut Findings) {
+fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
     for revoked in &facts.revoked {
-        let at_least = if revoked.is_cut { "at least " } else { "" };
+        let at_least = if revoked.is_truncated { "at least " } else { "" };
         let unreadable = match revoked.unreadable {
             0 => String::new(),
             count => format!(" ({count} more cannot be read)"),
         };
-        let what = format!(
-            "{at_least}{} entries of {} ({}){unreadable} past the last valid one of its revoked key came before the \
-             revocation; they have no effect any more and are kept as evidence; {}",
+        let message = format!(
+            "{at_least}{} entries from {} ({}){unreadable} follow the last valid entry of its revoked key but \
+                 arrived before the revocation; they have been retracted and are kept as evidence; {}",
             revoked.entries,
             revoked.name,
             revoked.member,
-            touched(revoked)
+            describe_affected_records(revoked)
         );
-        let rest = if revoked.is_cut {
-            "; `vatra tail --from-start` tells what is listed here no more, as `retracted`"
+        let rest = if revoked.is_truncated {
+            "; `vatra tail --from-start` shows the records that are not listed here as `retracted` events"
         } else {
             ""
         };
         let remedy = format!(
-            "tell those who acted on these records; what is true of them {} writes again from another node{rest}",
+            "notify everyone who acted on these records; {} must republish the genuine ones from another \
+                 node{rest}",
             revoked.member
         );
         let records = revoked.records.clone();
-        found.add(Finding { records, ..finding(Note, "revoked-entries", what, remedy).about(revoked.log) });
+        findings.add(Finding { records, ..finding(Note, "revoked-entries", message, remedy).about(revoked.log) });
     }
 }
 
 /// The records that entries of a revoked key touched, the first of them by name.
-fn touched(revoked: &RevokedEntries) -> String {
+fn describe_affected_records(revoked: &RevokedEntries) -> String {
     let count = revoked.records.len();
-    let named: Vec<String> = revoked.records.iter().take(RECORDS_NAMED_MAX).map(ToString::to_string).collect();
+    let named: Vec<String> = revoked.records.iter().take(LISTED_RECORDS_MAX).map(ToString::to_string).collect();
     match count - named.len() {
-        0 if count == 0 => "they touched no record that can be read".to_owned(),
-        0 => format!("they touched these records: {}", named.join(", ")),
+        0 if count == 0 => "they affected no readable record".to_owned(),
+        0 => format!("they affected these records: {}", named.join(", ")),
         more => format!(
-            "they touched {count} records: {} and {more} more, all of which `vatra doctor --json` lists as `records`",
+            "they affected {count} records: {} and {more} more (`vatra doctor --json` lists all of them under \
+                 `records`)",
             named.join(", ")
         ),
     }
 }
 
 /// Records that are named in the sentence of a finding.
-const RECORDS_NAMED_MAX: usize = 16;
+const LISTED_RECORDS_MAX: usize = 16;
 
-fn judge_members(facts: &Facts, found: &mut Findings) {
-    let is_settling = facts.is_settling();
+fn check_members(facts: &Facts, findings: &mut Findings) {
+    let in_grace_period = facts.is_in_grace_period();
     for member in &facts.members {
-        match member.standing {
+        match member.reachability {
             // One that was heard and is not any more is told at once.
-            Standing::Unreachable if (is_settling && member.since.is_none()) || facts.cuts_off(member) => {}
-            Standing::Unreachable => unreachable_member(member, found),
-            Standing::Own | Standing::Linked | Standing::Relayed => {
+            Reachability::Unreachable if (in_grace_period && member.since.is_none()) || facts.cuts_off(member) => {}
+            Reachability::Unreachable => report_unreachable_member(member, findings),
+            Reachability::Own | Reachability::Linked | Reachability::Relayed => {
                 for node in &member.nodes {
-                    judge_node(facts, member, node, is_settling, found);
+                    check_node(facts, member, node, in_grace_period, findings);
                 }
             }
         }
         let behind = member.behind;
-        if behind.entries > 0 && behind.seconds >= BEHIND_SECONDS {
+        if behind.entries > 0 && behind.seconds >= LAG_WARNING_SECONDS {
             let eta = behind.eta_seconds.map_or_else(
-                || "nothing of it comes at present".to_owned(),
-                |eta| format!("caught up in about {eta} s"),
+                || "none are arriving at the moment".to_owned(),
+                |eta| format!("catch-up should finish in about {eta} s"),
             );
-            let what = format!(
-                "{} entries of {} are missing here, some for {} s; {eta}",
+            let message = format!(
+                "{} entries from {} have not reached this node, some for {} s; {eta}",
                 behind.entries, member.member, behind.seconds
             );
-            let remedy = "see in `vatra status` which links are up; what is missing is asked for until it is here";
-            found.add(finding(Warning, "behind", what, remedy).about(member.member));
+            let remedy =
+                "check the links with `vatra status`; the node keeps requesting missing entries until they arrive";
+            findings.add(finding(Warning, "behind", message, remedy).about(member.member));
         }
     }
 }
 
 /// How the reason of a link begins that the other end refused.
-const REFUSES: &str = "it refuses this node";
+const REJECTED_BY_PEER: &str = "it rejected this node";
 
-fn unreachable_member(member: &MemberStatus, found: &mut Findings) {
+fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     let code = member.member;
-    let reason = member.reason.as_ref().map_or_else(String::new, |reason| format!(" (last: {reason})"));
-    let (what, remedy) = if member.nodes.is_empty() {
+    let reason = member.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
+    let (message, remedy) = if member.nodes.is_empty() {
         (
-            format!("no node of {code} was heard of since this node started"),
-            format!("ask {code} whether its nodes run and where: the charter names addresses for the first contact"),
+            format!("no node of {code} has been seen since this node started"),
+            format!(
+                "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
+                 in the charter"
+            ),
         )
     } else {
-        let said = if member.since.is_some() { "is out of reach" } else { "was not heard since this node started" };
+        let state = if member.since.is_some() { "is unreachable" } else { "has not been seen since this node started" };
         (
-            format!("{code} {said}{reason}; what it publishes does not come here, nor does it get ours"),
-            if member.reason.as_ref().is_some_and(|why| why.contains(REFUSES)) {
-                "it has another charter than this node, or one that does not admit this node: ask a member for its charter.vatra \
-                 and take it in with `vatra join accept`, which says more"
+            format!("{code} {state}{reason}; alerts are not being exchanged with it in either direction"),
+            if member.reason.as_ref().is_some_and(|text| text.contains(REJECTED_BY_PEER)) {
+                "its charter differs from this node's or does not admit this node; get charter.vatra from a \
+                     member and import it with `vatra join accept`, which reports the details"
                     .to_owned()
             } else {
                 format!(
-                    "ask {code} whether its nodes run; check addresses, firewall and UDP both ways; alert it by telephone"
+                    "ask {code} whether its nodes are running; check addresses, firewalls and UDP in both \
+                         directions; pass on urgent alerts by telephone"
                 )
             },
         )
     };
-    found.add(finding(Warning, "member-unreachable", what, remedy).about(code).since(member.since));
+    findings.add(finding(Warning, "member-unreachable", message, remedy).about(code).since(member.since));
 }
 
-fn judge_node(facts: &Facts, member: &MemberStatus, node: &NodeStatus, is_settling: bool, found: &mut Findings) {
+fn check_node(facts: &Facts, member: &MemberStatus, node: &NodeStatus, in_grace_period: bool, findings: &mut Findings) {
     let name = format!("{}/{}", member.member, node.name);
     if node.writable == Some(false) {
-        let what = format!("the store of {name} takes no writes, as it says");
-        found.add(
-            finding(Note, "peer-read-only", what, format!("tell {} if it does not know", member.member)).about(&name),
+        let message = format!("{name} reports that its store is read-only");
+        findings.add(
+            finding(Note, "peer-read-only", message, format!("notify {} if it is not already aware", member.member))
+                .about(&name),
         );
     }
     let is_peer = facts.peers.contains(&node.node);
-    let is_down = matches!(node.standing, Standing::Relayed | Standing::Unreachable);
-    if is_peer && is_down && !is_settling && !facts.cuts_off(member) {
-        let reason = node.reason.as_ref().map_or_else(String::new, |reason| format!(" (last: {reason})"));
-        let how = if node.standing == Standing::Relayed { "others relay for it" } else { "it is not heard at all" };
-        let what = format!("the link to {name} is down{reason}; {how}");
-        let remedy = "see whether that node runs and whether UDP passes both ways; it is dialled again all the time";
-        found.add(finding(Warning, "link-down", what, remedy).about(&name).since(node.since));
+    let is_down = matches!(node.reachability, Reachability::Relayed | Reachability::Unreachable);
+    if is_peer && is_down && !in_grace_period && !facts.cuts_off(member) {
+        let reason = node.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
+        let fallback = if node.reachability == Reachability::Relayed {
+            "other nodes are relaying its entries"
+        } else {
+            "it is not reachable through other nodes either"
+        };
+        let message = format!("the link to {name} is down{reason}; {fallback}");
+        let remedy =
+            "check that the node is running and that UDP passes in both directions; this node reconnects automatically";
+        findings.add(finding(Warning, "link-down", message, remedy).about(&name).since(node.since));
     }
 }
 
-fn judge_forks(facts: &Facts, found: &mut Findings) {
+fn check_forks(facts: &Facts, findings: &mut Findings) {
     for fork in &facts.forks {
-        let is_own = fork.node == facts.who.0;
-        let whose = if is_own { "this node's".to_owned() } else { format!("{}/{}'s", fork.member, fork.name) };
-        let what = format!(
-            "{whose} log {} has two entries at place {}: it was written twice from there; both branches are kept and \
-             shown as forked, and nothing is lost",
+        let is_own = fork.node == facts.identity.0;
+        let owner = if is_own { "this node's".to_owned() } else { format!("{}/{}'s", fork.member, fork.name) };
+        let message = format!(
+            "{owner} log {} is forked: it has two different entries with sequence number {}; both branches are \
+                 kept and marked as forked, so no data is lost",
             fork.log, fork.seq
         );
-        let gone_on = if fork.settled { "; the node writes another log by now" } else { "" };
+        let suffix = if fork.settled { "; the node has since moved to a new log" } else { "" };
         let remedy = match (is_own, fork.settled) {
             (true, true) => {
-                "find out whether a second node runs with this key or an old copy of the store was put back; compare the \
-                 alerts marked `forked` and cancel those that are wrong"
+                "find out whether a second node uses this key or an old copy of the store was restored; review \
+                     the alerts marked `forked` and cancel the incorrect ones"
                     .to_owned()
             }
-            (true, false) => "restart the node: it then writes in a new incarnation".to_owned(),
+            (true, false) => "restart the node so that it opens a new incarnation".to_owned(),
             (false, _) => format!(
-                "ask {} to run `vatra doctor` there: a copy of that node runs, or its key is stolen; compare its alerts \
-                 marked `forked` by telephone",
+                "ask {} to run `vatra doctor` on that node: either a copy of it is running or its key is \
+                     stolen; verify its alerts marked `forked` by telephone",
                 fork.member
             ),
         };
-        let gravity = if fork.settled && !is_own { Note } else { Warning };
-        let left = left_behind(facts, fork).filter(|_| is_own && fork.settled);
-        let is_old = left.is_some_and(|incarnation| facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS);
-        let gravity = if is_old { Note } else { gravity };
+        let severity = if fork.settled && !is_own { Note } else { Warning };
+        let successor = incarnation_after_fork(facts, fork).filter(|_| is_own && fork.settled);
+        let is_old =
+            successor.is_some_and(|incarnation| facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS);
+        let severity = if is_old { Note } else { severity };
         // A log that was left for another reason may have been known to be forked only later; nothing tells when.
-        let is_why = |incarnation: &&IncarnationNote| {
+        let is_caused_by_fork = |incarnation: &&IncarnationInfo| {
             incarnation.reason.as_ref().is_some_and(|reason| reason.starts_with(REVEALED))
         };
-        let since = left.filter(is_why).map(|incarnation| incarnation.opened);
-        found.add(finding(gravity, "fork", format!("{what}{gone_on}"), remedy).about(fork.log).since(since));
+        let since = successor.filter(is_caused_by_fork).map(|incarnation| incarnation.opened);
+        findings.add(finding(severity, "fork", format!("{message}{suffix}"), remedy).about(fork.log).since(since));
     }
 }
 
 /// The incarnation in which this node left a forked log of its own behind: the next one after the log's. Of a log of no incarnation
 /// that is remembered, the latest.
-fn left_behind<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f IncarnationNote> {
-    let log = |incarnation: &IncarnationNote| {
+fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f IncarnationInfo> {
+    let log = |incarnation: &IncarnationInfo| {
         LogId::derive(fork.member, &fork.node, incarnation.number, &AudienceId::FEDERATION)
     };
     let after = facts
         .incarnations
         .iter()
         .position(|incarnation| log(incarnation) == fork.log)
-        .and_then(|place| facts.incarnations.get(place + 1));
+        .and_then(|index| facts.incarnations.get(index + 1));
     after.or_else(|| facts.incarnations.last())
 }
 
 /// A fork of this node's own that it has left behind for longer than this is history, in milliseconds.
 const FORK_FRESH_MS: u64 = 7 * 24 * 3_600_000;
 
-fn judge_quarantine(facts: &Facts, found: &mut Findings) {
+fn check_quarantine(facts: &Facts, findings: &mut Findings) {
     let faults = facts.quarantine.iter().filter(|change| change.is_fault);
     if let Some(last) = faults.clone().map(|change| change.at).max() {
         let members: BTreeSet<String> = faults.clone().map(|change| change.member.to_string()).collect();
         let members: Vec<String> = members.into_iter().collect();
-        let what = format!(
-            "{} changes or entries of {} are held back, because this version crashes on them: they are stored and \
-             passed on, but not shown here",
+        let message = format!(
+            "{} changes or entries from {} are quarantined because this version crashes on them; they are \
+                 stored and forwarded, but not visible on this node",
             faults.count(),
             members.join(", ")
         );
-        let remedy = "report it with the log; the next version of the program tries them again";
-        found.add(finding(Critical, "held-back", what, remedy).since(Some(last)));
+        let remedy = "report this as a bug and attach the log; they are retried after the next upgrade";
+        findings.add(finding(Critical, "held-back", message, remedy).since(Some(last)));
     }
     let mut by_member: BTreeMap<MemberCode, Vec<&QuarantineStatus>> = BTreeMap::new();
     let is_fresh = |change: &&QuarantineStatus| facts.at.0.saturating_sub(change.at.0) < QUARANTINE_FRESH_MS;
@@ -253,14 +268,14 @@ fn judge_quarantine(facts: &Facts, found: &mut Findings) {
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
         // Only the member that made them can do anything about them.
-        let gravity = if member == facts.who.2 { Warning } else { Note };
-        let what = format!(
-            "{} of the newest changes of {member} have no effect, at any node: {}",
+        let severity = if member == facts.identity.2 { Warning } else { Note };
+        let message = format!(
+            "{} recent changes from {member} are quarantined and have no effect on any node: {}",
             changes.len(),
             reasons.join(", ")
         );
-        let remedy = format!("ask {member} which software or person made them; nothing else is held up");
-        found.add(finding(gravity, "quarantined", what, remedy).about(member).since(last));
+        let remedy = format!("ask {member} which software or user made them; other changes are not affected");
+        findings.add(finding(severity, "quarantined", message, remedy).about(member).since(last));
     }
 }
 
@@ -268,7 +283,7 @@ fn judge_quarantine(facts: &Facts, found: &mut Findings) {
 /// milliseconds.
 const QUARANTINE_FRESH_MS: u64 = 24 * 3_600_000;
 
-fn judge_clocks(facts: &Facts, found: &mut Findings) {
+fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
     let skews: Vec<(String, i64)> = facts
         .members
         .iter()
@@ -283,48 +298,59 @@ fn judge_clocks(facts: &Facts, found: &mut Findings) {
         let typical = skews.iter().map(|(_, ahead)| *ahead / 1000).min_by_key(|seconds| seconds.unsigned_abs());
         let direction = if ahead > 0 { "behind" } else { "ahead of" };
         let seconds = typical.unwrap_or(0).unsigned_abs();
-        let what = format!(
-            "this node's clock is at least {seconds} s {direction} those of all its peers; times of what it publishes are wrong"
+        let message = format!(
+            "this node's clock is at least {seconds} s {direction} the clocks of all its peers, so the records \
+                 that it publishes have wrong times"
         );
-        found.add(finding(Warning, "clock", what, "set the clock and run NTP; entries are accepted all the same"));
+        findings.add(finding(
+            Warning,
+            "clock",
+            message,
+            "correct the clock and enable NTP; entries are still accepted",
+        ));
         return;
     }
     for (name, ahead) in skews.into_iter().filter(|(_, ahead)| flagged(*ahead)) {
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
-        let what = format!("the clock of {name} is {} s {direction} this node's", ahead.unsigned_abs() / 1000);
-        let remedy = "check NTP at both ends; entries are accepted all the same";
-        found.add(finding(Warning, "peer-clock", what, remedy).about(name));
+        let message = format!("the clock of {name} is {} s {direction} this node's", ahead.unsigned_abs() / 1000);
+        let remedy = "check NTP on both nodes; entries are still accepted";
+        findings.add(finding(Warning, "peer-clock", message, remedy).about(name));
     }
 }
 
 /// Certificates have a first day and a serial, but no last day: nothing parts the mesh by expiring.
-fn judge_certificates(facts: &Facts, found: &mut Findings) {
+fn check_certificates(facts: &Facts, findings: &mut Findings) {
     for certificate in &facts.certificates {
         let name = format!("{}/{}", certificate.member, certificate.node);
-        let is_own = certificate.key == facts.who.0;
+        let is_own = certificate.key == facts.identity.0;
         if certificate.not_before > facts.at {
             let ahead = (certificate.not_before.0 - facts.at.0) / 1000;
-            let what = format!("the certificate of {name} holds from {ahead} s after this node's clock on");
-            let remedy = "check this node's clock; nothing is refused for it";
-            found.add(finding(Warning, "certificate-early", what, remedy).about(&name));
+            let message =
+                format!("the certificate of {name} only becomes valid in {ahead} s according to this node's clock");
+            let remedy = "check this node's clock; the certificate is still accepted";
+            findings.add(finding(Warning, "certificate-early", message, remedy).about(&name));
         }
         let newer =
-            facts.heard_certificates.iter().filter(|other| replaces(other, certificate)).max_by_key(|c| c.serial);
+            facts.received_certificates.iter().filter(|other| replaces(other, certificate)).max_by_key(|c| c.serial);
         let Some(newer) = newer else { continue };
         let has_new_key = newer.key != certificate.key;
-        let key = if has_new_key { "another key" } else { "the same key" };
-        let what = format!("a newer certificate of {name} for {key} is in use; the one in node.toml is superseded");
+        let key = if has_new_key { "a different key" } else { "the same key" };
+        let message = format!("{name} is using a newer certificate with {key}, which supersedes the one in node.toml");
         let remedy = match (is_own, has_new_key) {
-            (true, true) => "two nodes have this name: give one of them another with `vatra node init`".to_owned(),
-            (true, false) => "put the newer certificate into node.toml at node.certificate".to_owned(),
+            (true, true) => {
+                "two nodes have this name; recreate one of them under a different name with `vatra node init`"
+                    .to_owned()
+            }
+            (true, false) => "set node.certificate in node.toml to the newer certificate".to_owned(),
             (false, _) => format!(
-                "take the newer one from {}: `vatra node show` there, {}`vatra peer add` here",
+                "get the newer certificate from {}: run `vatra node show` on that node, then {}`vatra peer add` \
+                     on this one",
                 certificate.member,
                 if has_new_key { "`vatra peer remove` and " } else { "" }
             ),
         };
-        let gravity = if has_new_key { Warning } else { Note };
-        found.add(finding(gravity, "certificate-superseded", what, remedy).about(name));
+        let severity = if has_new_key { Warning } else { Note };
+        findings.add(finding(severity, "certificate-superseded", message, remedy).about(name));
     }
 }
 

@@ -1,20 +1,20 @@
 //! What is wrong with a node's sealing keys, and with the number of its logs.
 
-use vatra_api::Gravity;
+use vatra_api::IssueSeverity;
 use vatra_model::MemberCode;
 use vatra_model::charter::{Charter, REVOCATION_LOGS_MAX};
 
-use super::{FindingDetail, Findings, finding};
-use crate::core::Sealing;
+use super::{FindingExt, Findings, finding};
+use crate::core::SealingConfig;
 
 /// Logs of one node key from which it is time for a new one.
-const LOGS_MANY: usize = 48;
+const LOGS_WARNING_THRESHOLD: usize = 48;
 
 /// How a running node stands to sealing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SealingFacts {
     /// It has sealing keys, but not this one, which the charter names now.
-    lacked: Option<[u8; 32]>,
+    missing_key: Option<[u8; 32]>,
     /// It has none.
     is_relay: bool,
     hold: Vec<MemberCode>,
@@ -22,41 +22,52 @@ pub(crate) struct SealingFacts {
 }
 
 impl SealingFacts {
-    pub(crate) fn of(sealing: &Sealing, member: MemberCode, charter: &Charter, own_logs: usize) -> SealingFacts {
+    pub(crate) fn of(sealing: &SealingConfig, member: MemberCode, charter: &Charter, own_logs: usize) -> SealingFacts {
         let is_relay = sealing.keys.is_empty();
-        let lacked = charter.sealing_key(member).filter(|key| !is_relay && !sealing.keys.holds(key));
-        SealingFacts { lacked, is_relay, hold: sealing.hold.clone(), own_logs }
+        let missing_key = charter.sealing_key(member).filter(|key| !is_relay && !sealing.keys.contains(key));
+        SealingFacts { missing_key, is_relay, hold: sealing.hold.clone(), own_logs }
     }
 }
 
-pub(super) fn judge(facts: &SealingFacts, found: &mut Findings) {
-    if let Some(key) = facts.lacked {
-        let what = format!(
-            "the member's sealing key is {}.. now, and this node lacks it: new sealed alerts do not show here",
+pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
+    if let Some(key) = facts.missing_key {
+        let message = format!(
+            "this node does not have the member's current sealing key {}.., so new sealed alerts are not \
+                 visible here",
             hex::encode(&key[..8])
         );
-        found.add(finding(
-            Gravity::Critical,
+        findings.add(finding(
+            IssueSeverity::Critical,
             "sealing-key",
-            what,
-            "bring the key's file here and give it to `vatra node key add`",
+            message,
+            "copy the key file to this host and install it with `vatra node key add`",
         ));
     }
     if facts.is_relay {
-        let what = "this node has no sealing key: it relays sealed alerts and shows none";
-        found.add(finding(Gravity::Note, "relay-only", what, "if people read alerts here, run `vatra node key add`"));
+        let message = "this node has no sealing key, so it relays sealed alerts but cannot show them";
+        findings.add(finding(
+            IssueSeverity::Note,
+            "relay-only",
+            message,
+            "if users read alerts on this node, run `vatra node key add`",
+        ));
     }
     for member in &facts.hold {
-        let what = format!("{member} is held back: it can open nothing that this node seals");
-        let remedy =
-            "when it has a new sealing key, take it out of sealing.hold in node.toml and readdress what it missed";
-        found.add(finding(Gravity::Warning, "held-back", what, remedy).about(member));
+        let message = format!("{member} is listed in sealing.hold and cannot decrypt anything that this node seals");
+        let remedy = "once it has a new sealing key, remove it from sealing.hold in node.toml and readdress the alerts \
+                 that it missed";
+        findings.add(finding(IssueSeverity::Warning, "held-back", message, remedy).about(member));
     }
-    if facts.own_logs >= LOGS_MANY {
-        let what = format!(
-            "this node's key has written {} logs, and a revocation can keep {REVOCATION_LOGS_MAX} valid",
+    if facts.own_logs >= LOGS_WARNING_THRESHOLD {
+        let message = format!(
+            "this node's key has written {} logs, but a revocation can preserve at most {REVOCATION_LOGS_MAX}",
             facts.own_logs
         );
-        found.add(finding(Gravity::Warning, "many-logs", what, "stop the node and run `vatra node rotate-key`"));
+        findings.add(finding(
+            IssueSeverity::Warning,
+            "many-logs",
+            message,
+            "stop the node and run `vatra node rotate-key`",
+        ));
     }
 }

@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use vatra_api::{Behind, CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Standing};
+use vatra_api::{CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::AdmitError;
 use vatra_model::{AudienceId, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
@@ -32,27 +32,27 @@ fn certificate(member: &str, node: &str, key: NodeKey) -> NodeCertificate {
     }
 }
 
-fn node(name: &str, key: NodeKey, standing: Standing) -> NodeStatus {
+fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
     NodeStatus {
         node: key,
         name: name.to_owned(),
-        standing,
+        reachability,
         since: Some(ago(90_000)),
         reason: None,
         heard_at: Some(ago(100)),
         writable: Some(true),
-        clock_ahead_ms: (standing == Standing::Linked).then_some(12),
+        clock_ahead_ms: (reachability == Reachability::Linked).then_some(12),
     }
 }
 
 fn member(member: &str, node: NodeStatus) -> MemberStatus {
     MemberStatus {
         member: code(member),
-        standing: node.standing,
+        reachability: node.reachability,
         since: node.since,
         reason: None,
         heard_at: node.heard_at,
-        behind: Behind::default(),
+        behind: ReplicationLag::default(),
         forks: 0,
         strays: 0,
         quarantined: 0,
@@ -61,40 +61,40 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
 }
 
 /// A node that is as it should be, with two linked members.
-fn well() -> Facts {
+fn healthy() -> Facts {
     let certificates = vec![certificate("UA", "ua-1", ME), certificate("LT", "lt-1", PEER)];
     Facts {
         at: NOW,
-        who: (ME, "ua-1".to_owned(), code("UA")),
-        place: NodePaths { dir: PathBuf::from("DIR"), store: PathBuf::from("DIR/store"), is_lab: false },
+        identity: (ME, "ua-1".to_owned(), code("UA")),
+        paths: NodePaths { dir: PathBuf::from("DIR"), store: PathBuf::from("DIR/store"), is_lab: false },
         running_since: Some(ago(3_600_000)),
-        incarnations: vec![IncarnationNote { number: Incarnation(7), opened: ago(9_000_000), reason: None }],
-        incarnations_elsewhere: Vec::new(),
+        incarnations: vec![IncarnationInfo { number: Incarnation(7), opened: ago(9_000_000), reason: None }],
+        foreign_incarnations: Vec::new(),
         next_incarnation: None,
         store: StoreFacts { exists: true, free_bytes: Some(1 << 40), ..StoreFacts::default() },
         forks: Vec::new(),
         revoked: Vec::new(),
         members: vec![
-            member("LT", node("lt-1", PEER, Standing::Linked)),
-            member("PL", node("pl-1", NodeKey([3; 32]), Standing::Linked)),
-            member("UA", node("ua-1", ME, Standing::Own)),
+            member("LT", node("lt-1", PEER, Reachability::Linked)),
+            member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Linked)),
+            member("UA", node("ua-1", ME, Reachability::Own)),
         ],
         peers: vec![PEER],
-        dials_nobody: false,
-        heard_certificates: certificates.clone(),
+        has_no_peers: false,
+        received_certificates: certificates.clone(),
         certificates,
         not_admitted: None,
         charter_epochs: (1, 1),
         other_charters: Vec::new(),
         quarantine: Vec::new(),
-        traffic: Traffic::default(),
+        traffic: TrafficCounters::default(),
         lacks_site_quorum: false,
         cuts: Vec::new(),
         warnings: Vec::new(),
         unapplied: Ok(Vec::new()),
         shared_keys: Vec::new(),
         api_certificate: None,
-        stamp: ago(5),
+        hlc_time: ago(5),
         contacts: Vec::new(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
@@ -102,11 +102,11 @@ fn well() -> Facts {
 }
 
 #[test]
-fn the_certificate_of_the_api_is_renewed_before_it_expires() {
-    let certificate = |days: u64, of_days: u64| {
+fn api_certificate_expiry_is_reported_in_advance() {
+    let certificate = |days: u64, lifetime_days: u64| {
         let day = 24 * 3_600_000;
         let expires = NOW.0 + days * day;
-        let validity = Some((WallMs(expires - of_days * day), WallMs(expires)));
+        let validity = Some((WallMs(expires - lifetime_days * day), WallMs(expires)));
         Some(ApiCertificate { file: PathBuf::from("console.pem"), validity, error: None })
     };
     check(|facts| facts.api_certificate = certificate(30, 365), &[]);
@@ -123,7 +123,7 @@ fn fork(key: NodeKey, settled: bool) -> ForkStatus {
 }
 
 #[test]
-fn what_a_revoked_key_wrote_before_is_told() {
+fn entries_of_revoked_key_are_reported() {
     let (name, member) = ("lt-2".to_owned(), code("LT"));
     let entries = |records: Vec<RecordId>| RevokedEntries {
         log: LogId([9; 16]),
@@ -131,21 +131,21 @@ fn what_a_revoked_key_wrote_before_is_told() {
         member,
         entries: 2,
         unreadable: 0,
-        is_cut: false,
+        is_truncated: false,
         records,
     };
     check(|facts| facts.revoked = vec![entries(Vec::new())], &[(Note, "revoked-entries")]);
-    let mut facts = well();
+    let mut facts = healthy();
     facts.revoked = vec![entries(vec![RecordId([7; 16])])];
-    let found = diagnose(&facts).findings.remove(0);
+    let first = diagnose(&facts).findings.remove(0);
     assert!(
-        found.what.contains(&RecordId([7; 16]).to_string()) && found.remedy.contains("LT writes again"),
-        "{found:?}"
+        first.message.contains(&RecordId([7; 16]).to_string()) && first.remedy.contains("LT must republish"),
+        "{first:?}"
     );
 }
 
 #[test]
-fn a_revoked_key_that_touched_much_hides_nothing_of_it() {
+fn revoked_entries_finding_lists_all_records() {
     let (name, member) = ("lt-2".to_owned(), code("LT"));
     let records: Vec<RecordId> = (0..40).map(|number| RecordId([number; 16])).collect();
     let revoked = RevokedEntries {
@@ -154,66 +154,73 @@ fn a_revoked_key_that_touched_much_hides_nothing_of_it() {
         member,
         entries: 40,
         unreadable: 3,
-        is_cut: false,
+        is_truncated: false,
         records: records.clone(),
     };
-    let mut facts = well();
-    facts.revoked = vec![revoked.clone(), RevokedEntries { is_cut: true, ..revoked }];
+    let mut facts = healthy();
+    facts.revoked = vec![revoked.clone(), RevokedEntries { is_truncated: true, ..revoked }];
     let findings = diagnose(&facts).findings;
-    let (whole, cut) = (&findings[0], &findings[1]);
+    let (whole, truncated) = (&findings[0], &findings[1]);
     assert_eq!(whole.records, records);
-    for part in ["40 entries of lt-2 (LT) (3 more cannot be read)", "40 records", "24 more", "`vatra doctor --json`"] {
-        assert!(whole.what.contains(part), "{part} in {}", whole.what);
+    for part in ["40 entries from lt-2 (LT) (3 more cannot be read)", "40 records", "24 more", "`vatra doctor --json`"]
+    {
+        assert!(whole.message.contains(part), "{part} in {}", whole.message);
     }
-    assert!(!whole.remedy.contains("tail") && cut.remedy.contains("vatra tail"), "{} {}", whole.remedy, cut.remedy);
-    assert!(cut.what.starts_with("at least 40 entries"), "{}", cut.what);
+    assert!(
+        !whole.remedy.contains("tail") && truncated.remedy.contains("vatra tail"),
+        "{} {}",
+        whole.remedy,
+        truncated.remedy
+    );
+    assert!(truncated.message.starts_with("at least 40 entries"), "{}", truncated.message);
 }
 
-fn incarnation(age: u64, reason: &str) -> IncarnationNote {
-    IncarnationNote { number: Incarnation(age), opened: ago(age), reason: Some(reason.to_owned()) }
+fn incarnation(age: u64, reason: &str) -> IncarnationInfo {
+    IncarnationInfo { number: Incarnation(age), opened: ago(age), reason: Some(reason.to_owned()) }
 }
 
 /// Gravity and kind of what is found when something is not as it should be.
-fn check(change: impl FnOnce(&mut Facts), expected: &[(Gravity, &str)]) {
-    let mut facts = well();
+fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
+    let mut facts = healthy();
     change(&mut facts);
     let diagnosis = diagnose(&facts);
-    let found: Vec<(Gravity, &str)> = diagnosis.findings.iter().map(|found| (found.severity, found.code)).collect();
-    assert_eq!(found, expected, "{:#?}", diagnosis.findings);
-    assert_eq!(diagnosis.healthy, expected.iter().all(|(gravity, _)| *gravity == Gravity::Note));
+    let actual: Vec<(IssueSeverity, &str)> =
+        diagnosis.findings.iter().map(|actual| (actual.severity, actual.code)).collect();
+    assert_eq!(actual, expected, "{:#?}", diagnosis.findings);
+    assert_eq!(diagnosis.healthy, expected.iter().all(|(severity, _)| *severity == IssueSeverity::Note));
     for finding in &diagnosis.findings {
-        assert!(!finding.remedy.is_empty() && !finding.what.contains("  "), "{finding:?}");
+        assert!(!finding.remedy.is_empty() && !finding.message.contains("  "), "{finding:?}");
     }
 }
 
-use Gravity::{Critical, Note, Warning};
+use IssueSeverity::{Critical, Note, Warning};
 
 #[test]
-fn a_well_node_has_no_findings() {
+fn healthy_node_has_no_findings() {
     check(|_| {}, &[]);
 }
 
 #[test]
-fn a_node_that_the_charter_does_not_admit_is_told_so() {
-    let not_admitted = |why| Some(NotAdmitted { epoch: 3, member: code("UA"), why });
+fn node_not_admitted_by_charter_is_critical() {
+    let not_admitted = |reason| Some(NotAdmitted { epoch: 3, member: code("UA"), reason });
     check(|facts| facts.not_admitted = not_admitted(AdmitError::Revoked(ME)), &[(Critical, "key-revoked")]);
     check(
         |facts| facts.not_admitted = not_admitted(AdmitError::UnknownMember(code("UA"))),
         &[(Critical, "not-admitted")],
     );
-    let mut facts = well();
+    let mut facts = healthy();
     facts.not_admitted = not_admitted(AdmitError::Revoked(ME));
-    let found = diagnose(&facts).findings.remove(0);
-    assert!(found.what.contains("epoch 3") && found.what.contains("is revoked"), "{}", found.what);
-    assert!(found.remedy.contains("UA's root key") && found.remedy.contains("vatra node init"), "{}", found.remedy);
+    let first = diagnose(&facts).findings.remove(0);
+    assert!(first.message.contains("epoch 3") && first.message.contains("is revoked"), "{}", first.message);
+    assert!(first.remedy.contains("UA's root key") && first.remedy.contains("vatra node init"), "{}", first.remedy);
 }
 
 #[test]
-fn the_store_and_its_disk_are_judged() {
+fn store_and_disk_problems_are_reported() {
     check(|facts| facts.store.exists = false, &[(Note, "store-new")]);
     check(|facts| (facts.store.exists, facts.store.is_lost) = (false, true), &[(Critical, "store-lost")]);
-    check(|facts| facts.store.refuses_writes = Some(ReadOnlyReason::Full), &[(Critical, "store-read-only")]);
-    check(|facts| facts.store.damaged = 1, &[(Warning, "store-damaged")]);
+    check(|facts| facts.store.read_only_reason = Some(ReadOnlyReason::Full), &[(Critical, "store-read-only")]);
+    check(|facts| facts.store.corrupt_rows = 1, &[(Warning, "store-damaged")]);
     check(|facts| facts.store.free_bytes = Some((1 << 30) - 1), &[(Warning, "disk-low")]);
     check(|facts| facts.store.free_bytes = Some(1), &[(Critical, "disk-low")]);
     check(|facts| facts.store.free_bytes = None, &[]);
@@ -221,12 +228,12 @@ fn the_store_and_its_disk_are_judged() {
 }
 
 #[test]
-fn lives_and_twins_are_judged() {
+fn incarnations_and_duplicate_writers_are_reported() {
     check(|facts| facts.incarnations = vec![incarnation(5, "it was restored")], &[(Note, "incarnation")]);
     check(|facts| facts.next_incarnation = Some("it was restored".into()), &[(Note, "next-incarnation")]);
-    let young: Vec<IncarnationNote> = (1..=4).map(|age| incarnation(age * 1000, "peers showed more")).collect();
-    check(|facts| facts.incarnations = young, &[(Warning, "incarnations-many"), (Note, "incarnation")]);
-    let old: Vec<IncarnationNote> = (1..=4).map(|age| incarnation(age * 86_400_000, "peers showed more")).collect();
+    let recent: Vec<IncarnationInfo> = (1..=4).map(|age| incarnation(age * 1000, "peers showed more")).collect();
+    check(|facts| facts.incarnations = recent, &[(Warning, "incarnations-many"), (Note, "incarnation")]);
+    let old: Vec<IncarnationInfo> = (1..=4).map(|age| incarnation(age * 86_400_000, "peers showed more")).collect();
     check(|facts| facts.incarnations = old, &[(Note, "incarnation")]);
     // The node started an hour ago, and its log is forked.
     let with_fork = |facts: &mut Facts, age: u64| {
@@ -241,11 +248,11 @@ fn lives_and_twins_are_judged() {
         &[(Note, "incarnation")],
     );
     // A damaged log that is forked as well is no second process.
-    let damaged = |facts: &mut Facts| {
+    let corrupt = |facts: &mut Facts| {
         with_fork(facts, 5_000);
         facts.incarnations = vec![incarnation(5_000, "a part of this node's log is damaged")];
     };
-    check(damaged, &[(Warning, "fork"), (Note, "incarnation")]);
+    check(corrupt, &[(Warning, "fork"), (Note, "incarnation")]);
     check(
         |facts| {
             with_fork(facts, 5_000);
@@ -256,41 +263,41 @@ fn lives_and_twins_are_judged() {
 }
 
 #[test]
-fn a_second_process_is_told_that_writes_in_a_life_of_its_own() {
+fn duplicate_writer_in_foreign_incarnation_is_critical() {
     // The node started an hour ago. What it lacks of its own was written before, by any clock that is not flagged.
-    let elsewhere = |age: u64| move |facts: &mut Facts| facts.incarnations_elsewhere = vec![(Incarnation(9), ago(age))];
+    let elsewhere = |age: u64| move |facts: &mut Facts| facts.foreign_incarnations = vec![(Incarnation(9), ago(age))];
     check(elsewhere(3_700_000), &[]);
     check(elsewhere(3_590_000), &[]);
     check(elsewhere(1_000), &[(Critical, "twin")]);
-    let mut facts = well();
+    let mut facts = healthy();
     elsewhere(1_000)(&mut facts);
-    let found = diagnose(&facts).findings.remove(0);
-    assert!(found.what.contains("incarnation 0000000000000009"), "{}", found.what);
+    let first = diagnose(&facts).findings.remove(0);
+    assert!(first.message.contains("incarnation 0000000000000009"), "{}", first.message);
 }
 
 #[test]
-fn traffic_is_judged() {
+fn traffic_counters_produce_findings() {
     check(|facts| facts.traffic.panics = 1, &[(Critical, "faults")]);
     check(|facts| facts.traffic.commits_failed = 1, &[(Warning, "commits-failed")]);
-    check(|facts| facts.traffic.waiting = 10_000, &[(Warning, "queue-long")]);
-    check(|facts| facts.traffic.waiting = 9_999, &[]);
+    check(|facts| facts.traffic.queued = 10_000, &[(Warning, "queue-long")]);
+    check(|facts| facts.traffic.queued = 9_999, &[]);
     check(
         |facts| (facts.traffic.shed, facts.traffic.throttled, facts.traffic.newer) = (1, 1, 1),
         &[(Note, "pushes-shed"), (Note, "pushes-throttled"), (Note, "newer-changes")],
     );
-    check(|facts| facts.traffic.refused = vec![("malformed", 2), ("full", 0)], &[(Note, "refusals")]);
+    check(|facts| facts.traffic.rejected = vec![("malformed", 2), ("full", 0)], &[(Note, "refusals")]);
 }
 
 #[test]
-fn members_out_of_reach_are_named_with_since_when() {
-    let gone = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Standing::Unreachable));
+fn unreachable_members_are_reported_with_start_time() {
+    let gone = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable));
     check(gone, &[(Warning, "member-unreachable")]);
-    let mut facts = well();
+    let mut facts = healthy();
     gone(&mut facts);
     facts.members[0].reason = Some("silent for 2.2 s".to_owned());
-    let found = diagnose(&facts).findings.remove(0);
-    assert_eq!((found.subject.as_deref(), found.since), (Some("LT"), Some(ago(90_000))));
-    assert!(found.what.starts_with("LT is out of reach (last: silent for 2.2 s);"), "{}", found.what);
+    let first = diagnose(&facts).findings.remove(0);
+    assert_eq!((first.subject.as_deref(), first.since), (Some("LT"), Some(ago(90_000))));
+    assert!(first.message.starts_with("LT is unreachable (last error: silent for 2.2 s);"), "{}", first.message);
 
     check(
         |facts| {
@@ -317,82 +324,93 @@ fn members_out_of_reach_are_named_with_since_when() {
         &[(Note, "drill")],
     );
     check(|facts| facts.members[0].nodes.clear(), &[]);
-    check(|facts| facts.members[0] = member("LT", node("lt-1", PEER, Standing::Relayed)), &[(Warning, "link-down")]);
-    check(|facts| facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Standing::Relayed)), &[]);
+    check(
+        |facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)),
+        &[(Warning, "link-down")],
+    );
+    check(|facts| facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Relayed)), &[]);
 }
 
 #[test]
-fn a_node_that_has_no_link_yet_is_starting() {
+fn node_without_links_is_starting_during_grace_period() {
     let state = |change: &dyn Fn(&mut Facts)| {
-        let mut facts = well();
+        let mut facts = healthy();
         facts.running_since = Some(ago(1_000));
         for (member, key) in [(0, PEER), (1, NodeKey([3; 32]))] {
-            facts.members[member].standing = Standing::Unreachable;
+            facts.members[member].reachability = Reachability::Unreachable;
             facts.members[member].since = None;
-            facts.members[member].nodes = vec![node("x-1", key, Standing::Unreachable)];
+            facts.members[member].nodes = vec![node("x-1", key, Reachability::Unreachable)];
         }
         change(&mut facts);
         let diagnosis = diagnose(&facts);
         (diagnosis.state, diagnosis.healthy, diagnosis.findings.len())
     };
-    assert_eq!(state(&|_| ()), (RunState::Starting, false, 0), "neither well nor broken");
+    assert_eq!(state(&|_| ()), (RunState::Starting, false, 0), "a starting node is neither healthy nor failing");
     assert_eq!(state(&|facts| facts.running_since = Some(ago(15_000))), (RunState::Running, false, 2));
-    let link = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Standing::Linked));
+    let link = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Linked));
     assert_eq!(state(&link), (RunState::Running, true, 0));
-    assert_eq!(state(&|facts| drop(facts.members.drain(..2))), (RunState::Running, true, 0), "it is alone");
+    assert_eq!(
+        state(&|facts| drop(facts.members.drain(..2))),
+        (RunState::Running, true, 0),
+        "there are no other members"
+    );
     let drill = CutStatus { members: vec![], since: NOW, until: NOW, reason: "r".into(), by: "b".into() };
-    assert_eq!(state(&|facts| facts.cuts = vec![drill.clone()]), (RunState::Running, true, 1), "cut off on purpose");
+    assert_eq!(
+        state(&|facts| facts.cuts = vec![drill.clone()]),
+        (RunState::Running, true, 1),
+        "a drill cuts off all members"
+    );
     assert_eq!(state(&|facts| facts.running_since = None).0, RunState::Stopped);
 }
 
 #[test]
-fn two_processes_with_one_key_are_named_with_where_they_are() {
-    let holders = ["10.0.0.3:4100", "10.0.0.7:4100"].map(|text| text.parse().unwrap());
+fn shared_key_finding_names_both_addresses() {
+    let addresses = ["10.0.0.3:4100", "10.0.0.7:4100"].map(|text| text.parse().unwrap());
     let shared = |node: Option<&str>| {
-        let mut facts = well();
-        facts.shared_keys = vec![SharedKey { node: node.map(str::to_owned), holders, since: ago(5) }];
+        let mut facts = healthy();
+        facts.shared_keys = vec![SharedKey { node: node.map(str::to_owned), addresses, since: ago(5) }];
         diagnose(&facts).findings.remove(0)
     };
     let (theirs, ours) = (shared(Some("PL/pl-1")), shared(None));
     assert_eq!((theirs.severity, theirs.code, theirs.subject.as_deref()), (Warning, "twin", Some("PL/pl-1")));
-    let place = "at 10.0.0.3:4100 and 10.0.0.7:4100";
-    assert!(theirs.what.contains("the key of PL/pl-1") && theirs.what.contains(place), "{}", theirs.what);
-    assert!(ours.what.contains("the key of this node") && ours.what.contains(place), "{}", ours.what);
+    let location = "at 10.0.0.3:4100 and 10.0.0.7:4100";
+    assert!(theirs.message.contains("the key of PL/pl-1") && theirs.message.contains(location), "{}", theirs.message);
+    assert!(ours.message.contains("the key of this node") && ours.message.contains(location), "{}", ours.message);
 }
 
 #[test]
-fn dates_on_the_own_roster_that_have_passed_are_notes() {
+fn expired_and_unverified_roster_contacts_are_notes() {
     let contact = |name: &str| RosterContact {
         record: RecordId([name.len() as u8; 16]),
         name: name.to_owned(),
         valid_until: Some(WallMs(NOW.0 + 1)),
         key_expires: None,
-        checked: ago(182 * 86_400_000),
+        verified_at: ago(182 * 86_400_000),
     };
     check(|facts| facts.contacts = vec![contact("desk")], &[]);
-    let ended =
-        RosterContact { valid_until: Some(NOW), key_expires: Some(ago(5)), checked: WallMs(0), ..contact("old") };
-    let dead_key = RosterContact { key_expires: Some(ago(5)), ..contact("with key") };
-    let unchecked = RosterContact { checked: ago(183 * 86_400_000), ..contact("unchecked") };
+    let expired =
+        RosterContact { valid_until: Some(NOW), key_expires: Some(ago(5)), verified_at: WallMs(0), ..contact("old") };
+    let expired_key = RosterContact { key_expires: Some(ago(5)), ..contact("with key") };
+    let unverified = RosterContact { verified_at: ago(183 * 86_400_000), ..contact("unchecked") };
     check(
-        |facts| facts.contacts = vec![ended.clone(), dead_key, unchecked],
+        |facts| facts.contacts = vec![expired.clone(), expired_key, unverified],
         &[(Note, "contact-ended"), (Note, "contact-key-ended"), (Note, "contact-unchecked")],
     );
-    let mut facts = well();
-    facts.contacts = vec![ended; 9];
-    let found = diagnose(&facts).findings.remove(0);
-    assert!(found.what.ends_with("old, old and 1 more") && found.records.len() == 9, "{found:?}");
+    let mut facts = healthy();
+    facts.contacts = vec![expired; 9];
+    let first = diagnose(&facts).findings.remove(0);
+    assert!(first.message.ends_with("old, old and 1 more") && first.records.len() == 9, "{first:?}");
 }
 
 #[test]
-fn lag_counts_after_a_minute() {
-    let behind = |seconds| Behind { entries: 4, seconds, eta_seconds: Some(3) };
+fn lag_is_reported_after_one_minute() {
+    let behind = |seconds| ReplicationLag { entries: 4, seconds, eta_seconds: Some(3) };
     check(|facts| facts.members[0].behind = behind(59), &[]);
     check(|facts| facts.members[0].behind = behind(60), &[(Warning, "behind")]);
 }
 
 #[test]
-fn forks_are_told_apart_by_whose_they_are() {
+fn fork_severity_depends_on_owner_and_age() {
     check(|facts| facts.forks = vec![fork(PEER, false)], &[(Warning, "fork")]);
     check(|facts| facts.forks = vec![fork(PEER, true)], &[(Note, "fork")]);
     check(|facts| facts.forks = vec![fork(ME, false)], &[(Warning, "fork")]);
@@ -413,9 +431,9 @@ fn forks_are_told_apart_by_whose_they_are() {
 }
 
 #[test]
-fn a_fork_of_this_node_is_known_since_it_was_left_for_it() {
+fn own_fork_is_dated_by_incarnation_that_it_caused() {
     let since = |reason: &str| {
-        let mut facts = well();
+        let mut facts = healthy();
         let log = LogId::derive(code("UA"), &ME, Incarnation(7), &AudienceId::FEDERATION);
         facts.forks = vec![ForkStatus { log, member: code("UA"), ..fork(ME, true) }];
         facts.incarnations.extend([incarnation(5_000, reason), incarnation(1_000, "the store was restored")]);
@@ -425,13 +443,13 @@ fn a_fork_of_this_node_is_known_since_it_was_left_for_it() {
     assert_eq!(
         since(vatra_projection::incarnations::REVEALED),
         Some((Warning, Some(ago(5_000)))),
-        "not since the latest incarnation"
+        "the time must not come from the latest incarnation"
     );
-    assert_eq!(since("the store was restored"), Some((Warning, None)), "nothing tells when it became known");
+    assert_eq!(since("the store was restored"), Some((Warning, None)), "the detection time is unknown");
 }
 
 #[test]
-fn changes_without_effect_are_told_by_member() {
+fn quarantined_changes_are_reported_per_member() {
     let change = |member: &str, is_fault: bool, age: u64| QuarantineStatus {
         log: LogId([9; 16]),
         seq: Seq(4),
@@ -453,7 +471,7 @@ fn changes_without_effect_are_told_by_member() {
 }
 
 #[test]
-fn a_clock_is_blamed_on_whoever_differs_from_the_rest() {
+fn clock_skew_is_attributed_to_outlier() {
     let ahead = |facts: &mut Facts, ms: [i64; 2]| {
         for (member, ms) in facts.members.iter_mut().zip(ms) {
             member.nodes[0].clock_ahead_ms = Some(ms);
@@ -467,45 +485,45 @@ fn a_clock_is_blamed_on_whoever_differs_from_the_rest() {
 }
 
 #[test]
-fn stamps_far_ahead_of_the_clock_are_a_note() {
-    check(|facts| facts.stamp = WallMs(NOW.0 + 300_000), &[]);
-    check(|facts| facts.stamp = WallMs(NOW.0 + 300_001), &[(Note, "stamp-ahead")]);
-    let mut facts = well();
-    facts.stamp = WallMs(NOW.0 + 400 * 86_400_000);
-    let found = diagnose(&facts).findings.remove(0);
-    assert!(found.what.contains("are 400 days ahead"), "{}", found.what);
+fn hlc_far_ahead_of_wall_clock_is_note() {
+    check(|facts| facts.hlc_time = WallMs(NOW.0 + 300_000), &[]);
+    check(|facts| facts.hlc_time = WallMs(NOW.0 + 300_001), &[(Note, "stamp-ahead")]);
+    let mut facts = healthy();
+    facts.hlc_time = WallMs(NOW.0 + 400 * 86_400_000);
+    let first = diagnose(&facts).findings.remove(0);
+    assert!(first.message.contains("are 400 days ahead"), "{}", first.message);
 }
 
 #[test]
-fn certificates_never_expire_but_are_superseded() {
+fn superseded_and_not_yet_valid_certificates_are_reported() {
     let newer = |key| NodeCertificate { serial: 6, ..certificate("LT", "lt-1", key) };
-    check(|facts| facts.heard_certificates.push(newer(PEER)), &[(Note, "certificate-superseded")]);
-    check(|facts| facts.heard_certificates.push(newer(NodeKey([8; 32]))), &[(Warning, "certificate-superseded")]);
+    check(|facts| facts.received_certificates.push(newer(PEER)), &[(Note, "certificate-superseded")]);
+    check(|facts| facts.received_certificates.push(newer(NodeKey([8; 32]))), &[(Warning, "certificate-superseded")]);
     check(|facts| facts.certificates[1].not_before = WallMs(NOW.0 + 5_000), &[(Warning, "certificate-early")]);
     let late = NodeCertificate { not_before: WallMs(0), ..certificate("UA", "ua-1", ME) };
     check(|facts| facts.certificates[0] = late, &[]);
 }
 
 #[test]
-fn odd_files_are_told() {
+fn configuration_and_charter_problems_are_reported() {
     check(|facts| facts.warnings = vec!["peer x is not admitted".into()], &[(Warning, "configuration")]);
     let change = |key, needs_restart| Change { key, needs_restart };
     let changes = vec![change("peer", false), change("mesh.listen", true), change("api.token", false)];
     check(|facts| facts.unapplied = Ok(changes), &[(Note, "configuration"), (Note, "configuration")]);
     check(|facts| facts.unapplied = Err("node.toml:3: no".into()), &[(Note, "configuration")]);
-    check(|facts| facts.dials_nobody = true, &[(Note, "no-peers")]);
+    check(|facts| facts.has_no_peers = true, &[(Note, "no-peers")]);
     check(|facts| facts.charter_epochs = (3, 2), &[(Note, "charter-file-old")]);
     check(|facts| facts.charter_epochs = (2, 3), &[]);
     check(|facts| facts.other_charters = vec!["PL/pl-1".to_owned()], &[(Critical, "charter-split")]);
-    check(|facts| facts.place.is_lab = true, &[(Note, "lab-key")]);
+    check(|facts| facts.paths.is_lab = true, &[(Note, "lab-key")]);
 }
 
 #[test]
-fn findings_are_bounded() {
-    let mut facts = well();
+fn findings_are_truncated_at_limit() {
+    let mut facts = healthy();
     facts.warnings = (0..300).map(|number| format!("warning {number}")).collect();
     let diagnosis = diagnose(&facts);
     assert_eq!(diagnosis.findings.len(), FINDINGS_MAX + 1);
-    assert!(diagnosis.findings.last().unwrap().what.starts_with("100 more"), "{:?}", diagnosis.findings.last());
+    assert!(diagnosis.findings.last().unwrap().message.starts_with("100 more"), "{:?}", diagnosis.findings.last());
     assert!(!diagnosis.healthy);
 }

@@ -17,12 +17,14 @@ use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey, WallMs};
-use vatra_projection::incarnations::Order;
-use vatra_projection::rows::present_incarnation;
-use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, hand_over, inherit_owner};
+use vatra_projection::incarnations::IncarnationRequest;
+use vatra_projection::rows::current_incarnation;
+use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, chown_like, inherit_owner};
 
-use self::files::{FileSum, beside, copy_store, exchange, leave, named, remove_dir, sync, sync_parent};
-pub use self::repair::{Owner, Repaired, rebuild, repair};
+use self::files::{
+    FileChecksum, copy_store, display_path, exchange, finalize_store, remove_dir, sibling_path, sync, sync_parent,
+};
+pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
 use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, read_file};
 use crate::core::boot::{self, restore_logs};
@@ -51,7 +53,7 @@ pub struct Manifest {
     /// When it was made, in milliseconds since 1970.
     made_at_ms: u64,
     /// Its files with their SHA-256, by path below the store.
-    files: Vec<FileSum>,
+    files: Vec<FileChecksum>,
 }
 
 /// A store that was put back.
@@ -65,24 +67,25 @@ pub struct Restoration {
 
 /// Writes one moment of a running node's store beside it, in place of an earlier one, for [`back_up_snapshot`].
 pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
-    static AT_WORK: Mutex<()> = Mutex::new(());
-    let _turn = AT_WORK.try_lock().map_err(|_| anyhow!("another snapshot is being written"))?;
-    let (staged, place) = (beside(&config.store.path, "snapshotting"), beside(&config.store.path, SNAPSHOT));
-    let _unread = StoreLock::acquire(&place).context("the last snapshot is being copied")?;
-    remove_dir(&staged).and_then(|()| remove_dir(&place))?;
+    static IN_PROGRESS: Mutex<()> = Mutex::new(());
+    let _guard = IN_PROGRESS.try_lock().map_err(|_| anyhow!("another snapshot is being written"))?;
+    let (staged, target) =
+        (sibling_path(&config.store.path, "snapshotting"), sibling_path(&config.store.path, SNAPSHOT));
+    let _snapshot_lock = StoreLock::acquire(&target).context("the previous snapshot is still being copied")?;
+    remove_dir(&staged).and_then(|()| remove_dir(&target))?;
     // The backup may go to the same disk.
-    repair::check_room(&config.store.path, 2 * reader.disk_bytes())?;
+    repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
     let filled = boot::open_at(config, &staged).and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
-    filled.and_then(|()| Ok(fs::rename(&staged, &place)?)).and(remove_dir(&staged))
+    filled.and_then(|()| Ok(fs::rename(&staged, &target)?)).and(remove_dir(&staged))
 }
 
 /// Removes what a backup has left that was interrupted.
 pub(crate) fn remove_snapshots(config: &NodeConfig) {
-    for left in ["snapshotting", SNAPSHOT].map(|name| beside(&config.store.path, name)) {
-        if let Ok(_unused) = StoreLock::acquire(&left)
-            && let Err(error) = remove_dir(&left)
+    for path in ["snapshotting", SNAPSHOT].map(|name| sibling_path(&config.store.path, name)) {
+        if let Ok(_lock) = StoreLock::acquire(&path)
+            && let Err(error) = remove_dir(&path)
         {
-            tracing::warn!(error = format!("{error:#}"), "an old snapshot stays");
+            tracing::warn!(error = format!("{error:#}"), "failed to remove stale snapshot");
         }
     }
 }
@@ -92,7 +95,7 @@ pub(crate) fn remove_snapshots(config: &NodeConfig) {
 /// # Errors
 /// As [`back_up`].
 pub fn back_up_snapshot(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    let snapshot = beside(&config.store.path, SNAPSHOT);
+    let snapshot = sibling_path(&config.store.path, SNAPSHOT);
     let _lock = lock(&snapshot)?;
     let manifest = back_up_from(config, &snapshot, to, now);
     remove_dir(&snapshot).and(manifest)
@@ -109,8 +112,12 @@ pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Ma
 }
 
 fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    ensure!(!to.try_exists().with_context(|| named(to))?, "{} exists already; nothing was written", to.display());
-    let copied = copy_store(store, &to.join(BACKUP_STORE)).and_then(|_| proven(config, &to.join(BACKUP_STORE)));
+    ensure!(
+        !to.try_exists().with_context(|| display_path(to))?,
+        "{} already exists; nothing was written",
+        to.display()
+    );
+    let copied = copy_store(store, &to.join(BACKUP_STORE)).and_then(|_| verify_copy(config, &to.join(BACKUP_STORE)));
     let files = match copied {
         Ok(files) => files,
         Err(error) => {
@@ -129,36 +136,36 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
         files,
     };
     let path = to.join(MANIFEST_FILE);
-    fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| named(&path))?;
-    inherit_owner(to).with_context(|| named(to))?;
+    fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| display_path(&path))?;
+    inherit_owner(to).with_context(|| display_path(to))?;
     sync(&path)?;
     sync(to)?;
     Ok(manifest)
 }
 
 /// Opens a copied store as a restoration will, and leaves it as a store that nobody has open; gives its sums.
-fn proven(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileSum>> {
+fn verify_copy(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileChecksum>> {
     let opened = boot::open_at(config, copy).and_then(|store| {
         let reader = store.reader();
-        check_own(config, &reader)?;
+        check_store_owner(config, &reader)?;
         restore_logs(&reader)?;
         Ok(())
     });
-    opened.map_err(|error| without_place(&error, copy)).with_context(|| {
+    opened.map_err(|error| without_copy_path(&error, copy)).with_context(|| {
         format!(
-            "the store at {} cannot be put back from a copy, so none was kept; run `vatra fsck` on it, and copy the \
-             directory by other means if it may hold alerts that others lack",
+            "a copy of the store at {} cannot be restored, so no backup was kept; run `vatra fsck`, and copy \
+                 the directory manually if it may contain alerts that other nodes do not have",
             config.store.path.display()
         )
     })?;
-    leave(copy)
+    finalize_store(copy)
 }
 
 /// Why a copy cannot be opened, without the place of the copy: people know where they copied from.
-fn without_place(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
+fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     match error.downcast_ref::<OpenError>() {
         Some(OpenError::Engine { source, .. }) => anyhow!("{source}"),
-        _ => anyhow!("{}", format!("{error:#}").replace(&named(copy), "the copy")),
+        _ => anyhow!("{}", format!("{error:#}").replace(&display_path(copy), "the copy")),
     }
 }
 
@@ -167,19 +174,20 @@ fn without_place(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
 /// # Errors
 /// The node runs; the backup is damaged, of another node or of another federation; or a file cannot be read or
 /// written. The node's store is then as it was.
-pub fn put_back(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
-    let place = &config.store.path;
-    let lock = StoreLock::acquire(place).context("stop the node first")?;
+pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
+    let store_path = &config.store.path;
+    let lock = StoreLock::acquire(store_path).context("stop the node first")?;
     let source = find_store(from)?;
-    let (mine, theirs) = (place.canonicalize().ok(), source.canonicalize().with_context(|| named(&source))?);
+    let (mine, theirs) =
+        (store_path.canonicalize().ok(), source.canonicalize().with_context(|| display_path(&source))?);
     ensure!(mine.as_ref() != Some(&theirs), "{} is the node's own store", source.display());
     let _source_lock = self::lock(&source)?;
-    check_owner(config, from)?;
-    let staged = beside(place, "restoring");
+    check_declared_owner(config, from)?;
+    let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
     let prepared = copy_store(&source, &staged).and_then(|files| {
         check_manifest(config, from, &files)?;
-        prepare(config, &staged, Order::Restored, check_own)
+        prepare(config, &staged, IncarnationRequest::Restored, check_store_owner)
     });
     let entries = match prepared {
         Ok(entries) => entries,
@@ -187,12 +195,12 @@ pub fn put_back(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result
             // What was staged is of no use; the store in place was not touched.
             let _ = fs::remove_dir_all(&staged);
             let remedy = if error.downcast_ref::<OpenError>().is_some() { UNREADABLE_REMEDY } else { "" };
-            let what = format!("the backup {} was not put back, and the node's store is as it was", from.display());
-            return Err(without_place(&error, &staged).context(format!("{what}{remedy}")));
+            let message = format!("failed to restore the backup {} (the node's store is unchanged)", from.display());
+            return Err(without_copy_path(&error, &staged).context(format!("{message}{remedy}")));
         }
     };
-    hand_over(&staged, &config.dir).with_context(|| named(&staged))?;
-    let kept = exchange(place, &staged, &beside(place, &format!("before-restore-{}", now.0)))?;
+    chown_like(&staged, &config.dir).with_context(|| display_path(&staged))?;
+    let kept = exchange(store_path, &staged, &sibling_path(store_path, &format!("before-restore-{}", now.0)))?;
     drop(lock);
     Ok(Restoration { kept, entries })
 }
@@ -205,15 +213,15 @@ pub fn put_back(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result
 pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter, u64)> {
     let _lock = lock(&source.store.path)?;
     ensure!(
-        !store.try_exists().with_context(|| named(store))?,
-        "{} exists already; nothing was written",
+        !store.try_exists().with_context(|| display_path(store))?,
+        "{} already exists; nothing was written",
         store.display()
     );
-    let staged = beside(store, "cloning");
+    let staged = sibling_path(store, "cloning");
     remove_dir(&staged)?;
     let mut charter = source.charter.clone();
     let prepared = copy_store(&source.store.path, &staged).and_then(|_| {
-        prepare(source, &staged, Order::Cloned, |_, reader| {
+        prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
             charter = boot::newest_charter(reader, &source.charter)?;
             Ok(())
         })
@@ -225,39 +233,39 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
             return Err(error);
         }
     };
-    inherit_owner(&staged).with_context(|| named(&staged))?;
-    fs::rename(&staged, store).with_context(|| named(store))?;
+    inherit_owner(&staged).with_context(|| display_path(&staged))?;
+    fs::rename(&staged, store).with_context(|| display_path(store))?;
     sync_parent(store)?;
     Ok((charter, entries))
 }
 
 /// What to do about a backup that cannot be opened.
-const UNREADABLE_REMEDY: &str = "; take another backup, or move the node's store and fence away and start empty: peers \
-                                 send everything again";
+const UNREADABLE_REMEDY: &str = "; use another backup, or move the node's store and fence aside and start with an empty store, which peers will \
+     refill";
 
 /// Opens a copied store, has it checked and gives it its order. Says how many entries it holds.
 fn prepare(
     config: &NodeConfig,
     store: &Path,
-    order: Order,
+    request: IncarnationRequest,
     check: impl FnOnce(&NodeConfig, &Reader) -> anyhow::Result<()>,
 ) -> anyhow::Result<u64> {
     let mut store = boot::open_at(config, store)?;
     let reader = store.reader();
     check(config, &reader)?;
     let mut commit = Commit::default();
-    order.give(&mut commit);
+    request.save(&mut commit);
     store.commit(&commit)?;
     Ok(reader.counts()?.entries)
 }
 
 /// Refuses the store of another federation or node.
-fn check_own(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
+fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     if let Some(bytes) = reader.meta(MetaKey::CHARTER)? {
-        let charter = Charter::decode(&bytes).context("the charter in the backup")?;
-        ensure!(charter.founding_hash() == config.charter.founding_hash(), "the backup is of another federation");
+        let charter = Charter::decode(&bytes).context("invalid charter in the backup")?;
+        ensure!(charter.founding_hash() == config.charter.founding_hash(), "the backup belongs to another federation");
     }
-    let Some(incarnation) = present_incarnation(reader)? else { return Ok(()) };
+    let Some(incarnation) = current_incarnation(reader)? else { return Ok(()) };
     let me = config.certificate.certificate().key;
     for log in restore_logs(reader)?.logs {
         let descriptor = &log.row.descriptor;
@@ -265,7 +273,8 @@ fn check_own(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
         let writer = signed.certificate();
         if descriptor.incarnation == incarnation.number && writer.key != me {
             bail!(
-                "the backup is of node {} of {}, not of this one; `vatra node clone` takes another node's store along",
+                "the backup belongs to another node ({} of {}); to create a node from another node's store, use \
+                     `vatra node clone`",
                 writer.node,
                 writer.member
             );
@@ -275,11 +284,11 @@ fn check_own(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
 }
 
 /// Refuses a backup that says that it is of another node.
-fn check_owner(config: &NodeConfig, from: &Path) -> anyhow::Result<()> {
+fn check_declared_owner(config: &NodeConfig, from: &Path) -> anyhow::Result<()> {
     let me = config.certificate.certificate().key;
     let owner = match read_manifest(from)? {
         Some(manifest) => Some((manifest.node, manifest.name)),
-        None if from.join(CONFIG_FILE).try_exists().with_context(|| named(from))? => {
+        None if from.join(CONFIG_FILE).try_exists().with_context(|| display_path(from))? => {
             let identity = ConfigFile::read(from)?.identity()?;
             Some((key_text(&identity.certificate.certificate().key), identity.name))
         }
@@ -287,7 +296,8 @@ fn check_owner(config: &NodeConfig, from: &Path) -> anyhow::Result<()> {
     };
     match owner {
         Some((key, name)) if key != key_text(&me) => bail!(
-            "{} is of node {name} with another key; `vatra node clone` takes another node's store along",
+            "{} belongs to node {name}, which has a different key; to create a node from another node's store, \
+                 use `vatra node clone`",
             from.display()
         ),
         _ => Ok(()),
@@ -298,20 +308,23 @@ fn key_text(key: &NodeKey) -> String {
     hex::encode(key.0)
 }
 
-fn check_manifest(config: &NodeConfig, from: &Path, files: &[FileSum]) -> anyhow::Result<()> {
+fn check_manifest(config: &NodeConfig, from: &Path, files: &[FileChecksum]) -> anyhow::Result<()> {
     let Some(mut manifest) = read_manifest(from)? else { return Ok(()) };
     let federation = hex::encode(config.charter.founding_hash());
-    ensure!(manifest.federation == federation, "{} is of another federation", from.display());
+    ensure!(manifest.federation == federation, "{} belongs to another federation", from.display());
     manifest.files.sort();
-    for (wanted, found) in manifest.files.iter().zip(files) {
+    for (expected, actual) in manifest.files.iter().zip(files) {
         ensure!(
-            wanted == found,
-            "{} of the backup is not as it was made: it is damaged; take another",
-            wanted.path.display()
+            expected == actual,
+            "backup file {} does not match the manifest: the backup is corrupt; use another backup",
+            expected.path.display()
         );
     }
-    let (wanted, found) = (manifest.files.len(), files.len());
-    ensure!(wanted == found, "the backup has {found} files instead of {wanted}: it is damaged; take another");
+    let (expected, actual) = (manifest.files.len(), files.len());
+    ensure!(
+        expected == actual,
+        "the backup has {actual} files, but its manifest lists {expected}: the backup is corrupt; use another backup"
+    );
     Ok(())
 }
 
@@ -320,12 +333,12 @@ fn read_manifest(from: &Path) -> anyhow::Result<Option<Manifest>> {
     let bytes = match read_file(&path, MANIFEST_BYTES_MAX) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| named(&path)),
+        Err(error) => return Err(error).with_context(|| display_path(&path)),
     };
-    let manifest: Manifest = serde_json::from_slice(&bytes).with_context(|| named(&path))?;
+    let manifest: Manifest = serde_json::from_slice(&bytes).with_context(|| display_path(&path))?;
     ensure!(
         manifest.version == MANIFEST_VERSION,
-        "{}: version {} of a backup; this program reads version {MANIFEST_VERSION}",
+        "{}: unsupported backup version {}; this binary supports version {MANIFEST_VERSION}",
         path.display(),
         manifest.version
     );
@@ -335,16 +348,16 @@ fn read_manifest(from: &Path) -> anyhow::Result<Option<Manifest>> {
 /// The store in a backup, in a copy of a node's directory, or the directory itself.
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
     for store in [from.to_owned(), from.join(BACKUP_STORE)] {
-        if store.join("FORMAT").try_exists().with_context(|| named(&store))? {
+        if store.join("FORMAT").try_exists().with_context(|| display_path(&store))? {
             return Ok(store);
         }
     }
-    bail!("{}: there is no store in it: neither FORMAT nor {BACKUP_STORE}/FORMAT", from.display())
+    bail!("no store found in {}: neither FORMAT nor {BACKUP_STORE}/FORMAT exists", from.display())
 }
 
 fn lock(store: &Path) -> anyhow::Result<StoreLock> {
     let lock = StoreLock::acquire(store).context("stop the node first")?;
-    lock.with_context(|| format!("there is no store at {}", store.display()))
+    lock.with_context(|| format!("no store found at {}", store.display()))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
-use vatra_model::erasure::{Dropped, Forgotten};
+use vatra_model::erasure::{DroppedChanges, ErasureLedger};
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
 use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
@@ -14,7 +14,7 @@ use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::origins::Origins;
 use vatra_projection::rows::{STATE, StateRow};
 use vatra_projection::sealed::is_masked;
-use vatra_projection::strays::{forks, is_name_of};
+use vatra_projection::strays::{forks, is_storage_id_of};
 use vatra_projection::views::DocumentRow;
 use vatra_replica::{CheckedFork, LogRow};
 use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
@@ -24,23 +24,23 @@ use crate::config::NodeConfig;
 use crate::core::boot;
 
 /// What a check of the whole store found.
-pub struct Checked {
+pub struct FsckOutcome {
     /// Findings about rows.
     pub report: FsckReport,
     /// Findings about the whole: broken chains, a digest that is not that of the views.
-    pub wider: Vec<String>,
+    pub global_findings: Vec<String>,
     /// Entries whose signature was verified.
     pub entries: u64,
 }
 
 /// Checks a store that no node has open. `progress` gets rows done and in all.
-pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Result<Checked> {
+pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Result<FsckOutcome> {
     let store = boot::open(config)?;
     let reader = store.reader();
     let charter = match reader.meta(MetaKey::CHARTER) {
-        Ok(Some(bytes)) => Charter::decode(&bytes).context("the charter in the store")?,
+        Ok(Some(bytes)) => Charter::decode(&bytes).context("invalid charter in the store")?,
         // A damaged row is found below.
-        Ok(None) | Err(ReadError::Damaged(_)) => config.charter.clone(),
+        Ok(None) | Err(ReadError::Corrupt(_)) => config.charter.clone(),
         Err(error) => return Err(error.into()),
     };
     let snapshot = reader.snapshot()?;
@@ -50,70 +50,70 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     origins.apply_charter(&charter);
     let mut inspector = NodeInspector {
         origins: origins.clone(),
-        forgotten: vatra_projection::rows::stored_forgotten(&reader).unwrap_or_default(),
+        removed: vatra_projection::rows::stored_erasure_ledger(&reader).unwrap_or_default(),
         charter,
         packer: Packer::new(),
         logs: BTreeMap::new(),
         forks: forks(&reader)?,
         last: None,
-        wider: Vec::new(),
+        global_findings: Vec::new(),
         entries: 0,
         records: 0,
         progress,
     };
     let report = verify(&reader, &mut inspector)?;
     inspector.check_heads();
-    let mut wider = std::mem::take(&mut inspector.wider);
+    let mut global_findings = std::mem::take(&mut inspector.global_findings);
     if report.is_clean()
         && let Some(problem) = check_digest(&reader, origins)?
     {
-        wider.push(problem);
+        global_findings.push(problem);
     }
-    Ok(Checked { report, wider, entries: inspector.entries })
+    Ok(FsckOutcome { report, global_findings, entries: inspector.entries })
 }
 
 /// Whether the store of a node that does not run opens, and more than entries is damaged in it.
-pub(crate) fn is_damaged_beyond_entries(config: &NodeConfig) -> bool {
+pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
     let report = boot::open(config).ok().and_then(|store| verify(&store.reader(), &mut ()).ok());
-    report.is_some_and(|report| !report.findings.iter().all(Finding::is_of_entry))
+    report.is_some_and(|report| !report.findings.iter().all(Finding::concerns_entry))
 }
 
-struct LogUnderCheck {
-    dropped: Arc<Dropped>,
+struct LogState {
+    dropped: Arc<DroppedChanges>,
     public: Public,
     head: Head,
     /// The hash of `head` is that of its height: the log is not cut short by a fork.
-    is_whole: bool,
+    has_head_hash: bool,
     /// Contiguous entries seen so far.
     seen: Head,
 }
 
 struct NodeInspector<P> {
-    forgotten: Forgotten,
+    removed: ErasureLedger,
     origins: Arc<Origins>,
     charter: Charter,
     packer: Packer,
-    logs: BTreeMap<LogId, LogUnderCheck>,
+    logs: BTreeMap<LogId, LogState>,
     forks: BTreeMap<LogId, CheckedFork>,
     last: Option<((LogId, Seq), CheckedEntry)>,
-    wider: Vec<String>,
+    global_findings: Vec<String>,
     entries: u64,
     records: u64,
     progress: P,
 }
 
 impl<P: FnMut(u64, u64)> NodeInspector<P> {
-    fn checked(&mut self, log: LogId, bytes: &[u8]) -> Result<CheckedEntry, String> {
+    fn verify_entry(&mut self, log: LogId, bytes: &[u8]) -> Result<CheckedEntry, String> {
         let entry = unpack_entry(&mut self.packer, bytes).map_err(|error| format!("{error:#}"))?;
         // Strays are stored under names of their own.
-        let of = if self.logs.contains_key(&log) { log } else { entry.header.log };
-        let known = self.logs.get(&of).ok_or("its log has no readable row")?;
-        let entry = entry.check(&known.public).map_err(|error| error.to_string())?;
-        if !known.dropped.excuses(&entry) {
+        let owner_log = if self.logs.contains_key(&log) { log } else { entry.header.log };
+        let state = self.logs.get(&owner_log).ok_or("log row is missing or unreadable")?;
+        let entry = entry.check(&state.public).map_err(|error| error.to_string())?;
+        if !state.dropped.permits_omissions(&entry) {
             return Err(vatra_model::EntryError::Erased.to_string());
         }
-        if of != log && !is_name_of(log, of, entry.hash()) {
-            return Err("it is stored under a name that is neither its log's nor its own".into());
+        if owner_log != log && !is_storage_id_of(log, owner_log, entry.hash()) {
+            return Err("entry is stored under an ID that matches neither its log nor its hash".into());
         }
         Ok(entry)
     }
@@ -122,9 +122,9 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
         for (log, state) in &self.logs {
             if state.dropped.pruned.next_kept(*log, state.seen.height) < state.head.height {
                 let missing = state.head.height - state.seen.height;
-                self.wider.push(format!(
-                    "log {log} should have {} entries without a gap, but the chain ends after {} ({missing} are \
-                     missing or damaged)",
+                self.global_findings.push(format!(
+                    "log {log} should have {} contiguous entries, but its chain ends after {} ({missing} \
+                         missing or corrupt)",
                     state.head.height, state.seen.height
                 ));
             }
@@ -132,18 +132,18 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
     }
 }
 
-impl Checked {
+impl FsckOutcome {
     /// Whether nothing is wrong.
     pub fn is_clean(&self) -> bool {
-        self.report.is_clean() && self.wider.is_empty()
+        self.report.is_clean() && self.global_findings.is_empty()
     }
 
     /// Whether nothing is wrong but that entries cannot be read, or are gone: a running node fetches those again.
-    pub fn is_mendable(&self) -> bool {
+    pub fn is_repairable(&self) -> bool {
         let report = &self.report;
         !report.is_clean()
             && report.findings_count == report.findings.len() as u64
-            && report.findings.iter().all(Finding::is_of_entry)
+            && report.findings.iter().all(Finding::concerns_entry)
     }
 }
 
@@ -153,29 +153,29 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     }
 
     fn log(&mut self, log: LogId, bytes: &[u8]) -> Result<(), String> {
-        let row: LogRow = codec::decode(bytes, "a log's row").map_err(|error| error.to_string())?;
+        let row: LogRow = codec::decode(bytes, "log row").map_err(|error| error.to_string())?;
         let signed = SignedCertificate::decode(&row.descriptor.certificate).map_err(|error| error.to_string())?;
         // Logs of members that have left, and of revoked nodes, are kept.
-        self.charter.admit_log(&signed).map_err(|error| format!("its origin was never admitted: {error}"))?;
+        self.charter.admit_log(&signed).map_err(|error| format!("origin of the log was never admitted: {error}"))?;
         let certificate = signed.certificate();
         if certificate.described_log(&row.descriptor) != log {
-            return Err("its descriptor is another log's".into());
+            return Err("descriptor belongs to another log".into());
         }
         let public = Public::new(&certificate.key.0).map_err(|error| error.to_string())?;
         let mut head = row.head;
         if let Some(fork) = self.forks.get(&log) {
             fork.proof.check(log, &public).map_err(|error| error.to_string())?;
             // The row may be of the time before the fork was known.
-            head.height = head.height.min(fork.place);
+            head.height = head.height.min(fork.seq);
         }
-        let is_whole = head == row.head;
+        let has_head_hash = head == row.head;
         self.logs.insert(
             log,
-            LogUnderCheck {
-                dropped: self.forgotten.of(certificate.member).clone(),
+            LogState {
+                dropped: self.removed.for_member(certificate.member).clone(),
                 public,
                 head,
-                is_whole,
+                has_head_hash,
                 seen: Head::EMPTY,
             },
         );
@@ -183,37 +183,38 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     }
 
     fn entry(&mut self, row: &EntryRow) -> Result<(), String> {
-        let entry = self.checked(row.log, &row.bytes)?;
+        let entry = self.verify_entry(row.log, &row.bytes)?;
         let header = *entry.header();
         let is_stray = !self.logs.contains_key(&row.log);
         if (header.log != row.log && !is_stray) || header.seq != row.seq {
-            return Err(format!("it is entry {} of log {}", header.seq, header.log));
+            return Err(format!("row contains entry {} of log {} instead", header.seq, header.log));
         }
         self.entries += 1;
-        if is_stray || self.forks.get(&row.log).is_some_and(|fork| header.seq.0 >= fork.place) {
+        if is_stray || self.forks.get(&row.log).is_some_and(|fork| header.seq.0 >= fork.seq) {
             return Ok(());
         }
-        let state = self.logs.get_mut(&row.log).ok_or("its log has no readable row")?;
+        let state = self.logs.get_mut(&row.log).ok_or("log row is missing or unreadable")?;
         if header.seq.0 == state.dropped.pruned.next_kept(row.log, state.seen.height) {
             if header.seq.0 == state.seen.height && header.prev != state.seen.head {
-                return Err("it does not follow the entry before it".into());
+                return Err("entry does not chain to its predecessor".into());
             }
             state.seen = Head { height: header.seq.0 + 1, head: entry.hash() };
-            if state.is_whole && state.seen.height == state.head.height && state.seen.head != state.head.head {
-                return Err("its hash is not the one that the log's row names".into());
+            if state.has_head_hash && state.seen.height == state.head.height && state.seen.head != state.head.head {
+                return Err("entry hash does not match the head in the log row".into());
             }
         }
         Ok(())
     }
 
     fn change(&mut self, row: &StreamRow, bytes: &[u8]) -> Result<(), String> {
-        let place = (row.log, row.seq);
-        if self.last.as_ref().is_none_or(|(at, _)| *at != place) {
-            self.last = Some((place, self.checked(row.log, bytes)?));
+        let entry_id = (row.log, row.seq);
+        if self.last.as_ref().is_none_or(|(at, _)| *at != entry_id) {
+            self.last = Some((entry_id, self.verify_entry(row.log, bytes)?));
         }
-        let (_, entry) = self.last.as_ref().expect("filled just now");
+        let (_, entry) = self.last.as_ref().expect("last is set above");
         let entry: &Entry = entry.entry();
-        let slot = entry.changes.get(usize::from(row.change_index)).ok_or("the entry has fewer changes")?;
+        let slot =
+            entry.changes.get(usize::from(row.change_index)).ok_or("change index is out of range for the entry")?;
         let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else { return Ok(()) };
         let opened = match self.origins.key_of(&row.log) {
             Some(key) => Some(key.open(&mut self.packer, bytes).map_err(|error| error.to_string())?),
@@ -222,9 +223,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             None => None,
         };
         match Change::decode(opened.as_deref().unwrap_or(bytes)).map_err(|error| error.to_string())? {
-            Change::Edit(edit) if edit.record != row.record => Err("the change is about another record".into()),
+            Change::Edit(edit) if edit.record != row.record => Err("change refers to another record".into()),
             Change::Create(_) | Change::Edit(_) => Ok(()),
-            Change::Open(_) | Change::Unknown { .. } => Err("the change is about no record".into()),
+            Change::Open(_) | Change::Unknown { .. } => Err("change does not refer to a record".into()),
         }
     }
 
@@ -232,24 +233,25 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let Some(bytes) = &self.origins.open_document(bytes).map_err(|error| format!("{error:#}"))? else {
             return Ok(());
         };
-        let DocumentRow { item, record: loaded } = DocumentRow::read(bytes).map_err(|error| format!("{error:#}"))?;
+        let DocumentRow { digest_item: item, record: loaded } =
+            DocumentRow::decode(bytes).map_err(|error| format!("{error:#}"))?;
         if DocumentRow::is_without_record(bytes) {
             return Ok(());
         }
         let loaded = loaded.map_err(|error| error.to_string())?;
         if loaded.id() != record {
-            return Err("it is another record's".into());
+            return Err("document belongs to another record".into());
         }
         self.records += 1;
-        let shown = loaded.view().map(|view| view.digest_item());
-        if shown == item { Ok(()) } else { Err("its part of the digest is not that of its view".into()) }
+        let expected = loaded.view().map(|view| view.digest_item());
+        if expected == item { Ok(()) } else { Err("stored digest item does not match the record's view".into()) }
     }
 }
 
 /// Adds up the digest anew.
 fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option<String>> {
     let Some(bytes) = reader.meta(STATE)? else { return Ok(None) };
-    let state: StateRow = codec::decode(&bytes, "the store's state")?;
+    let state: StateRow = codec::decode(&bytes, "store state")?;
     let views = vatra_projection::views::Views::new(reader.clone(), origins);
     let snapshot = reader.snapshot()?;
     let mut digest = Digest::default();
@@ -259,6 +261,8 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
             digest.add(&view.digest_item());
         }
     }
-    let wrong = digest.0 != state.digest;
-    Ok(wrong.then(|| format!("the digest of all views is {digest}, but the store keeps {}", Digest(state.digest))))
+    let is_mismatch = digest.0 != state.digest;
+    Ok(is_mismatch.then(|| {
+        format!("digest mismatch: computed {digest} from the views, but the store has {}", Digest(state.digest))
+    }))
 }

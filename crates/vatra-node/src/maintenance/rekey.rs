@@ -6,23 +6,24 @@ use vatra_model::{EntryHash, Incarnation, LogId, Seq, codec};
 use vatra_replica::RestoredLog;
 use vatra_store::{Commit, MetaKey, Reader, StoreLock};
 
-use vatra_projection::incarnations::Order;
+use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows;
 
 use crate::config::NodeConfig;
 use crate::core::boot::{self, restore_logs};
 
 /// The incarnation in which a peer confirmed that this store has all that the node ever wrote. From then on it has.
-const WHOLE: MetaKey = MetaKey::new("own logs whole");
+const OWN_LOGS_COMPLETE: MetaKey = MetaKey::new("own logs whole");
 
 /// Notes that the store has all that its node wrote.
-pub fn note_whole(commit: &mut Commit, incarnation: Incarnation) {
-    commit.meta.push((WHOLE, codec::encode(&incarnation)));
+pub fn mark_own_logs_complete(commit: &mut Commit, incarnation: Incarnation) {
+    commit.meta.push((OWN_LOGS_COMPLETE, codec::encode(&incarnation)));
 }
 
-pub(crate) fn is_whole(reader: &Reader) -> anyhow::Result<bool> {
-    let noted = reader.meta(WHOLE)?.and_then(|bytes| codec::decode::<Incarnation>(&bytes, "an incarnation").ok());
-    Ok(rows::present_incarnation(reader)?.is_some_and(|incarnation| noted == Some(incarnation.number)))
+pub(crate) fn are_own_logs_complete(reader: &Reader) -> anyhow::Result<bool> {
+    let confirmed =
+        reader.meta(OWN_LOGS_COMPLETE)?.and_then(|bytes| codec::decode::<Incarnation>(&bytes, "incarnation").ok());
+    Ok(rows::current_incarnation(reader)?.is_some_and(|incarnation| confirmed == Some(incarnation.number)))
 }
 
 /// Has a stopped node's next start write in a new incarnation, and gives the last entry of each log of its present key.
@@ -30,20 +31,23 @@ pub(crate) fn is_whole(reader: &Reader) -> anyhow::Result<bool> {
 /// # Errors
 /// The node runs, or, unless that is forced, its store may lack entries that it wrote and others hold: a revocation of the
 /// key would end its logs before them.
-pub fn leave_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(LogId, Seq, EntryHash)>> {
-    let remedy = "others may hold alerts that this node wrote and its store lacks, and these would lose their effect \
-                  everywhere. Start it, let it link with others, then stop it and give this command again; or give --force \
-                  if it never published anything else";
+pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(LogId, Seq, EntryHash)>> {
+    let remedy = "peers may have alerts from this node that are missing from its store, and rotating the key would retract \
+         them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
+         again; or use --force if it has published no other alerts";
     // Opening the store takes the lock again.
     if StoreLock::acquire(&config.store.path).context("stop the node first")?.is_none() {
         ensure!(is_forced, "this node has no store: {remedy}");
         return Ok(Vec::new());
     }
     let mut store = boot::open(config)?;
-    ensure!(is_forced || is_whole(&store.reader())?, "no other node has confirmed what this one wrote: {remedy}");
+    ensure!(
+        is_forced || are_own_logs_complete(&store.reader())?,
+        "no peer has confirmed that this node's logs are complete: {remedy}"
+    );
     let logs = restore_logs(&store.reader())?.logs;
     let mut commit = Commit::default();
-    Order::Rekeyed.give(&mut commit);
+    IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
     Ok(logs.iter().filter_map(|log| last_entry(config, log)).collect())
 }

@@ -27,7 +27,7 @@ const PAGE: PageLimits = PageLimits { rows_max: if cfg!(test) { 8 } else { 512 }
 ///
 /// # Errors
 /// The store cannot be read.
-pub fn stored(
+pub fn scan(
     reader: &Reader,
     charter: &Charter,
     logs: impl IntoIterator<Item = (LogId, LogDescriptor)>,
@@ -35,7 +35,7 @@ pub fn stored(
     let mut found = Vec::new();
     for (log, descriptor) in logs {
         let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
-        let Some(end) = charter.end_of(signed.certificate().member, &signed.certificate().key, &log) else { continue };
+        let Some(end) = charter.log_end(signed.certificate().member, &signed.certificate().key, &log) else { continue };
         let past = past_end(reader, log, end, signed.certificate())?;
         if past.entries > 0 || past.unreadable > 0 {
             found.push(past);
@@ -50,27 +50,27 @@ fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) 
     let mut read = 0;
     loop {
         let page = reader.entries(log, next, Seq(u64::MAX), PAGE)?;
-        evidence.unreadable += page.damaged.len() as u64;
+        evidence.unreadable += page.corrupt.len() as u64;
         for row in &page.rows {
             evidence.add(&row.bytes, end);
         }
-        read += page.rows.len() + page.damaged.len();
+        read += page.rows.len() + page.corrupt.len();
         match page.last.and_then(Seq::next) {
-            Some(after) if page.is_cut && read < ENTRIES_MAX => next = after,
+            Some(after) if page.has_more && read < ENTRIES_MAX => next = after,
             more => {
-                evidence.is_cut = page.is_cut && more.is_some();
+                evidence.is_truncated = page.has_more && more.is_some();
                 break;
             }
         }
     }
     // A forked log has entries beside its places as well.
     let strays = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE.bytes_max })?;
-    evidence.is_cut |= strays.is_cut;
-    evidence.unreadable += strays.damaged.len() as u64;
+    evidence.is_truncated |= strays.has_more;
+    evidence.unreadable += strays.corrupt.len() as u64;
     for stray in strays.rows.iter().filter(|stray| !end.covers(stray.seq, stray.hash)) {
         match reader.entry(stray_log(log, stray.hash), stray.seq) {
             Ok(Some(bytes)) => evidence.add(&bytes, end),
-            Ok(None) | Err(ReadError::Damaged(_)) => evidence.unreadable += 1,
+            Ok(None) | Err(ReadError::Corrupt(_)) => evidence.unreadable += 1,
             Err(error) => return Err(error.into()),
         }
     }
@@ -80,7 +80,7 @@ fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) 
         member: origin.member,
         entries: evidence.entries,
         unreadable: evidence.unreadable,
-        is_cut: evidence.is_cut,
+        is_truncated: evidence.is_truncated,
         records: evidence.records.into_iter().collect(),
     })
 }
@@ -91,13 +91,20 @@ struct Evidence {
     packer: Packer,
     entries: u64,
     unreadable: u64,
-    is_cut: bool,
+    is_truncated: bool,
     records: BTreeSet<RecordId>,
 }
 
 impl Evidence {
     fn new(owner: MemberCode) -> Evidence {
-        Evidence { owner, packer: Packer::new(), entries: 0, unreadable: 0, is_cut: false, records: BTreeSet::new() }
+        Evidence {
+            owner,
+            packer: Packer::new(),
+            entries: 0,
+            unreadable: 0,
+            is_truncated: false,
+            records: BTreeSet::new(),
+        }
     }
 
     fn add(&mut self, bytes: &[u8], end: LogEnd) {
@@ -118,7 +125,7 @@ impl Evidence {
             if self.records.len() < RECORDS_MAX {
                 self.records.insert(record);
             } else {
-                self.is_cut |= !self.records.contains(&record);
+                self.is_truncated |= !self.records.contains(&record);
             }
         }
     }
@@ -137,33 +144,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strays_past_the_end_of_a_log_are_told_as_evidence() {
-        let mut desk = Desk::new();
-        let named = |number| Create { writers: vec![member(LT)], ..create(number) };
-        let record = |number| record_id(member(LT), &named(number));
-        let first = desk.entry(LT, &[Change::Create(named(1))]);
-        desk.take(vec![first.clone()]);
-        let second = desk.entry(LT, &[Change::Create(named(2))]);
-        desk.take(vec![second]);
-        let mut twin = Desk::new();
+    fn strays_past_revoked_log_end_are_reported() {
+        let mut fixture = ProjectorFixture::new();
+        let creation = |number| Create { writers: vec![member(LT)], ..create(number) };
+        let record = |number| record_id(member(LT), &creation(number));
+        let first = fixture.entry(LT, &[Change::Create(creation(1))]);
+        fixture.ingest(vec![first.clone()]);
+        let second = fixture.entry(LT, &[Change::Create(creation(2))]);
+        fixture.ingest(vec![second]);
+        let mut twin = ProjectorFixture::new();
         twin.heads.insert(LT, (1, first.hash()));
-        let strays = [3, 4].map(|number| twin.entry(LT, &[Change::Create(named(number))]));
+        let strays = [3, 4].map(|number| twin.entry(LT, &[Change::Create(creation(number))]));
         let hashes = strays.iter().map(|stray| stray.hash()).collect();
-        desk.part(&Batch { entries: strays.to_vec(), strays: hashes, ..Batch::default() });
-        let found = |desk: &Desk| {
+        fixture.commit_chunk(&Batch { entries: strays.to_vec(), strays: hashes, ..Batch::default() });
+        let scan_log = |fixture: &ProjectorFixture| {
             let logs = [(log_of(LT), log_row(LT, Head::EMPTY).descriptor)];
-            let revoked = stored(&desk.store.reader(), &revoking(LT, Some(&first)), logs);
-            revoked.expect("memory").remove(0)
+            let revoked = scan(&fixture.store.reader(), &revoking_charter(LT, Some(&first)), logs);
+            revoked.expect("in-memory store is readable").remove(0)
         };
-        let all = found(&desk);
+        let all = scan_log(&fixture);
         let touched: BTreeSet<RecordId> = [2, 3, 4].map(record).into();
-        assert_eq!((all.entries, all.unreadable, all.is_cut), (3, 0, false));
+        assert_eq!((all.entries, all.unreadable, all.is_truncated), (3, 0, false));
         assert_eq!(all.records.into_iter().collect::<BTreeSet<_>>(), touched);
-        desk.damage(stray_log(log_of(LT), strays[0].hash()), &strays[0]);
-        let rest = found(&desk);
+        fixture.corrupt_entry(stray_log(log_of(LT), strays[0].hash()), &strays[0]);
+        let rest = scan_log(&fixture);
         assert_eq!((rest.entries, rest.unreadable, rest.records.contains(&record(4))), (2, 1, true));
-        let many: Vec<_> = (5..45).map(|number| desk.entry(LT, &[Change::Create(named(number))])).collect();
-        desk.take(many);
-        assert!(found(&desk).is_cut, "more than is listed is never passed over in silence");
+        let many: Vec<_> = (5..45).map(|number| fixture.entry(LT, &[Change::Create(creation(number))])).collect();
+        fixture.ingest(many);
+        assert!(scan_log(&fixture).is_truncated, "a truncated result must be marked");
     }
 }

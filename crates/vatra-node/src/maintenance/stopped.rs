@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use vatra_api::ForkStatus;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::{MemberCode, NodeKey, WallMs};
-use vatra_projection::incarnations::{self, IncarnationNote, Order};
-use vatra_projection::rows::{present_incarnation, stored_state};
+use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
+use vatra_projection::rows::{current_incarnation, stored_state};
 use vatra_replica::RestoredLog;
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
-use crate::core::boot::{self, StoredLogs, fence_path, newest_charter, restore_logs, why_a_new_incarnation};
+use crate::core::boot::{self, StoredLogs, fence_path, new_incarnation_reason, newest_charter, restore_logs};
 use crate::health::RevokedEntries;
 use crate::maintenance::revoked;
 
@@ -19,13 +19,13 @@ use crate::maintenance::revoked;
 #[derive(Debug, Default)]
 pub struct StoppedStore {
     /// The incarnations of the store, the latest last.
-    pub incarnations: Vec<IncarnationNote>,
+    pub incarnations: Vec<IncarnationInfo>,
     /// Why the next start opens a new one, if it does.
     pub next_incarnation: Option<String>,
     /// Why it takes no writes, if it does not.
-    pub refuses_writes: Option<ReadOnlyReason>,
+    pub read_only_reason: Option<ReadOnlyReason>,
     /// Damaged rows among those that a start reads.
-    pub damaged: u64,
+    pub corrupt_rows: u64,
     /// Forked logs.
     pub forks: Vec<ForkStatus>,
     /// Entries of revoked keys that keep their effect.
@@ -35,7 +35,7 @@ pub struct StoppedStore {
     /// Why the charter in force does not admit the node, if it does not.
     pub not_admitted: Option<NotAdmitted>,
     /// Time of the highest stamp that it knows.
-    pub stamp: WallMs,
+    pub hlc_time: WallMs,
     /// Certificates of the nodes that wrote logs.
     pub certificates: Vec<NodeCertificate>,
 }
@@ -44,30 +44,30 @@ pub struct StoppedStore {
 ///
 /// # Errors
 /// The store cannot be opened or read, or a node has it open.
-pub fn look(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
+pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let store = boot::open(config)?;
     let reader = store.reader();
     let fence = Fence::load(&fence_path(config))?;
     let stored = restore_logs(&reader)?;
-    let in_force = newest_charter(&reader, &config.charter)?;
+    let current = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
         let (origin, descriptor) = (certificate(&log.row.descriptor.certificate)?, log.row.descriptor.clone());
         let id = origin.described_log(&descriptor);
         Some((id, descriptor))
     });
     Ok(StoppedStore {
-        revoked: revoked::stored(&reader, &in_force, logs)?,
-        not_admitted: NotAdmitted::check(&in_force, &config.certificate).err(),
+        revoked: revoked::scan(&reader, &current, logs)?,
+        not_admitted: NotAdmitted::check(&current, &config.certificate).err(),
         incarnations: incarnations::read(&reader)?,
         next_incarnation: next_incarnation(config, &reader, &fence, &stored)?,
-        refuses_writes: match store.health() {
+        read_only_reason: match store.health() {
             Health::Writable => None,
             Health::ReadOnly { reason, .. } => Some(reason),
         },
-        damaged: reader.damaged_count(),
+        corrupt_rows: reader.corrupt_count(),
         forks: forks(&stored.logs),
-        stamp: stored_state(&reader)?.hlc.wall(),
-        charter_epoch: in_force.current().epoch,
+        hlc_time: stored_state(&reader)?.hlc.wall(),
+        charter_epoch: current.current().epoch,
         certificates: stored.logs.iter().filter_map(|log| certificate(&log.row.descriptor.certificate)).collect(),
     })
 }
@@ -78,8 +78,8 @@ pub fn look(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
 /// The fence is there but cannot be read.
 pub fn has_lost_store(config: &NodeConfig) -> anyhow::Result<bool> {
     // A store in memory is gone after each stop, as was wanted.
-    let is_kept = config.store.engine != EngineKind::Memory;
-    Ok(is_kept && *Fence::load(&fence_path(config))?.state() != FenceState::Absent)
+    let is_persistent = config.store.engine != EngineKind::Memory;
+    Ok(is_persistent && *Fence::load(&fence_path(config))?.state() != FenceState::Absent)
 }
 
 /// Why the charter in a stopped node's store does not admit the node, if it does not. Nothing is said of a node without
@@ -94,20 +94,20 @@ pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> 
         Ok(true) => {}
         Err(error) => return Err(error.into()),
     }
-    let in_force = newest_charter(&boot::open(config)?.reader(), &config.charter)?;
-    Ok(NotAdmitted::check(&in_force, &config.certificate).err())
+    let current = newest_charter(&boot::open(config)?.reader(), &config.charter)?;
+    Ok(NotAdmitted::check(&current, &config.certificate).err())
 }
 
 /// Forked logs. A fork is settled when the same node has another log that is not forked.
 fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let origin = |log: &RestoredLog| certificate(&log.row.descriptor.certificate);
     let unforked = logs.iter().filter(|log| log.fork.is_none()).filter_map(origin);
-    let whole: BTreeSet<(MemberCode, NodeKey)> = unforked.map(|node| (node.member, node.key)).collect();
+    let unforked_nodes: BTreeSet<(MemberCode, NodeKey)> = unforked.map(|node| (node.member, node.key)).collect();
     let fork = |log: &RestoredLog| {
         let (origin, descriptor) = (origin(log)?, &log.row.descriptor);
         let id = origin.described_log(descriptor);
-        let seq = log.fork.as_ref()?.place(id).ok()?;
-        let (strays, settled) = (log.strays.len() as u64, whole.contains(&(origin.member, origin.key)));
+        let seq = log.fork.as_ref()?.fork_point(id).ok()?;
+        let (strays, settled) = (log.strays.len() as u64, unforked_nodes.contains(&(origin.member, origin.key)));
         Some(ForkStatus { log: id, node: origin.key, name: origin.node, member: origin.member, seq, strays, settled })
     };
     logs.iter().filter_map(fork).collect()
@@ -123,10 +123,10 @@ fn next_incarnation(
     fence: &Fence,
     stored: &StoredLogs,
 ) -> anyhow::Result<Option<String>> {
-    if let Some(order) = Order::read(reader)? {
-        return Ok(Some(order.reason().to_owned()));
+    if let Some(request) = IncarnationRequest::read(reader)? {
+        return Ok(Some(request.reason().to_owned()));
     }
-    let Some(incarnation) = present_incarnation(reader)? else { return Ok(None) };
+    let Some(incarnation) = current_incarnation(reader)? else { return Ok(None) };
     let me = config.certificate.certificate();
-    Ok(why_a_new_incarnation(reader, fence, stored, me, incarnation)?.map(str::to_owned))
+    Ok(new_incarnation_reason(reader, fence, stored, me, incarnation)?.map(str::to_owned))
 }

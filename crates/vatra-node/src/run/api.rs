@@ -19,7 +19,7 @@ use crate::service::NodeService;
 use crate::service::source::NodeEvents;
 
 /// Longest time that open requests get to finish when the node stops.
-const DRAIN_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An address that is listened on, and the certificate for it if clients come over TLS.
 type Listener = (TcpListener, Option<Arc<Tls>>);
@@ -28,7 +28,7 @@ type Listener = (TcpListener, Option<Arc<Tls>>);
 pub(super) fn bind(config: &crate::config::ApiConfig) -> anyhow::Result<Vec<Listener>> {
     let bind = |key: &str, address: SocketAddr| {
         TcpListener::bind(address)
-            .with_context(|| format!("the API address {address} (node.toml, {key}) cannot be bound"))
+            .with_context(|| format!("failed to bind the API address {address} (check {key} in node.toml)"))
     };
     let mut listeners = vec![(bind("api.listen", config.listen)?, None)];
     if let Some(tls) = &config.tls {
@@ -96,7 +96,7 @@ impl ApiTask {
         let sinks = tokio::spawn(service.clone().run_sinks(hub.clone()));
         let api = Api::new(service, hub.clone(), api_config(&config), metrics, Arc::new(registry));
         let stop = watch::Sender::new(false);
-        let server = ServerConfig { drain_timeout: DRAIN_MAX, ..ServerConfig::default() };
+        let server = ServerConfig { drain_timeout: DRAIN_TIMEOUT, ..ServerConfig::default() };
         let mut servers = JoinSet::new();
         for (listener, tls) in listeners {
             let mut stopped = stop.subscribe();
@@ -113,11 +113,11 @@ impl ApiTask {
         self.sinks.abort();
         self.hub.close();
         self.stop.send_replace(true);
-        while let Some(ended) = self.servers.join_next().await {
-            match ended {
+        while let Some(result) = self.servers.join_next().await {
+            match result {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::error!(%error, "the API did not end well"),
-                Err(error) => tracing::error!(%error, "the API did not end well"),
+                Ok(Err(error)) => tracing::error!(%error, "API server failed"),
+                Err(error) => tracing::error!(%error, "API server task failed"),
             }
         }
     }

@@ -7,7 +7,7 @@ use tracing_subscriber::{Registry, fmt, reload};
 use crate::config::LogLevel;
 
 /// Variable of the environment that chooses what is logged, such as `info` or `vatra=debug`.
-const VARIABLE: &str = "VATRA_LOG";
+const LOG_ENV_VAR: &str = "VATRA_LOG";
 
 /// How log lines look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,22 +27,24 @@ impl LogControl {
     pub(crate) fn set(&self, level: LogLevel) -> anyhow::Result<()> {
         match &self.0 {
             Some(control) => Ok(control.reload(filter(level))?),
-            None => anyhow::bail!("log.level has no effect as long as {VARIABLE} is set in the node's environment"),
+            None => anyhow::bail!("log.level has no effect while {LOG_ENV_VAR} is set in the node's environment"),
         }
     }
 }
 
 /// Starts logging. `VATRA_LOG` chooses what is logged and goes before the configuration's level.
 pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogControl> {
-    let chosen = match std::env::var(VARIABLE) {
+    let env_filter = match std::env::var(LOG_ENV_VAR) {
         Ok(text) => {
-            let chosen = text.parse::<Targets>();
-            Some(chosen.map_err(|error| anyhow::anyhow!("environment variable {VARIABLE} is {text:?}: {error}"))?)
+            let env_filter = text.parse::<Targets>();
+            Some(env_filter.map_err(|error| {
+                anyhow::anyhow!("invalid value {text:?} in environment variable {LOG_ENV_VAR}: {error}")
+            })?)
         }
         Err(_) => None,
     };
-    let is_chosen = chosen.is_some();
-    let (filter, control) = reload::Layer::new(chosen.unwrap_or_else(|| filter(level)));
+    let has_env_filter = env_filter.is_some();
+    let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
         // Telling that a line was lost would panic where standard error is a file on a full disk.
@@ -54,8 +56,8 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     let started = tracing_subscriber::registry().with(lines.with_filter(filter)).try_init();
-    started.map_err(|error| anyhow::anyhow!("logging was started before: {error}"))?;
-    Ok(LogControl((!is_chosen).then_some(control)))
+    started.map_err(|error| anyhow::anyhow!("logging is already initialised: {error}"))?;
+    Ok(LogControl((!has_env_filter).then_some(control)))
 }
 
 /// What is logged at a level. The libraries for QUIC and Raft tell much that is none of an operator's business.

@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
-use vatra_api::{Api, Refusal, RefusalKind, Reloaded};
+use vatra_api::{Api, ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_replica::Input;
 use vatra_stream::Hub;
 
@@ -14,17 +14,17 @@ use vatra_store::replace_file;
 use crate::config::directory::lock_files;
 use crate::config::{NodeConfig, read_charter};
 use crate::run::logging::LogControl;
-use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};
 use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::rate_limit::OriginRate;
 use crate::service::NodeService;
 
 /// Callers that may wait for a reload.
-pub(super) const WAITING_MAX: usize = 16;
+pub(super) const QUEUE_MAX: usize = 16;
 
 /// The answer to a caller who asked for a reload.
-pub(crate) type Reply = oneshot::Sender<Result<Reloaded, Refusal>>;
+pub(crate) type Reply = oneshot::Sender<Result<ReloadResult, ServiceError>>;
 
 /// All that a change of the configuration can reach.
 pub(super) struct Reloader {
@@ -39,30 +39,30 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// Reloads whenever it is told to, one time after the other.
-    pub(super) async fn run(self, mut hangup: Signal, mut asked: mpsc::Receiver<Reply>) {
-        self.keep_charter_file().await;
+    pub(super) async fn run(self, mut hangup: Signal, mut requests: mpsc::Receiver<Reply>) {
+        self.sync_charter_file().await;
         loop {
             let reply = tokio::select! {
                 Some(()) = hangup.recv() => None,
-                Some(reply) = asked.recv() => Some(reply),
-                () = self.shared.charter_news.notified() => {
-                    self.keep_charter_file().await;
+                Some(reply) = requests.recv() => Some(reply),
+                () = self.shared.charter_changed.notified() => {
+                    self.sync_charter_file().await;
                     continue;
                 }
             };
             let result = self.reload().await;
-            self.keep_charter_file().await;
+            self.sync_charter_file().await;
             match &result {
-                Ok(Reloaded { changed, needs_restart, warnings }) => {
-                    tracing::info!(changed = changed.join(", "), "the configuration was read again");
+                Ok(ReloadResult { changed, needs_restart, warnings }) => {
+                    tracing::info!(changed = changed.join(", "), "reloaded configuration");
                     for key in needs_restart {
-                        tracing::warn!("{key} needs a restart");
+                        tracing::warn!(key, "configuration change needs a restart");
                     }
                     for warning in warnings {
                         tracing::warn!("{warning}");
                     }
                 }
-                Err(refusal) => tracing::error!("the configuration was not taken over, nothing changed: {refusal}"),
+                Err(error) => tracing::error!(%error, "failed to reload configuration; keeping the previous one"),
             }
             if let Some(reply) = reply {
                 // A caller that went away needs no answer.
@@ -73,7 +73,7 @@ impl Reloader {
 
     /// Writes the charter in force to its file, by which commands go, unless somebody has just put one there that says more
     /// or something else.
-    async fn keep_charter_file(&self) {
+    async fn sync_charter_file(&self) {
         let charter = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).charter().clone();
         let (dir, path) = (self.config.borrow().dir.clone(), self.config.borrow().charter_file.clone());
         let write = {
@@ -83,8 +83,11 @@ impl Reloader {
                 let bytes = charter.encode();
                 if path.exists() {
                     let merged = charter.merged(&read_charter(&path)?.encode())?;
-                    anyhow::ensure!(merged.diverged.is_none(), "it has another epoch than the one in force");
-                    if merged.charter.is_some() || !merged.is_news_there {
+                    anyhow::ensure!(
+                        merged.diverged.is_none(),
+                        "the charter file has diverged from the current charter"
+                    );
+                    if merged.charter.is_some() || !merged.peer_is_behind {
                         return Ok(());
                     }
                 }
@@ -94,28 +97,25 @@ impl Reloader {
         let written = tokio::task::spawn_blocking(write).await.map_err(anyhow::Error::from);
         if let Err(error) = written.and_then(|written| written) {
             let error = format!("{error:#}");
-            return tracing::warn!(
-                error,
-                "the charter beside node.toml is not brought up to date; the store has the one in force"
-            );
+            return tracing::warn!(error, "failed to update charter file; the store contains the current charter");
         }
         self.config.send_modify(|config| Arc::make_mut(config).charter = charter);
     }
 
-    async fn reload(&self) -> Result<Reloaded, Refusal> {
+    async fn reload(&self) -> Result<ReloadResult, ServiceError> {
         let dir = self.config.borrow().dir.clone();
         let read = tokio::task::spawn_blocking(move || NodeConfig::load(&dir)).await;
-        let read = read.map_err(|error| Refusal::new(RefusalKind::Fault, error.to_string()))?;
+        let read = read.map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))?;
         let newer = read.map_err(|error| {
-            Refusal::new(RefusalKind::Invalid, format!("{error:#}"))
-                .with_remedy("correct it and reload again; the node runs on as before")
+            ServiceError::new(ServiceErrorKind::Invalid, format!("{error:#}"))
+                .with_remedy("fix the configuration and reload again; the node is still using the previous one")
         })?;
         Ok(self.apply(newer))
     }
 
-    fn apply(&self, newer: NodeConfig) -> Reloaded {
+    fn apply(&self, newer: NodeConfig) -> ReloadResult {
         let running = self.config.borrow().clone();
-        let mut reloaded = Reloaded { warnings: newer.warnings.clone(), ..Reloaded::default() };
+        let mut reloaded = ReloadResult { warnings: newer.warnings.clone(), ..ReloadResult::default() };
         for change in running.changes_to(&newer) {
             let keys = if change.needs_restart { &mut reloaded.needs_restart } else { &mut reloaded.changed };
             keys.push(change.key.to_owned());
@@ -123,14 +123,22 @@ impl Reloader {
         let config = Arc::new(running.updated_by(newer));
         self.config.send_replace(config.clone());
         let peer_policy = PeerPolicy::new(config.mesh.peers, &config.peers);
-        if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, Item::PeerPolicy(peer_policy)).is_err() {
-            reloaded.warnings.push("peers are not taken over: the node has too much to do; reload again".to_owned());
-        }
-        if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, Item::Sealing(config.sealing.clone())).is_err()
+        if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, DriverInput::PeerPolicy(peer_policy)).is_err()
         {
             reloaded
                 .warnings
-                .push("sealing keys and hold are not taken over: the node has too much to do; reload again".to_owned());
+                .push("peer changes were not applied because the node is overloaded; reload again".to_owned());
+        }
+        if self
+            .shared
+            .mailbox
+            .try_post(Urgency::Control, Weight::SMALL, DriverInput::Sealing(config.sealing.clone()))
+            .is_err()
+        {
+            reloaded.warnings.push(
+                "sealing keys and sealing.hold were not applied because the node is overloaded; reload again"
+                    .to_owned(),
+            );
         }
         self.origin_rate.store(config.limits.origin_entries_per_second, std::sync::atomic::Ordering::Relaxed);
         self.hub.set_subscribers_max(config.limits.subscribers);
@@ -146,7 +154,7 @@ impl Reloader {
         match self.reload_charter(&config) {
             Ok(true) => reloaded.changed.push("node.charter_file".to_owned()),
             Ok(false) => {}
-            Err(why) => reloaded.warnings.push(format!("the charter beside node.toml is not taken: {why}")),
+            Err(reason) => reloaded.warnings.push(format!("the charter file was not applied: {reason}")),
         }
         reloaded
     }
@@ -157,13 +165,16 @@ impl Reloader {
         let bytes = config.charter.encode();
         let merged = trust.charter().merged(&bytes).map_err(|error| error.to_string())?;
         if let Some(epoch) = merged.diverged {
-            return Err(format!("it has another epoch {epoch} than the one in force; `vatra doctor` says what to do"));
+            return Err(format!(
+                "its epoch {epoch} conflicts with the current charter; run `vatra doctor` for instructions"
+            ));
         }
         if merged.charter.is_none() {
             return Ok(false);
         }
         let weight = Weight { bytes: bytes.len(), ..Weight::SMALL };
-        let posted = self.shared.mailbox.try_post(Urgency::Control, weight, Item::Replica(Input::Charter { bytes }));
-        posted.map(|()| true).map_err(|_| "the node has too much to do; reload again".to_owned())
+        let posted =
+            self.shared.mailbox.try_post(Urgency::Control, weight, DriverInput::Replica(Input::Charter { bytes }));
+        posted.map(|()| true).map_err(|_| "the node is overloaded; reload again".to_owned())
     }
 }

@@ -15,31 +15,31 @@ use crate::runtime::egress::Egress;
 use crate::runtime::ingest::Ingest;
 use crate::runtime::lifecycle;
 use crate::runtime::rate_limit::OriginRate;
-use crate::site::tell_of_claims;
+use crate::site::forward_claim_changes;
 
 /// A task that lasts as long as the node.
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+type TaskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Threads that answer requests: one reads the store while another packs.
-const ANSWER_THREADS: usize = 2;
+const SERVE_THREADS: usize = 2;
 
 /// Reports that a part of the node has ended by a panic, or at all if it must never end by itself. A node lives
 /// with all of its parts or stops.
-struct Alarm {
-    part: &'static str,
+struct FaultGuard {
+    component: &'static str,
     metrics: Arc<Metrics>,
     faults: watch::Sender<Option<&'static str>>,
-    must_not_end: bool,
+    must_not_exit: bool,
 }
 
-impl Drop for Alarm {
+impl Drop for FaultGuard {
     fn drop(&mut self) {
         let has_panicked = std::thread::panicking();
         if has_panicked {
             self.metrics.projector.panics.inc();
         }
-        if has_panicked || self.must_not_end {
-            self.faults.send_replace(Some(self.part));
+        if has_panicked || self.must_not_exit {
+            self.faults.send_replace(Some(self.component));
         }
     }
 }
@@ -64,56 +64,57 @@ pub(super) fn start_threads(
         origins: shared.views.origins.clone(),
         metrics: shared.metrics.clone(),
     };
-    let alarm = |part: &'static str, must_not_end: bool| Alarm {
-        part,
+    let guard = |component: &'static str, must_not_exit: bool| FaultGuard {
+        component,
         metrics: shared.metrics.clone(),
         faults: faults.clone(),
-        must_not_end,
+        must_not_exit,
     };
-    let MeshEvents { links: news, control, urgent, bulk, .. } = events;
+    let MeshEvents { links: link_events, control, urgent, bulk, .. } = events;
     let mut tasks = JoinSet::new();
-    let mut task = |part: &'static str, work: Work| {
-        let alarm = alarm(part, false);
+    let mut task = |component: &'static str, work: TaskFuture| {
+        let guard = guard(component, false);
         tasks.spawn(async move {
-            let _alarm = alarm;
+            let _guard = guard;
             work.await;
         });
     };
     // Control frames are checked within a runtime, which the site needs.
     let control_ingest = Ingest { site: Some((shared.site.clone(), me.clone())), ..ingest() };
-    let news = lifecycle::run(news, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
-    task("the task of link news", Box::pin(news));
-    task("the task of round trips", Box::pin(lifecycle::report_links(mesh.clone(), shared.mailbox.clone())));
-    task("the task of serial numbers", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
-    task("the task of claims", Box::pin(tell_of_claims(shared.clone())));
+    let link_events =
+        lifecycle::run(link_events, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
+    task("the link event task", Box::pin(link_events));
+    task("the RTT reporting task", Box::pin(lifecycle::report_links(mesh.clone(), shared.mailbox.clone())));
+    task("the serial number task", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
+    task("the claim notification task", Box::pin(forward_claim_changes(shared.clone())));
     let (serve_queue, reader) = (shared.serve_queue.clone(), shared.views.reader.clone());
     let (ingest_urgent, ingest_bulk) = (ingest(), ingest());
     let mut threads = vec![
-        spawn(alarm("vatra-driver", true), move || driver.run())?,
-        spawn(alarm("vatra-urgent", false), move || ingest_urgent.run(urgent))?,
-        spawn(alarm("vatra-bulk", false), move || ingest_bulk.run(bulk))?,
+        spawn(guard("vatra-driver", true), move || driver.run())?,
+        spawn(guard("vatra-urgent", false), move || ingest_urgent.run(urgent))?,
+        spawn(guard("vatra-bulk", false), move || ingest_bulk.run(bulk))?,
     ];
     let (scrub, stored) = (shared.scrub.clone(), reader.clone());
-    threads.push(spawn(alarm("vatra-scrub", false), move || scrub.run(&stored))?);
+    threads.push(spawn(guard("vatra-scrub", false), move || scrub.run(&stored))?);
     if reader.engine() == vatra_store::EngineKind::Redb {
         let (scrub, stored, dir) = (shared.scrub.clone(), reader.clone(), config.store.path.clone());
-        threads.push(spawn(alarm("vatra-compact", false), move || scrub.keep_compact(&stored, &dir))?);
+        threads.push(spawn(guard("vatra-compact", false), move || scrub.run_compaction(&stored, &dir))?);
     }
-    for _ in 0..ANSWER_THREADS {
-        let (answerer, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
-        threads.push(spawn(alarm("vatra-answer", false), move || answerer.run_answers(&serve_queue, &reader))?);
+    for _ in 0..SERVE_THREADS {
+        let (server, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
+        threads.push(spawn(guard("vatra-answer", false), move || server.run(&serve_queue, &reader))?);
     }
     Ok((threads, tasks))
 }
 
-fn spawn(alarm: Alarm, work: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {
-    let name = alarm.part;
+fn spawn(guard: FaultGuard, work: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {
+    let name = guard.component;
     let builder = std::thread::Builder::new().name(name.to_owned());
     let work = move || {
-        let _alarm = alarm;
+        let _guard = guard;
         work();
     };
-    builder.spawn(work).with_context(|| format!("thread {name} could not be started"))
+    builder.spawn(work).with_context(|| format!("failed to start thread {name}"))
 }
 
 #[cfg(test)]
@@ -122,19 +123,19 @@ mod tests {
 
     use super::*;
 
-    fn ends_with(part: &'static str, must_not_end: bool, work: impl FnOnce() + Send + 'static) -> (bool, u64) {
+    fn run_guarded(component: &'static str, must_not_exit: bool, work: impl FnOnce() + Send + 'static) -> (bool, u64) {
         let metrics = Arc::new(Metrics::register(&mut Registry::default()));
-        let (faults, faulty) = watch::channel(None);
-        let alarm = Alarm { part, metrics: metrics.clone(), faults, must_not_end };
+        let (faults, faults_rx) = watch::channel(None);
+        let guard = FaultGuard { component, metrics: metrics.clone(), faults, must_not_exit };
         // How it ended is what the alarm tells.
-        let _ = spawn(alarm, work).expect("a thread").join();
-        (*faulty.borrow() == Some(part), metrics.projector.panics.get())
+        let _ = spawn(guard, work).expect("thread starts").join();
+        (*faults_rx.borrow() == Some(component), metrics.projector.panics.get())
     }
 
     #[test]
-    fn a_part_that_dies_is_reported() {
-        assert_eq!(ends_with("checking", false, || ()), (false, 0));
-        assert_eq!(ends_with("checking", false, || panic!("a test asked for it")), (true, 1));
-        assert_eq!(ends_with("driving", true, || ()), (true, 0), "the driver never ends by itself");
+    fn panic_or_unexpected_exit_is_reported_as_fault() {
+        assert_eq!(run_guarded("checking", false, || ()), (false, 0));
+        assert_eq!(run_guarded("checking", false, || panic!("deliberate test panic")), (true, 1));
+        assert_eq!(run_guarded("driving", true, || ()), (true, 0), "the driver must never exit");
     }
 }

@@ -10,50 +10,54 @@ use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 
 /// The row that keeps them.
-pub(crate) const WHEREABOUTS: MetaKey = MetaKey::new("whereabouts");
+pub(crate) const ADDRESS_BOOK_KEY: MetaKey = MetaKey::new("whereabouts");
 /// Changes are written together, at most once in this time: most moves are followed by others.
-const WRITE_EVERY: Duration = Duration::from_secs(60);
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A node with its member and the addresses that it told last.
 type Row = (NodeKey, (MemberCode, Vec<SocketAddr>));
 
 /// Where each node was last.
 #[derive(Debug)]
-pub(crate) struct Whereabouts {
+pub(crate) struct AddressBook {
     nodes: BTreeMap<NodeKey, (MemberCode, Vec<SocketAddr>)>,
-    is_unwritten: bool,
-    written: Option<Instant>,
+    is_dirty: bool,
+    last_write: Option<Instant>,
 }
 
-impl Whereabouts {
+impl AddressBook {
     /// # Errors
     /// The store cannot be read.
-    pub(crate) fn load(reader: &Reader) -> anyhow::Result<Whereabouts> {
-        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = match reader.meta(WHEREABOUTS)? {
+    pub(crate) fn load(reader: &Reader) -> anyhow::Result<AddressBook> {
+        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = match reader.meta(ADDRESS_BOOK_KEY)? {
             // A damaged row is no reason not to start: the charter has addresses too.
-            Some(bytes) => codec::decode(&bytes, "the addresses of other nodes").unwrap_or_default(),
+            Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
             None => Vec::new(),
         };
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
-        Ok(Whereabouts { nodes: rows.into_iter().filter_map(row).collect(), is_unwritten: false, written: None })
+        Ok(AddressBook { nodes: rows.into_iter().filter_map(row).collect(), is_dirty: false, last_write: None })
     }
 
     /// Takes in what nodes tell now, and forgets those that the charter does not admit any more.
-    pub(crate) fn learn<'a>(&mut self, trust: &Trust, told: impl Iterator<Item = (&'a NodeKey, &'a [SocketAddr])>) {
+    pub(crate) fn learn<'a>(
+        &mut self,
+        trust: &Trust,
+        announced: impl Iterator<Item = (&'a NodeKey, &'a [SocketAddr])>,
+    ) {
         let charter = trust.charter();
         let before = self.nodes.len();
         self.nodes.retain(|node, (member, _)| {
             charter.current().member(*member).is_some() && !charter.is_revoked(*member, node)
         });
-        self.is_unwritten |= self.nodes.len() != before;
-        for (node, addresses) in told.filter(|(_, addresses)| !addresses.is_empty()) {
+        self.is_dirty |= self.nodes.len() != before;
+        for (node, addresses) in announced.filter(|(_, addresses)| !addresses.is_empty()) {
             let Some(member) = trust.member(node) else { continue };
-            let now = (member, addresses.to_vec());
-            if self.nodes.get(node) != Some(&now) {
-                self.nodes.insert(*node, now);
-                self.is_unwritten = true;
+            let entry = (member, addresses.to_vec());
+            if self.nodes.get(node) != Some(&entry) {
+                self.nodes.insert(*node, entry);
+                self.is_dirty = true;
             }
         }
     }
@@ -63,23 +67,23 @@ impl Whereabouts {
     }
 
     /// What is not written yet is to be written now: the node stops.
-    pub(crate) fn hurry(&mut self) {
-        self.written = None;
+    pub(crate) fn expedite(&mut self) {
+        self.last_write = None;
     }
 
     /// What is to be written now, if anything is.
-    pub(crate) fn unwritten(&mut self, now: Instant) -> Option<Commit> {
-        let is_due = self.written.is_none_or(|written| now.duration_since(written) >= WRITE_EVERY);
-        if !self.is_unwritten || !is_due {
+    pub(crate) fn take_pending_commit(&mut self, now: Instant) -> Option<Commit> {
+        let is_due = self.last_write.is_none_or(|written| now.duration_since(written) >= WRITE_INTERVAL);
+        if !self.is_dirty || !is_due {
             return None;
         }
-        (self.is_unwritten, self.written) = (false, Some(now));
+        (self.is_dirty, self.last_write) = (false, Some(now));
         let row = |(node, (member, addresses)): (&NodeKey, &(MemberCode, Vec<SocketAddr>))| {
             (*node, member.to_string(), addresses.clone())
         };
         let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = self.nodes.iter().map(row).collect();
         let mut commit = Commit::default();
-        commit.meta.push((WHEREABOUTS, codec::encode(&rows)));
+        commit.meta.push((ADDRESS_BOOK_KEY, codec::encode(&rows)));
         Some(commit)
     }
 }

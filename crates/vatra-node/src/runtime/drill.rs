@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use vatra_model::{MemberCode, NodeKey, WallMs};
-use vatra_transport::{Affected, Mesh};
+use vatra_transport::{Mesh, PeerSet};
 
 use crate::runtime::clock::wall;
 use crate::runtime::ingest::SharedTrust;
@@ -45,7 +45,7 @@ impl Drills {
     }
 
     /// The drill under way.
-    pub(crate) fn present(&self) -> Option<Drill> {
+    pub(crate) fn active(&self) -> Option<Drill> {
         self.lock().drill.clone()
     }
 
@@ -65,7 +65,7 @@ impl Drills {
             false => drill.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
         };
         tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
-            "a drill cuts links");
+            "drill started; links are cut");
         let drills = Arc::clone(self);
         let number = drill.number;
         tokio::spawn(async move {
@@ -85,15 +85,15 @@ impl Drills {
         if ends {
             state.drill = None;
             self.mesh.set_cut(None);
-            tracing::info!("the drill is over, links are healed");
+            tracing::info!("drill ended; links are healed");
         }
         ends
     }
 
     /// The nodes of members. A node that becomes known later is cut off when the drill names all members.
-    fn affected(&self, members: &BTreeSet<MemberCode>) -> Affected {
+    fn affected(&self, members: &BTreeSet<MemberCode>) -> PeerSet {
         if members.is_empty() {
-            return Affected::All;
+            return PeerSet::All;
         }
         let trust = self.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
         let nodes: BTreeSet<NodeKey> = trust
@@ -101,7 +101,7 @@ impl Drills {
             .filter(|certificate| members.contains(&certificate.member))
             .map(|certificate| certificate.key)
             .collect();
-        Affected::Nodes(nodes)
+        PeerSet::Nodes(nodes)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {

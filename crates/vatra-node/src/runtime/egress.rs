@@ -29,19 +29,19 @@ pub(crate) struct Egress {
 
 impl Egress {
     fn sender<'a>(&'a self, packer: &'a mut Packer) -> Sender<'a> {
-        Sender { mesh: &self.mesh, packer, origins: &self.origins, is_tight: true }
+        Sender { mesh: &self.mesh, packer, origins: &self.origins, compress_harder: true }
     }
 
     /// Answers requests until the queue is closed. A peer whose queue is full is left for a moment, so that a
     /// thin link never keeps the others waiting.
-    pub(crate) fn run_answers(self, serve_queue: &ServeQueue, reader: &Reader) {
+    pub(crate) fn run(self, serve_queue: &ServeQueue, reader: &Reader) {
         let mut packer = Packer::new();
         while let Some((peer, want)) = serve_queue.next() {
-            match self.answer(&mut packer, reader, peer, want) {
+            match self.serve(&mut packer, reader, peer, want) {
                 Ok(None) => serve_queue.done(peer),
-                Ok(Some(rest)) => serve_queue.put_back(peer, rest),
+                Ok(Some(rest)) => serve_queue.requeue(peer, rest),
                 Err(error) => {
-                    tracing::debug!(peer = %peer.short(), error = format!("{error:#}"), "an answer was given up");
+                    tracing::debug!(peer = %peer.short(), error = format!("{error:#}"), "abandoned catch-up response");
                     serve_queue.done(peer);
                 }
             }
@@ -49,7 +49,7 @@ impl Egress {
     }
 
     /// Sends as much of an answer as there is room for; what is left of it otherwise.
-    fn answer(
+    fn serve(
         &self,
         packer: &mut Packer,
         reader: &Reader,
@@ -57,9 +57,9 @@ impl Egress {
         request: Request,
     ) -> anyhow::Result<Option<Request>> {
         Ok(match request {
-            Request::Range(want) => self.answer_range(packer, reader, peer, want)?.map(Request::Range),
+            Request::Range(want) => self.serve_range(packer, reader, peer, want)?.map(Request::Range),
             Request::Strays { request, log, items } => {
-                let rest = self.answer_strays(packer, reader, peer, (request, log), items)?;
+                let rest = self.serve_strays(packer, reader, peer, (request, log), items)?;
                 rest.map(|items| Request::Strays { request, log, items })
             }
         })
@@ -67,7 +67,7 @@ impl Egress {
 
     /// Sends strays from where they are kept; the places of those that found no room otherwise. The end of the answer
     /// is still to be told when none is left.
-    fn answer_strays(
+    fn serve_strays(
         &self,
         packer: &mut Packer,
         reader: &Reader,
@@ -77,7 +77,7 @@ impl Egress {
     ) -> anyhow::Result<Option<Vec<(u64, EntryHash)>>> {
         let to = (peer, Lane::Bulk);
         while !items.is_empty() {
-            let mut frame = Gathered::default();
+            let mut frame = PendingFrame::default();
             let mut taken = 0;
             for (seq, hash) in &items {
                 if let Some(bytes) = stray_bytes(reader, log, Seq(*seq), *hash)? {
@@ -108,7 +108,7 @@ impl Egress {
         }
     }
 
-    fn answer_range(
+    fn serve_range(
         &self,
         packer: &mut Packer,
         reader: &Reader,
@@ -116,8 +116,8 @@ impl Egress {
         want: Want,
     ) -> anyhow::Result<Option<Want>> {
         let lane = lane_of(want.classes);
-        let mut frame = Gathered::default();
-        let mut left = want;
+        let mut frame = PendingFrame::default();
+        let mut remaining = want;
         let mut scanned = 0;
         let mut next = Seq(want.from);
         let mut more = false;
@@ -131,11 +131,11 @@ impl Egress {
                 }
                 let entry = unpack_entry(packer, &row.bytes)?;
                 // Whoever is on a thin line asks for little, so that a fresh alert does not queue behind much.
-                if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES.min(left.budget as usize)) {
-                    if !self.send(packer, (peer, lane), &mut left, &mut frame)? {
-                        return Ok(Some(left));
+                if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES.min(remaining.budget as usize)) {
+                    if !self.send(packer, (peer, lane), &mut remaining, &mut frame)? {
+                        return Ok(Some(remaining));
                     }
-                    if (left.budget as usize) < weight(&entry.header) {
+                    if (remaining.budget as usize) < estimated_size(&entry.header) {
                         more = true;
                         break 'pages;
                     }
@@ -143,25 +143,25 @@ impl Egress {
                 frame.add(entry);
             }
             match page.last.and_then(Seq::next) {
-                Some(after) if page.is_cut && scanned < URGENT_SCAN_MAX => next = after,
-                Some(after) if page.is_cut => {
+                Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
+                Some(after) if page.has_more => {
                     // It goes on after the requests of others.
-                    if frame.entries.is_empty() || self.send(packer, (peer, lane), &mut left, &mut frame)? {
-                        left.from = after.0;
+                    if frame.entries.is_empty() || self.send(packer, (peer, lane), &mut remaining, &mut frame)? {
+                        remaining.from = after.0;
                     }
-                    return Ok(Some(left));
+                    return Ok(Some(remaining));
                 }
                 _ => break,
             }
         }
-        if !frame.entries.is_empty() && !self.send(packer, (peer, lane), &mut left, &mut frame)? {
-            return Ok(Some(left));
+        if !frame.entries.is_empty() && !self.send(packer, (peer, lane), &mut remaining, &mut frame)? {
+            return Ok(Some(remaining));
         }
         let done = encode(packer, &Message::Done { request: want.request, more });
         match self.mesh.send(peer, lane, done) {
             Ok(()) => Ok(None),
             // Nothing is left but to say so.
-            Err(SendError::QueueFull { .. }) => Ok(Some(Want { from: want.to, ..left })),
+            Err(SendError::QueueFull { .. }) => Ok(Some(Want { from: want.to, ..remaining })),
             Err(error) => Err(error.into()),
         }
     }
@@ -171,17 +171,17 @@ impl Egress {
         &self,
         packer: &mut Packer,
         to: (NodeKey, Lane),
-        left: &mut Want,
-        frame: &mut Gathered,
+        remaining: &mut Want,
+        frame: &mut PendingFrame,
     ) -> anyhow::Result<bool> {
         let entries: Vec<&Entry> = frame.entries.iter().collect();
-        let request = Some(left.request);
+        let request = Some(remaining.request);
         match self.links.send_entries(&mut self.sender(packer), to, request, &entries, &mut None) {
             Ok(()) => {
                 self.metrics.served.inc_by(entries.len() as u64);
-                left.budget = left.budget.saturating_sub(u32::try_from(frame.bytes).unwrap_or(u32::MAX));
-                left.from = entries.last().map_or(left.from, |entry| entry.header.seq.0 + 1);
-                *frame = Gathered::default();
+                remaining.budget = remaining.budget.saturating_sub(u32::try_from(frame.bytes).unwrap_or(u32::MAX));
+                remaining.from = entries.last().map_or(remaining.from, |entry| entry.header.seq.0 + 1);
+                *frame = PendingFrame::default();
                 Ok(true)
             }
             Err(SendError::QueueFull { .. }) => Ok(false),
@@ -192,24 +192,24 @@ impl Egress {
 
 /// Entries of the next frame of an answer.
 #[derive(Default)]
-struct Gathered {
+struct PendingFrame {
     entries: Vec<Entry>,
     bytes: usize,
 }
 
-impl Gathered {
+impl PendingFrame {
     fn is_full_with(&self, entry: &Entry, bytes_max: usize) -> bool {
-        !self.entries.is_empty() && self.bytes + weight(&entry.header) > bytes_max
+        !self.entries.is_empty() && self.bytes + estimated_size(&entry.header) > bytes_max
     }
 
     fn add(&mut self, entry: Entry) {
-        self.bytes += weight(&entry.header);
+        self.bytes += estimated_size(&entry.header);
         self.entries.push(entry);
     }
 }
 
 /// Bytes that an entry takes in a frame before packing, about.
-fn weight(header: &EntryHeader) -> usize {
+fn estimated_size(header: &EntryHeader) -> usize {
     header.changes_len as usize + 200
 }
 
@@ -224,7 +224,7 @@ pub(super) fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<&[Arc<CheckedEntry
     let mut from = 0;
     let mut bytes = 0;
     for (index, entry) in entries.iter().enumerate() {
-        let len = weight(entry.header());
+        let len = estimated_size(entry.header());
         if index > from && bytes + len > FRAME_ENTRIES_BYTES {
             groups.push(&entries[from..index]);
             from = index;

@@ -15,8 +15,8 @@ const PEERS_MAX: usize = 4 * vatra_model::limits::LINKS_MAX;
 pub(crate) struct FairQueue<T> {
     peers: BTreeMap<NodeKey, Peer<T>>,
     /// Time used by the peer whose turn was last, when it began.
-    now: Duration,
-    waiting: usize,
+    virtual_time: Duration,
+    len: usize,
 }
 
 struct Peer<T> {
@@ -26,36 +26,36 @@ struct Peer<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> FairQueue<T> {
-        FairQueue { peers: BTreeMap::new(), now: Duration::ZERO, waiting: 0 }
+        FairQueue { peers: BTreeMap::new(), virtual_time: Duration::ZERO, len: 0 }
     }
 }
 
 impl<T> FairQueue<T> {
     /// Whether nothing waits.
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting == 0
+        self.len == 0
     }
 
     /// Something of a peer waits.
-    pub(crate) fn put(&mut self, peer: NodeKey, item: T) {
+    pub(crate) fn push(&mut self, peer: NodeKey, item: T) {
         if self.peers.len() >= PEERS_MAX {
             self.peers.retain(|_, peer| !peer.items.is_empty());
         }
-        let now = self.now;
+        let now = self.virtual_time;
         let peer = self.peers.entry(peer).or_insert_with(|| Peer { used: now, items: VecDeque::new() });
         if peer.items.is_empty() {
             peer.used = peer.used.max(now);
         }
         peer.items.push_back(item);
-        self.waiting += 1;
+        self.len += 1;
     }
 
     /// Whoever is next, and what it has.
     pub(crate) fn next(&mut self) -> Option<(NodeKey, T)> {
         let waiting = self.peers.iter_mut().filter(|(_, peer)| !peer.items.is_empty());
         let (key, peer) = waiting.min_by_key(|(_, peer)| peer.used)?;
-        self.now = peer.used;
-        self.waiting -= 1;
+        self.virtual_time = peer.used;
+        self.len -= 1;
         peer.items.pop_front().map(|item| (*key, item))
     }
 
@@ -82,40 +82,40 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_takes_long_waits_for_those_that_do_not() {
+    fn expensive_peer_yields_to_cheap_peer() {
         let mut queue = FairQueue::default();
-        (0..1_000).for_each(|number| queue.put(FLOOD, number));
+        (0..1_000).for_each(|number| queue.push(FLOOD, number));
         assert_eq!(step(&mut queue), Some(0));
         for number in 0..40 {
-            queue.put(HONEST, 10_000 + number);
+            queue.push(HONEST, 10_000 + number);
         }
         let next: Vec<u32> = (0..40).filter_map(|_| step(&mut queue)).collect();
         let honest = next.iter().filter(|item| **item >= 10_000).count();
-        assert!(honest >= 39, "{honest} of 40 were the honest peer's");
+        assert!(honest >= 39, "only {honest} of 40 items were from the honest peer");
     }
 
     #[test]
-    fn idle_time_is_not_saved_up() {
+    fn idle_peer_accumulates_no_credit() {
         let mut queue = FairQueue::default();
-        queue.put(HONEST, 0);
+        queue.push(HONEST, 0);
         assert_eq!(step(&mut queue), Some(0));
         for number in 0..100 {
-            queue.put(FLOOD, number);
+            queue.push(FLOOD, number);
             assert_eq!(step(&mut queue), Some(number));
         }
-        (0..200).for_each(|number| queue.put(HONEST, number));
-        (0..10).for_each(|number| queue.put(FLOOD, 1_000 + number));
+        (0..200).for_each(|number| queue.push(HONEST, number));
+        (0..10).for_each(|number| queue.push(FLOOD, 1_000 + number));
         let first: Vec<u32> = (0..120).filter_map(|_| step(&mut queue)).collect();
-        assert!(first.iter().any(|item| *item >= 1_000), "the other one is not shut out for what it used before");
+        assert!(first.iter().any(|item| *item >= 1_000), "a busy peer must not be starved for its earlier usage");
     }
 
     #[test]
-    fn everything_has_its_turn_and_peers_are_bounded() {
+    fn every_item_is_served_and_tracked_peers_are_bounded() {
         let mut queue = FairQueue::default();
         for number in 0..2 * PEERS_MAX {
             let mut key = [0; 32];
             key[..8].copy_from_slice(&number.to_le_bytes());
-            queue.put(NodeKey(key), number);
+            queue.push(NodeKey(key), number);
             assert_eq!(queue.next().map(|(_, item)| item), Some(number));
         }
         assert!(queue.is_empty() && queue.next().is_none());

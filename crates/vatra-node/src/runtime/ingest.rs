@@ -20,18 +20,18 @@ use vatra_site::Site;
 use vatra_transport::{Frame, Frames, Lane, LinkId};
 
 use crate::health::metrics::Metrics;
-use crate::runtime::driver::Item;
+use crate::runtime::driver::DriverInput;
 use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
-use crate::runtime::rate_limit::{Intake, OriginRate};
+use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
 use crate::site::is_sibling;
 
 /// The trust in force, replaced as a whole when it changes.
 pub(crate) type SharedTrust = Arc<RwLock<Arc<Trust>>>;
 
 /// Time between two log lines about one peer's refused frames.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(1);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes after which further entries of a frame become an item of their own, so that a round stays short.
 const ITEM_CHANGES: usize = 256;
 /// What an edit weighs, counted in creates: its record is loaded, merged and saved.
@@ -39,38 +39,49 @@ const EDIT_WEIGHT: usize = 32;
 /// Time that checking may take for each entry of a frame; what takes longer is counted.
 const ENTRY_TIME_MAX: Duration = Duration::from_millis(50);
 /// Lanes whose logs are remembered before those of ended links are thrown away.
-const HEARD_LANES_MAX: usize = 512;
+const DESCRIPTOR_LANES_MAX: usize = 512;
 /// Answers of one link whose origin is remembered. Past that those of this link are forgotten, and their ends may
 /// overtake entries.
-const ANSWERS_MAX: usize = 512;
+const RESPONSES_MAX: usize = 512;
 
 /// One checking thread.
 pub(crate) struct Ingest {
-    pub(crate) mailbox: Arc<Mailbox<Item>>,
+    pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) trust: SharedTrust,
     pub(crate) links: Arc<Links>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) intake: Intake,
+    pub(crate) rate_limiter: PushRateLimiter,
     pub(crate) packer: Packer,
-    pub(crate) heard: BTreeMap<(LinkId, Lane), ReceivedDescriptors>,
-    pub(crate) complained: BTreeMap<NodeKey, Instant>,
+    pub(crate) descriptors: BTreeMap<(LinkId, Lane), ReceivedDescriptors>,
+    pub(crate) last_logged: BTreeMap<NodeKey, Instant>,
     /// Whose entries the answers under way brought last: their ends wait behind those.
-    pub(crate) answers: BTreeMap<(LinkId, u32), NodeKey>,
+    pub(crate) response_origins: BTreeMap<(LinkId, u32), NodeKey>,
     /// Who takes what other nodes of this site say, where that is checked.
     pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
 }
 
 impl Ingest {
     pub(crate) fn new(
-        mailbox: Arc<Mailbox<Item>>,
+        mailbox: Arc<Mailbox<DriverInput>>,
         trust: SharedTrust,
         links: Arc<Links>,
         metrics: Arc<Metrics>,
         origin_rate: OriginRate,
     ) -> Ingest {
-        let (intake, packer) = (Intake::new(origin_rate), Packer::new());
-        let (heard, complained, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ingest { mailbox, trust, links, metrics, intake, packer, heard, complained, answers, site: None }
+        let (rate_limiter, packer) = (PushRateLimiter::new(origin_rate), Packer::new());
+        let (descriptors, last_logged, response_origins) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Ingest {
+            mailbox,
+            trust,
+            links,
+            metrics,
+            rate_limiter,
+            packer,
+            descriptors,
+            last_logged,
+            response_origins,
+            site: None,
+        }
     }
 
     /// Checks frames until the mesh or the driver stops.
@@ -79,11 +90,11 @@ impl Ingest {
         loop {
             if queue.is_empty() {
                 let Some(frame) = frames.blocking_recv() else { return };
-                queue.put(frame.node, frame);
+                queue.push(frame.node, frame);
             }
             // They keep counting against the mesh's budget, so that no more of them come than it allows.
             while let Some(frame) = frames.try_recv() {
-                queue.put(frame.node, frame);
+                queue.push(frame.node, frame);
             }
             let Some((peer, frame)) = queue.next() else { continue };
             let urgency = urgency_of(frame.lane);
@@ -99,7 +110,7 @@ impl Ingest {
     }
 
     /// Opens a frame: what it says, unless it was refused or says nothing new, and how much that weighs.
-    pub(crate) fn check(&mut self, frame: Frame) -> Vec<(Weight, Item)> {
+    pub(crate) fn check(&mut self, frame: Frame) -> Vec<(Weight, DriverInput)> {
         let (node, link, lane) = (frame.node, frame.link, frame.lane);
         let started = Instant::now();
         let opened = self.open_guarded(link, lane, node, &frame.bytes);
@@ -108,11 +119,12 @@ impl Ingest {
             self.metrics.slow_frames.inc();
         }
         match opened {
-            Ok(inputs) => {
-                inputs.into_iter().map(|(weight, input)| (weight, Item::FromLink { node, link, input })).collect()
-            }
+            Ok(inputs) => inputs
+                .into_iter()
+                .map(|(weight, input)| (weight, DriverInput::FromLink { node, link, input }))
+                .collect(),
             Err(reject) => {
-                self.complain(node, &reject);
+                self.report_rejection(node, &reject);
                 Vec::new()
             }
         }
@@ -130,7 +142,7 @@ impl Ingest {
         catch_unwind(AssertUnwindSafe(|| self.open(link, lane, node, bytes))).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
             self.packer = Packer::new();
-            Err(Reject::Malformed { what: "frame", detail: "it made this program panic, which is a fault".into() })
+            Err(Reject::Malformed { what: "frame", detail: "processing it caused a panic; this is a bug".into() })
         })
     }
 
@@ -138,8 +150,8 @@ impl Ingest {
         let malformed = |detail: String| Reject::Malformed { what: "frame", detail };
         let plain = self.packer.unpack(bytes, FRAME_INFLATED_BYTES_MAX).map_err(|e| malformed(e.to_string()))?;
         #[cfg(test)]
-        assert_ne!(plain, b"panic, please", "a test asked for a panic");
-        let message: Message = codec::decode(&plain, "a message").map_err(|e| malformed(e.to_string()))?;
+        assert_ne!(plain, b"panic, please", "deliberate test panic");
+        let message: Message = codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
         message.check().map_err(|e| malformed(e.to_string()))?;
         let trust = self.trust.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         Ok(match message {
@@ -148,35 +160,35 @@ impl Ingest {
                 return Err(Reject::Unexpected("entries on the control lane"));
             }
             Message::Entries(frame) => {
-                if self.heard.len() >= HEARD_LANES_MAX {
+                if self.descriptors.len() >= DESCRIPTOR_LANES_MAX {
                     let links = &self.links;
-                    self.heard.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
-                    self.answers.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+                    self.descriptors.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+                    self.response_origins.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
                 }
-                let heard = self.heard.entry((link, lane)).or_default();
-                let mut received = heard.open(&trust, frame)?;
+                let descriptors = self.descriptors.entry((link, lane)).or_default();
+                let mut received = descriptors.verify(&trust, frame)?;
                 // What was not asked for: pushed, or given as nobody can ask for it.
                 if received.request.is_none_or(|request| request == UNSOLICITED) {
                     let (before, now) = (received.entries.len(), Instant::now());
-                    let (intake, mailbox, urgency) = (&mut self.intake, &self.mailbox, urgency_of(lane));
+                    let (rate_limiter, mailbox, urgency) = (&mut self.rate_limiter, &self.mailbox, urgency_of(lane));
                     received.entries.retain(|entry| {
-                        heard.origin(&entry.header().log).is_some_and(|origin| {
+                        descriptors.origin(&entry.header().log).is_some_and(|origin| {
                             !mailbox.is_crowded_by(urgency, Source::of(origin))
-                                && intake.admits((node, origin), entry.entry().changes.len(), now)
+                                && rate_limiter.admits((node, origin), entry.entry().changes.len(), now)
                         })
                     });
                     self.metrics.throttled.inc_by((before - received.entries.len()) as u64);
                 }
-                let last = received.entries.last().and_then(|entry| heard.origin(&entry.header().log));
+                let last = received.entries.last().and_then(|entry| descriptors.origin(&entry.header().log));
                 if let (Some(request), Some(origin)) = (received.request, last) {
-                    if self.answers.range((link, 0)..=(link, u32::MAX)).count() >= ANSWERS_MAX {
-                        self.answers.retain(|(of, _), _| *of != link);
+                    if self.response_origins.range((link, 0)..=(link, u32::MAX)).count() >= RESPONSES_MAX {
+                        self.response_origins.retain(|(of, _), _| *of != link);
                     }
-                    self.answers.insert((link, request), origin);
+                    self.response_origins.insert((link, request), origin);
                 }
-                let items = items_of(node, heard, received.request, received.entries);
-                if let Some(reject) = &received.left_out {
-                    self.complain(node, reject);
+                let items = items_of(node, descriptors, received.request, received.entries);
+                if let Some(reject) = &received.skipped {
+                    self.report_rejection(node, reject);
                 }
                 items
             }
@@ -187,14 +199,15 @@ impl Ingest {
             }
             Message::Site { bytes } => {
                 let site = self.site.as_ref().filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
-                let (site, _) = site.ok_or(Reject::Unexpected("a message of another site, or on another lane"))?;
+                let (site, _) =
+                    site.ok_or(Reject::Unexpected("a site message from another site or on the wrong lane"))?;
                 site.receive(node, &bytes).map_err(|error| malformed(error.to_string()))?;
                 Vec::new()
             }
             message => {
                 // The end of an answer must not overtake its entries, which take turns with those of other origins.
                 let origin = match message {
-                    Message::Done { request, .. } => self.answers.remove(&(link, request)),
+                    Message::Done { request, .. } => self.response_origins.remove(&(link, request)),
                     _ => None,
                 };
                 let input = Input::Message { peer: node, message: Box::new(message) };
@@ -203,13 +216,13 @@ impl Ingest {
         })
     }
 
-    fn complain(&mut self, node: NodeKey, reject: &Reject) {
-        self.metrics.rejected(reject);
+    fn report_rejection(&mut self, node: NodeKey, reject: &Reject) {
+        self.metrics.count_rejection(reject);
         let now = Instant::now();
-        let last = self.complained.get(&node);
-        if last.is_none_or(|last| now.duration_since(*last) >= COMPLAIN_EVERY) {
-            self.complained.insert(node, now);
-            tracing::warn!(peer = %node.short(), %reject, "a frame was refused");
+        let last = self.last_logged.get(&node);
+        if last.is_none_or(|last| now.duration_since(*last) >= REJECTION_LOG_INTERVAL) {
+            self.last_logged.insert(node, now);
+            tracing::warn!(peer = %node.short(), %reject, "rejected frame");
         }
     }
 }
@@ -230,7 +243,7 @@ fn entries_in(input: &Input) -> usize {
 }
 
 /// Entries of one origin that go to the driver together, and what they weigh.
-type Portion = (Weight, Vec<Arc<CheckedEntry>>);
+type OriginBatch = (Weight, Vec<Arc<CheckedEntry>>);
 
 /// What each change of a fetched entry weighs, judged by the first. After a cut hundreds of edits come at once, and a local
 /// alert would wait for all of them if they made one round. Sealed edits cannot be told from creates here.
@@ -242,14 +255,14 @@ fn change_weight(entry: &CheckedEntry) -> usize {
 /// Items for the driver: entries of each origin by themselves, in order, with what is known of their logs.
 fn items_of(
     node: NodeKey,
-    heard: &ReceivedDescriptors,
+    descriptors: &ReceivedDescriptors,
     request: Option<u32>,
     entries: Vec<Arc<CheckedEntry>>,
 ) -> Vec<(Weight, Input)> {
-    let mut by_origin: BTreeMap<NodeKey, Vec<Portion>> = BTreeMap::new();
+    let mut by_origin: BTreeMap<NodeKey, Vec<OriginBatch>> = BTreeMap::new();
     let fresh = |origin| (Weight { changes: 0, bytes: 0, source: Source::of(origin) }, Vec::new());
     for entry in entries {
-        let Some(origin) = heard.origin(&entry.header().log) else { continue };
+        let Some(origin) = descriptors.origin(&entry.header().log) else { continue };
         let items = by_origin.entry(origin).or_default();
         if items.last().is_none_or(|(weight, ..)| weight.changes >= ITEM_CHANGES) {
             items.push(fresh(origin));
@@ -263,8 +276,8 @@ fn items_of(
         // An answer may say that there is nothing.
         by_origin.insert(node, vec![fresh(node)]);
     }
-    let input = |(weight, entries): Portion| {
-        (weight, Input::Entries { peer: Some(node), request, logs: heard.logs_of(&entries), entries })
+    let input = |(weight, entries): OriginBatch| {
+        (weight, Input::Entries { peer: Some(node), request, logs: descriptors.logs_of(&entries), entries })
     };
     by_origin.into_values().flatten().map(input).collect()
 }

@@ -7,31 +7,31 @@ use std::time::Duration;
 
 use vatra_model::NodeKey;
 use vatra_replica::{Cost, Input};
-use vatra_transport::{Frame, Frames, LinkEvent, LinkEvents, Mesh, THIN_ROUND_TRIP};
+use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
 
 use crate::runtime::clock::wall;
-use crate::runtime::driver::Item;
+use crate::runtime::driver::DriverInput;
 use crate::runtime::ingest::Ingest;
-use crate::runtime::links::{Ended, Links};
+use crate::runtime::links::{Disconnect, Links};
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
 
 /// Time between reports of round trips to the core.
-const ROUND_TRIPS_EVERY: Duration = Duration::from_secs(1);
+const RTT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between tries to hand something to a driver that is behind.
-const RETRY: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Hands link news and control frames to the driver until the mesh stops.
 pub(crate) async fn run(
-    mut news: LinkEvents,
+    mut link_events: LinkEvents,
     mut control: Frames,
     mut ingest: Ingest,
-    mailbox: Arc<Mailbox<Item>>,
+    mailbox: Arc<Mailbox<DriverInput>>,
     links: Arc<Links>,
 ) {
     loop {
         tokio::select! {
             biased;
-            event = news.recv() => match event {
+            event = link_events.recv() => match event {
                 Some(event) => handle_link_event(event, &mailbox, &links).await,
                 None => return,
             },
@@ -43,33 +43,33 @@ pub(crate) async fn run(
     }
 }
 
-async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<Item>, links: &Links) {
+async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<DriverInput>, links: &Links) {
     match event {
         LinkEvent::Up { node, link, remote, dialed_by_us, rtt } => {
             tracing::info!(peer = %node.short(), %remote, dialed_by_us, "link up");
             links.up(node, link);
-            let cost = if rtt >= THIN_ROUND_TRIP { Cost::Metered } else { Cost::Wan };
-            post(mailbox, node, Item::LinkUp { node, link, cost }).await;
+            let cost = if rtt >= LOW_BANDWIDTH_RTT { Cost::Metered } else { Cost::Wan };
+            post(mailbox, node, DriverInput::LinkUp { node, link, cost }).await;
         }
         LinkEvent::Down { node, link, reason } => {
             tracing::info!(peer = %node.short(), %reason, "link down");
-            links.note_end(node, Ended { at: wall(), reason: reason.to_string() });
-            post(mailbox, node, Item::LinkDown { node, link }).await;
+            links.record_disconnect(node, Disconnect { at: wall(), reason: reason.to_string() });
+            post(mailbox, node, DriverInput::LinkDown { node, link }).await;
         }
-        LinkEvent::Refused { node, remote, reason, count } => {
-            tracing::warn!(peer = %node, %remote, %reason, count, "a connection was refused");
-            links.note_refusal(node, Ended { at: wall(), reason: format!("refused: {reason}") });
+        LinkEvent::Rejected { node, remote, reason, count } => {
+            tracing::warn!(peer = %node, %remote, %reason, count, "rejected connection");
+            links.record_rejection(node, Disconnect { at: wall(), reason: format!("rejected: {reason}") });
         }
-        LinkEvent::KeyShared { node, holders: [one, other], told_by: None } => {
-            tracing::warn!(peer = %node, %one, %other, "two processes run with the key of a peer");
+        LinkEvent::KeyShared { node, holders: [one, other], reported_by: None } => {
+            tracing::warn!(peer = %node, %one, %other, "two processes are using a peer's key");
         }
-        LinkEvent::KeyShared { holders: [one, other], told_by: Some(peer), .. } => {
-            tracing::warn!(told_by = %peer, %one, %other, "two processes run with this node's key");
+        LinkEvent::KeyShared { holders: [one, other], reported_by: Some(peer), .. } => {
+            tracing::warn!(reported_by = %peer, %one, %other, "two processes are using this node's key");
         }
     }
 }
 
-async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Item>) {
+async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<DriverInput>) {
     let node = frame.node;
     for (_, item) in ingest.check(frame) {
         post(mailbox, node, item).await;
@@ -77,33 +77,33 @@ async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Ite
 }
 
 /// Waits for room without holding a thread. All news of one peer is of one source, so that it stays in order.
-async fn post(mailbox: &Mailbox<Item>, node: NodeKey, item: Item) {
+async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) {
     let mut item = item;
     while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item) {
         if mailbox.is_closed() {
             return;
         }
         item = back;
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Reports to the core what the links tell: round trips, and where this node is seen.
-pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<Item>>) {
-    let mut ticks = tokio::time::interval(ROUND_TRIPS_EVERY);
-    let mut told = Vec::new();
+pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<DriverInput>>) {
+    let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
+    let mut reported = Vec::new();
     loop {
         ticks.tick().await;
         let links = mesh.links();
-        let seen_at = most_often(links.iter().filter_map(|link| link.seen_at));
+        let seen_at = by_frequency(links.iter().filter_map(|link| link.seen_at));
         // Without links nobody would hear of it, and the last ones are the best guess.
-        if !seen_at.is_empty() && seen_at != told {
-            told.clone_from(&seen_at);
-            post(&mailbox, mesh.node(), Item::Replica(Input::Addresses(seen_at))).await;
+        if !seen_at.is_empty() && seen_at != reported {
+            reported.clone_from(&seen_at);
+            post(&mailbox, mesh.node(), DriverInput::Replica(Input::Addresses(seen_at))).await;
         }
         for link in links {
             let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);
-            post(&mailbox, link.node, Item::Replica(Input::RoundTrip { peer: link.node, rtt_ms })).await;
+            post(&mailbox, link.node, DriverInput::Replica(Input::RoundTrip { peer: link.node, rtt_ms })).await;
         }
         if mailbox.is_closed() {
             return;
@@ -112,7 +112,7 @@ pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<Item>>) {
 }
 
 /// Each address once, those first that most peers name.
-fn most_often(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn by_frequency(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     addresses.for_each(|address| *counts.entry(address).or_default() += 1);
     let mut addresses: Vec<SocketAddr> = counts.keys().copied().collect();

@@ -18,24 +18,24 @@ use vatra_projection::origins::Origins;
 #[derive(Default)]
 pub(crate) struct Links {
     links: Mutex<BTreeMap<NodeKey, Arc<LinkLanes>>>,
-    ended: Mutex<BTreeMap<NodeKey, Ended>>,
+    disconnects: Mutex<BTreeMap<NodeKey, Disconnect>>,
     /// What nodes said that refuse to link with this one, until they do.
-    refused_by: Mutex<BTreeMap<NodeKey, Ended>>,
+    rejected_by: Mutex<BTreeMap<NodeKey, Disconnect>>,
 }
 
 /// When and why the last link to a node ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct Disconnect {
     pub(crate) at: WallMs,
     pub(crate) reason: String,
 }
 
 /// Nodes whose last link's end is remembered.
-const ENDED_MAX: usize = 1024;
+const DISCONNECTS_MAX: usize = 1024;
 
 struct LinkLanes {
     link: LinkId,
-    told: [Mutex<SentDescriptors>; Lane::COUNT],
+    sent_descriptors: [Mutex<SentDescriptors>; Lane::COUNT],
 }
 
 /// What sending entries takes.
@@ -44,27 +44,28 @@ pub(crate) struct Sender<'a> {
     pub(crate) packer: &'a mut Packer,
     pub(crate) origins: &'a Origins,
     /// Bytes count more than time: answers to requests, which come in bulk.
-    pub(crate) is_tight: bool,
+    pub(crate) compress_harder: bool,
 }
 
 impl Sender<'_> {
     fn encode(&mut self, message: &Message) -> Bytes {
         let plain = codec::encode(message);
-        Bytes::from(if self.is_tight { self.packer.pack_tight(&plain) } else { self.packer.pack(&plain) })
+        Bytes::from(if self.compress_harder { self.packer.pack_tight(&plain) } else { self.packer.pack(&plain) })
     }
 }
 
 /// A frame of entries as it was last encoded, to be sent again where the other end was told the same.
-pub(crate) struct Encoded {
+pub(crate) struct EncodedFrame {
     frame: EntriesFrame,
     bytes: Bytes,
 }
 
 impl Links {
     pub(crate) fn up(&self, node: NodeKey, link: LinkId) {
-        let lanes = LinkLanes { link, told: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())) };
+        let lanes =
+            LinkLanes { link, sent_descriptors: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())) };
         lock(&self.links).insert(node, Arc::new(lanes));
-        lock(&self.refused_by).remove(&node);
+        lock(&self.rejected_by).remove(&node);
     }
 
     /// Whether the link is the present one of its node.
@@ -78,42 +79,42 @@ impl Links {
     }
 
     /// Remembers why a link ended.
-    pub(crate) fn note_end(&self, node: NodeKey, ended: Ended) {
-        let mut all = lock(&self.ended);
-        if all.len() < ENDED_MAX || all.contains_key(&node) {
-            all.insert(node, ended);
+    pub(crate) fn record_disconnect(&self, node: NodeKey, disconnect: Disconnect) {
+        let mut all = lock(&self.disconnects);
+        if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
+            all.insert(node, disconnect);
         }
     }
 
     /// Remembers why no link to a node comes about. When the last one ended is kept.
-    pub(crate) fn note_refusal(&self, node: NodeKey, refused: Ended) {
+    pub(crate) fn record_rejection(&self, node: NodeKey, rejection: Disconnect) {
         if lock(&self.links).contains_key(&node) {
             return;
         }
-        let mut all = lock(&self.ended);
-        if let Some(ended) = all.get_mut(&node) {
-            ended.reason = refused.reason;
-        } else if all.len() < ENDED_MAX {
-            all.insert(node, refused);
+        let mut all = lock(&self.disconnects);
+        if let Some(disconnect) = all.get_mut(&node) {
+            disconnect.reason = rejection.reason;
+        } else if all.len() < DISCONNECTS_MAX {
+            all.insert(node, rejection);
         }
     }
 
     /// Remembers why a node refuses to link with this one.
-    pub(crate) fn note_refused_by(&self, node: NodeKey, refused: Ended) {
-        let mut all = lock(&self.refused_by);
-        if all.len() < ENDED_MAX || all.contains_key(&node) {
-            all.insert(node, refused);
+    pub(crate) fn record_rejected_by(&self, node: NodeKey, rejection: Disconnect) {
+        let mut all = lock(&self.rejected_by);
+        if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
+            all.insert(node, rejection);
         }
     }
 
     /// What a node said that refuses to link with this one.
-    pub(crate) fn refused_by(&self, node: &NodeKey) -> Option<Ended> {
-        lock(&self.refused_by).get(node).cloned()
+    pub(crate) fn rejected_by(&self, node: &NodeKey) -> Option<Disconnect> {
+        lock(&self.rejected_by).get(node).cloned()
     }
 
     /// How the last link to a node ended, if one did since the start.
-    pub(crate) fn ended(&self, node: &NodeKey) -> Option<Ended> {
-        lock(&self.ended).get(node).cloned()
+    pub(crate) fn last_disconnect(&self, node: &NodeKey) -> Option<Disconnect> {
+        lock(&self.disconnects).get(node).cloned()
     }
 
     pub(crate) fn down(&self, node: NodeKey, link: LinkId) {
@@ -130,19 +131,19 @@ impl Links {
         (peer, lane): (NodeKey, Lane),
         request: Option<u32>,
         entries: &[&Entry],
-        last: &mut Option<Encoded>,
+        last: &mut Option<EncodedFrame>,
     ) -> Result<(), SendError> {
         let lanes = lock(&self.links).get(&peer).cloned().ok_or(SendError::NoLink)?;
-        let mut told = lock(&lanes.told[lane.index()]);
-        let frame = told.frame(request, entries.iter().copied(), |log| sender.origins.descriptor(log));
+        let mut descriptors = lock(&lanes.sent_descriptors[lane.index()]);
+        let frame = descriptors.frame(request, entries.iter().copied(), |log| sender.origins.descriptor(log));
         let reusable = last.as_ref().filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
         let bytes = match reusable {
             Some(last) => last.bytes.clone(),
             None => sender.encode(&Message::Entries(frame.clone())),
         };
         sender.mesh.send(peer, lane, bytes.clone())?;
-        told.sent(&frame);
-        *last = Some(Encoded { frame, bytes });
+        descriptors.mark_sent(&frame);
+        *last = Some(EncodedFrame { frame, bytes });
         Ok(())
     }
 }
@@ -161,16 +162,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_tells_why_but_not_since_when() {
+    fn rejection_updates_reason_but_keeps_disconnect_time() {
         let (links, node) = (Links::default(), NodeKey([1; 32]));
-        let ended = |at: u64, reason: &str| Ended { at: WallMs(at), reason: reason.to_owned() };
-        let told = || links.ended(&node).map(|ended| (ended.at.0, ended.reason));
+        let disconnect = |at: u64, reason: &str| Disconnect { at: WallMs(at), reason: reason.to_owned() };
+        let recorded = || links.last_disconnect(&node).map(|disconnect| (disconnect.at.0, disconnect.reason));
         links.up(node, LinkId(1));
-        links.note_refusal(node, ended(1, "surplus"));
-        assert_eq!(told(), None, "a link is up: a second connection is nobody's concern");
+        links.record_rejection(node, disconnect(1, "surplus"));
+        assert_eq!(recorded(), None, "a rejected duplicate connection is ignored while a link is up");
         links.down(node, LinkId(1));
-        links.note_end(node, ended(2, "silent"));
-        links.note_refusal(node, ended(3, "refused"));
-        assert_eq!(told(), Some((2, "refused".to_owned())));
+        links.record_disconnect(node, disconnect(2, "silent"));
+        links.record_rejection(node, disconnect(3, "refused"));
+        assert_eq!(recorded(), Some((2, "refused".to_owned())));
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Source(NodeKey);
 
 impl Source {
     /// This node's own callers.
-    pub(crate) const OURS: Source = Source(NodeKey([0; 32]));
+    pub(crate) const LOCAL: Source = Source(NodeKey([0; 32]));
 
     /// Groups of alerts that this node's callers import. They have room of their own.
     pub(crate) const IMPORTS: Source = Source(NodeKey([0xff; 32]));
@@ -57,7 +57,7 @@ pub(crate) struct Weight {
 
 impl Weight {
     /// Of what brings no changes and holds next to nothing.
-    pub(crate) const SMALL: Weight = Weight::small(Source::OURS);
+    pub(crate) const SMALL: Weight = Weight::small(Source::LOCAL);
 
     /// The same of some source.
     pub(crate) const fn small(source: Source) -> Weight {
@@ -69,8 +69,8 @@ impl Weight {
 /// changes.
 pub(crate) struct Mailbox<T> {
     state: Mutex<State<T>>,
-    arrived: Condvar,
-    room: Condvar,
+    not_empty: Condvar,
+    not_full: Condvar,
 }
 
 struct State<T> {
@@ -84,7 +84,7 @@ struct State<T> {
 
 /// What waits with one urgency.
 struct Queue<T> {
-    sources: BTreeMap<Source, Waiting<T>>,
+    sources: BTreeMap<Source, SourceQueue<T>>,
     /// Sources of which something waits; the first is next.
     turns: VecDeque<Source>,
     /// Imports have left their last turn to others.
@@ -93,7 +93,7 @@ struct Queue<T> {
     bytes: usize,
 }
 
-struct Waiting<T> {
+struct SourceQueue<T> {
     items: VecDeque<(Weight, T)>,
     bytes: usize,
 }
@@ -105,13 +105,13 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    fn put(&mut self, weight: Weight, item: T) {
-        let waiting = self.sources.entry(weight.source).or_insert_with(|| {
+    fn push(&mut self, weight: Weight, item: T) {
+        let queue = self.sources.entry(weight.source).or_insert_with(|| {
             self.turns.push_back(weight.source);
-            Waiting { items: VecDeque::new(), bytes: 0 }
+            SourceQueue { items: VecDeque::new(), bytes: 0 }
         });
-        waiting.items.push_back((weight, item));
-        waiting.bytes += weight.bytes;
+        queue.items.push_back((weight, item));
+        queue.bytes += weight.bytes;
         self.bytes += weight.bytes;
         self.items += 1;
     }
@@ -123,10 +123,10 @@ impl<T> Queue<T> {
             self.turns.rotate_left(usize::from(self.have_imports_yielded));
         }
         let source = self.turns.pop_front()?;
-        let waiting = self.sources.get_mut(&source)?;
-        let (weight, item) = waiting.items.pop_front()?;
-        waiting.bytes -= weight.bytes;
-        if waiting.items.is_empty() {
+        let queue = self.sources.get_mut(&source)?;
+        let (weight, item) = queue.items.pop_front()?;
+        queue.bytes -= weight.bytes;
+        if queue.items.is_empty() {
             self.sources.remove(&source);
         } else {
             self.turns.push_back(source);
@@ -137,9 +137,9 @@ impl<T> Queue<T> {
     }
 
     fn is_crowded_by(&self, source: Source) -> bool {
-        self.sources.get(&source).is_some_and(|waiting| {
+        self.sources.get(&source).is_some_and(|queue| {
             let free_items = QUEUE_ITEMS_MAX.saturating_sub(self.items);
-            waiting.items.len() >= free_items || waiting.bytes >= QUEUE_BYTES_MAX.saturating_sub(self.bytes)
+            queue.items.len() >= free_items || queue.bytes >= QUEUE_BYTES_MAX.saturating_sub(self.bytes)
         })
     }
 }
@@ -152,7 +152,7 @@ impl<T> Default for Mailbox<T> {
             senders: 0,
             is_reader_asleep: false,
         };
-        Mailbox { state: Mutex::new(state), arrived: Condvar::new(), room: Condvar::new() }
+        Mailbox { state: Mutex::new(state), not_empty: Condvar::new(), not_full: Condvar::new() }
     }
 }
 
@@ -160,33 +160,33 @@ impl<T> Mailbox<T> {
     /// Puts an item in, waiting for room; `false` once the mailbox is closed. Not for async code.
     pub(crate) fn post(&self, urgency: Urgency, weight: Weight, item: T) -> bool {
         let mut state = self.lock();
-        while !state.has_room(urgency, weight) && !state.is_closed {
+        while !state.has_capacity(urgency, weight) && !state.is_closed {
             state.senders += 1;
-            state = self.room.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.not_full.wait(state).unwrap_or_else(PoisonError::into_inner);
             state.senders -= 1;
         }
-        self.put(state, urgency, weight, item)
+        self.enqueue(state, urgency, weight, item)
     }
 
     /// Puts an item in if there is room, else gives it back.
     pub(crate) fn try_post(&self, urgency: Urgency, weight: Weight, item: T) -> Result<(), T> {
         let state = self.lock();
-        if state.is_closed || !state.has_room(urgency, weight) {
+        if state.is_closed || !state.has_capacity(urgency, weight) {
             return Err(item);
         }
-        self.put(state, urgency, weight, item);
+        self.enqueue(state, urgency, weight, item);
         Ok(())
     }
 
-    fn put(&self, mut state: MutexGuard<'_, State<T>>, urgency: Urgency, weight: Weight, item: T) -> bool {
+    fn enqueue(&self, mut state: MutexGuard<'_, State<T>>, urgency: Urgency, weight: Weight, item: T) -> bool {
         if state.is_closed {
             return false;
         }
-        state.queues[urgency as usize].put(weight, item);
+        state.queues[urgency as usize].push(weight, item);
         let must_wake = std::mem::take(&mut state.is_reader_asleep);
         drop(state);
         if must_wake {
-            self.arrived.notify_one();
+            self.not_empty.notify_one();
         }
         true
     }
@@ -201,7 +201,7 @@ impl<T> Mailbox<T> {
                 return true;
             }
             state.is_reader_asleep = true;
-            state = self.arrived.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.not_empty.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
             state.is_reader_asleep = false;
         }
         if state.is_empty() {
@@ -218,7 +218,7 @@ impl<T> Mailbox<T> {
         let has_senders = state.senders > 0;
         drop(state);
         if has_senders {
-            self.room.notify_all();
+            self.not_full.notify_all();
         }
         true
     }
@@ -226,8 +226,8 @@ impl<T> Mailbox<T> {
     /// Refuses further items; those inside are still taken.
     pub(crate) fn close(&self) {
         self.lock().is_closed = true;
-        self.arrived.notify_all();
-        self.room.notify_all();
+        self.not_empty.notify_all();
+        self.not_full.notify_all();
     }
 
     /// Whether no more items are taken in.
@@ -253,11 +253,11 @@ impl<T> Mailbox<T> {
 }
 
 impl<T> State<T> {
-    fn has_room(&self, urgency: Urgency, weight: Weight) -> bool {
+    fn has_capacity(&self, urgency: Urgency, weight: Weight) -> bool {
         let queue = &self.queues[urgency as usize];
         if weight.source == Source::IMPORTS {
             // Catch-up fills the queue to its end, and an import must not be refused for that.
-            return queue.sources.get(&weight.source).is_none_or(|waiting| waiting.items.len() < IMPORT_ITEMS_MAX);
+            return queue.sources.get(&weight.source).is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
         }
         queue.items == 0 || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)
     }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_items_overtake() {
+    fn urgent_items_are_received_first() {
         let mailbox = Mailbox::default();
         for number in 0..3 {
             assert!(mailbox.post(Urgency::Bulk, Weight::SMALL, number));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_refuses_and_a_closed_one_drains() {
+    fn full_queue_rejects_and_closed_mailbox_drains() {
         let mailbox = Mailbox::default();
         for number in 0..QUEUE_ITEMS_MAX {
             assert_eq!(mailbox.try_post(Urgency::Local, Weight::SMALL, number), Ok(()));
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_but_one_item_always_fits() {
+    fn byte_limit_applies_except_to_first_item() {
         let mailbox = Mailbox::default();
         let huge = Weight { bytes: 2 * QUEUE_BYTES_MAX, ..Weight::SMALL };
         assert_eq!(mailbox.try_post(Urgency::Bulk, huge, 1), Ok(()));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_take_turns() {
+    fn sources_are_served_round_robin() {
         let mailbox = Mailbox::default();
         let [flood, honest, other] = [1, 2, 3].map(|number| Source::of(NodeKey([number; 32])));
         let put = |source, item| assert!(mailbox.post(Urgency::Bulk, Weight { changes: 10, bytes: 1, source }, item));
@@ -326,16 +326,20 @@ mod tests {
         put(honest, 1_001);
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 60, &mut items));
-        assert_eq!(items, [0, 1_000, 2_000, 1, 1_001, 2], "each has its turn before the flood has its second");
+        assert_eq!(
+            items,
+            [0, 1_000, 2_000, 1, 1_001, 2],
+            "every source is served before the flooding one is served again"
+        );
         items.clear();
         while mailbox.len() > 0 {
             assert!(mailbox.receive(soon(), 60, &mut items));
         }
-        assert_eq!(items, (3..100).collect::<Vec<_>>(), "and what one source sends stays in order");
+        assert_eq!(items, (3..100).collect::<Vec<_>>(), "items of one source must stay in order");
     }
 
     #[test]
-    fn imports_find_room_and_turns_beside_a_catch_up() {
+    fn imports_get_capacity_and_turns_during_catch_up() {
         let mailbox = Mailbox::default();
         let (peer, import) = (Weight::small(Source::of(NodeKey([1; 32]))), Weight::small(Source::IMPORTS));
         while mailbox.try_post(Urgency::Bulk, peer, "fetched").is_ok() {}
@@ -348,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_crowds_only_itself() {
+    fn crowding_affects_only_offending_source() {
         let mailbox = Mailbox::default();
         let [flood, honest] = [1, 2].map(|number| Source::of(NodeKey([number; 32])));
         let share = Weight { changes: 1, bytes: QUEUE_BYTES_MAX / 2, source: flood };
@@ -361,13 +365,16 @@ mod tests {
             count += 1;
             assert_eq!(mailbox.try_post(Urgency::Bulk, Weight::small(honest), count), Ok(()));
         }
-        assert!((1_000..QUEUE_ITEMS_MAX / 2 + 1).contains(&count), "as many as there is room for after that: {count}");
+        assert!(
+            (1_000..QUEUE_ITEMS_MAX / 2 + 1).contains(&count),
+            "a source may fill about half of the free capacity: {count}"
+        );
         let third = Source::of(NodeKey([3; 32]));
-        assert!(!mailbox.is_crowded_by(Urgency::Bulk, third), "there is room for one more");
+        assert!(!mailbox.is_crowded_by(Urgency::Bulk, third), "a new source always has capacity");
     }
 
     #[test]
-    fn senders_wait_for_room() {
+    fn blocked_sender_resumes_when_capacity_frees() {
         let mailbox = std::sync::Arc::new(Mailbox::default());
         for number in 0..QUEUE_ITEMS_MAX {
             assert!(mailbox.post(Urgency::Bulk, Weight::SMALL, number));
@@ -381,6 +388,6 @@ mod tests {
             assert!(mailbox.receive(soon(), 10, &mut items));
         }
         assert_eq!(items.last(), Some(&usize::MAX));
-        assert!(sender.join().expect("the sender ended"));
+        assert!(sender.join().expect("sender thread does not panic"));
     }
 }

@@ -33,13 +33,13 @@ impl PeerPolicy {
 
     /// Who may link. Whoever shows a certificate that the charter admits may; that comes with its first message, so keys
     /// that are not known yet are let in for a while.
-    pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, kept_away: BTreeSet<NodeKey>) -> Admission {
+    pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, banned: BTreeSet<NodeKey>) -> Admission {
         let admits_others = self.source == PeerSource::Charter;
         let listed = self.listed.iter().filter_map(|(member, peer)| Some((*member, peer.node?)));
         let listed = listed.filter(|(member, key)| !trust.charter().is_revoked(*member, key)).map(|(_, key)| key);
         let known = trust.nodes().map(|certificate| certificate.key).filter(|_| admits_others);
-        let allowed = listed.chain(known).filter(|key| *key != own && !kept_away.contains(key));
-        Admission { allowed: allowed.collect(), refused: kept_away, admits_others }
+        let allowed = listed.chain(known).filter(|key| *key != own && !banned.contains(key));
+        Admission { allowed: allowed.collect(), denied: banned, admits_others }
     }
 
     /// Where to look for whom: listed peers first, then where nodes say they are, then the addresses of the charter, at
@@ -57,7 +57,7 @@ impl PeerPolicy {
         if self.source == PeerSource::Listed {
             return peers;
         }
-        let wanted = wanted(trust, own);
+        let wanted = desired_peers(trust, own);
         let is_dialled = |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
         for (node, addresses) in announced.filter(|(node, _)| is_dialled(node)) {
             let addresses = addresses.iter().map(|address| (*address).into());
@@ -67,7 +67,7 @@ impl PeerPolicy {
         let members = trust.charter().current().members.iter();
         let codes: BTreeSet<MemberCode> = members.clone().map(|member| member.code).collect();
         let first = trust.member(&own).map(|own| neighbours(own, &codes)).unwrap_or_default();
-        let is_small = codes.len() <= NODES_OF_A_FULL_MESH;
+        let is_small = codes.len() <= FULL_MESH_NODES_MAX;
         let members = members.filter(|member| {
             is_small || first.contains(&member.code) || !(is_starting || reached.contains(&member.code))
         });
@@ -79,16 +79,16 @@ impl PeerPolicy {
 }
 
 /// Nodes up to which everybody dials everybody: alerts take the direct way then.
-const NODES_OF_A_FULL_MESH: usize = 16;
+const FULL_MESH_NODES_MAX: usize = 16;
 
 /// Nodes with which this one keeps links: all in a small mesh, else those of its own member and its [`neighbours`].
-pub(crate) fn wanted(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
+pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
     // By member first: so the neighbours of nodes are those of their members, at whose addresses a start begins.
     let nodes: BTreeSet<(MemberCode, NodeKey)> = trust.nodes().map(|node| (node.member, node.key)).collect();
     let others = |nodes: BTreeSet<(MemberCode, NodeKey)>| {
         nodes.into_iter().map(|(_, key)| key).filter(|key| *key != own).collect()
     };
-    let Some(member) = trust.member(&own).filter(|_| nodes.len() > NODES_OF_A_FULL_MESH) else { return others(nodes) };
+    let Some(member) = trust.member(&own).filter(|_| nodes.len() > FULL_MESH_NODES_MAX) else { return others(nodes) };
     let siblings = nodes.iter().copied().filter(|(code, _)| *code == member);
     others(siblings.chain(neighbours((member, own), &nodes)).collect())
 }
@@ -98,9 +98,10 @@ pub(crate) fn wanted(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
 /// and 60 nodes are 3 links apart at most.
 fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
     let nodes: Vec<&T> = nodes.iter().collect();
-    let Some(place) = nodes.iter().position(|node| **node == own) else { return BTreeSet::new() };
-    let distances = std::iter::successors(Some(1), |distance| Some(distance * 2)).take_while(|far| *far < nodes.len());
-    distances.map(|distance| *nodes[(place + distance) % nodes.len()]).collect()
+    let Some(index) = nodes.iter().position(|node| **node == own) else { return BTreeSet::new() };
+    let distances =
+        std::iter::successors(Some(1), |distance| Some(distance * 2)).take_while(|step| *step < nodes.len());
+    distances.map(|distance| *nodes[(index + distance) % nodes.len()]).collect()
 }
 
 /// Peers that are kept away for a while.
@@ -111,30 +112,30 @@ pub(crate) struct Bans(BTreeMap<NodeKey, Ban>);
 struct Ban {
     from: Instant,
     until: Instant,
-    is_in_force: bool,
+    is_active: bool,
 }
 
 impl Bans {
     /// Keeps a peer away between two times. Until the first, what it is told may still reach it.
     pub(crate) fn add(&mut self, node: NodeKey, from: Instant, until: Instant) {
-        self.0.insert(node, Ban { from, until, is_in_force: false });
+        self.0.insert(node, Ban { from, until, is_active: false });
     }
 
     /// Whether a ban began or ended since the last call.
-    pub(crate) fn have_changed(&mut self, now: Instant) -> bool {
+    pub(crate) fn update(&mut self, now: Instant) -> bool {
         let before = self.0.len();
         self.0.retain(|_, ban| ban.until > now);
         let mut has_changed = self.0.len() < before;
-        for ban in self.0.values_mut().filter(|ban| !ban.is_in_force && ban.from <= now) {
-            ban.is_in_force = true;
+        for ban in self.0.values_mut().filter(|ban| !ban.is_active && ban.from <= now) {
+            ban.is_active = true;
             has_changed = true;
         }
         has_changed
     }
 
     /// Who is kept away now.
-    pub(crate) fn in_force(&self) -> BTreeSet<NodeKey> {
-        self.0.iter().filter(|(_, ban)| ban.is_in_force).map(|(node, _)| *node).collect()
+    pub(crate) fn active(&self) -> BTreeSet<NodeKey> {
+        self.0.iter().filter(|(_, ban)| ban.is_active).map(|(node, _)| *node).collect()
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
     use crate::testing;
 
     #[test]
-    fn strangers_may_show_who_they_are_only_where_the_charter_says_who_peers_are() {
+    fn unknown_keys_are_admitted_only_with_charter_peers() {
         let home = tempfile::tempdir().unwrap();
         let lab = testing::lab(&home.path().join("lab"), &["UA", "LT", "PL"], 5000, PeerSource::Listed);
         let nodes: Vec<NodeConfig> = lab.iter().map(|dir| NodeConfig::load(dir).unwrap()).collect();
@@ -158,19 +159,19 @@ mod tests {
         let listed = PeerPolicy::new(PeerSource::Listed, &nodes[0].peers);
         let admission = listed.admission(&trust, key(0), BTreeSet::new());
         assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::from([key(1)]), false));
-        let nobody = BTreeSet::new();
-        assert_eq!(listed.peers(&trust, key(0), std::iter::empty(), &nobody, false).len(), 1);
+        let empty = BTreeSet::new();
+        assert_eq!(listed.peers(&trust, key(0), std::iter::empty(), &empty, false).len(), 1);
 
         let by_charter = PeerPolicy::new(PeerSource::Charter, &[]);
         let admission = by_charter.admission(&trust, key(0), BTreeSet::from([key(2)]));
         assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::new(), true));
-        assert_eq!(admission.refused, BTreeSet::from([key(2)]), "who is kept away is no stranger");
-        let unknown = by_charter.peers(&trust, key(0), std::iter::empty(), &nobody, false);
-        assert_eq!(unknown.iter().filter(|peer| peer.node.is_none()).count(), 3, "an address of each member");
+        assert_eq!(admission.denied, BTreeSet::from([key(2)]), "a banned key must not be admitted as an unknown one");
+        let unknown = by_charter.peers(&trust, key(0), std::iter::empty(), &empty, false);
+        assert_eq!(unknown.iter().filter(|peer| peer.node.is_none()).count(), 3, "expected one address per member");
     }
 
     #[test]
-    fn in_a_large_mesh_everybody_has_several_ways_out_and_is_a_few_links_away() {
+    fn large_mesh_has_redundant_links_and_small_diameter() {
         for count in [17, 60, 200] {
             let nodes: BTreeSet<NodeKey> =
                 (0..count).map(|number: u8| NodeKey([number.wrapping_mul(37); 32])).collect();
@@ -187,23 +188,23 @@ mod tests {
             assert!(links.values().all(|links| links.len() >= 6), "{count}");
             let first = *nodes.first().unwrap();
             let mut reached = BTreeSet::from([first]);
-            let mut far = 0;
+            let mut hops = 0;
             while reached.len() < nodes.len() {
                 reached = reached.iter().flat_map(|node| links[node].iter().chain([node])).copied().collect();
-                far += 1;
+                hops += 1;
             }
-            assert!(far <= 4, "{count} nodes are {far} links apart");
+            assert!(hops <= 4, "{count} nodes are {hops} hops apart");
         }
     }
 
     #[test]
-    fn a_ban_begins_after_the_peer_was_told_and_ends() {
+    fn ban_starts_after_delay_and_expires() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
         let (mut bans, peer) = (Bans::default(), NodeKey([1; 32]));
         bans.add(peer, start + second, start + 3 * second);
-        assert!(!bans.have_changed(start) && bans.in_force().is_empty());
-        assert!(bans.have_changed(start + second) && bans.in_force() == BTreeSet::from([peer]));
-        assert!(!bans.have_changed(start + 2 * second));
-        assert!(bans.have_changed(start + 3 * second) && bans.in_force().is_empty());
+        assert!(!bans.update(start) && bans.active().is_empty());
+        assert!(bans.update(start + second) && bans.active() == BTreeSet::from([peer]));
+        assert!(!bans.update(start + 2 * second));
+        assert!(bans.update(start + 3 * second) && bans.active().is_empty());
     }
 }

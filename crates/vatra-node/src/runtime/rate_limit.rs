@@ -12,60 +12,60 @@ use vatra_model::NodeKey;
 use vatra_model::limits::LINKS_MAX;
 
 /// Changes that count as one entry: an entry of many changes is no cheaper for being one.
-const CHANGES_PER_UNIT: usize = 16;
+const CHANGES_PER_TOKEN: usize = 16;
 /// An origin may save up this long, so that what counts is what it sustains: an import is no flood.
-const SAVED_UP: Duration = Duration::from_secs(60);
+const BURST_WINDOW: Duration = Duration::from_secs(60);
 /// Origins of one peer that are remembered; those that have saved up everything are forgotten first.
 const ORIGINS_MAX: usize = 512;
 /// The same over all peers, those of links that are gone included.
-const ALLOWANCES_MAX: usize = LINKS_MAX * ORIGINS_MAX;
+const BUCKETS_MAX: usize = LINKS_MAX * ORIGINS_MAX;
 
 /// Entries per second that each origin may have pushed; it may change while the node runs.
 pub(crate) type OriginRate = Arc<AtomicU32>;
 
 /// The allowances of all origins.
-pub(crate) struct Intake {
+pub(crate) struct PushRateLimiter {
     per_second: OriginRate,
     /// By peer and origin.
-    allowances: BTreeMap<(NodeKey, NodeKey), Allowance>,
+    buckets: BTreeMap<(NodeKey, NodeKey), Bucket>,
 }
 
-struct Allowance {
-    entries: f64,
+struct Bucket {
+    tokens: f64,
     at: Instant,
 }
 
-impl Intake {
-    pub(crate) fn new(per_second: OriginRate) -> Intake {
-        Intake { per_second, allowances: BTreeMap::new() }
+impl PushRateLimiter {
+    pub(crate) fn new(per_second: OriginRate) -> PushRateLimiter {
+        PushRateLimiter { per_second, buckets: BTreeMap::new() }
     }
 
     /// Whether one more entry of an origin, with so many changes, that a peer pushed is taken in.
     pub(crate) fn admits(&mut self, (peer, origin): (NodeKey, NodeKey), changes: usize, now: Instant) -> bool {
-        let cost = u32::try_from(changes.div_ceil(CHANGES_PER_UNIT)).map_or(f64::MAX, f64::from).max(1.0);
+        let cost = u32::try_from(changes.div_ceil(CHANGES_PER_TOKEN)).map_or(f64::MAX, f64::from).max(1.0);
         let rate = f64::from(self.per_second.load(Ordering::Relaxed));
-        let full = rate * SAVED_UP.as_secs_f64();
-        let grown = |allowance: &Allowance| {
-            let since = now.saturating_duration_since(allowance.at).as_secs_f64();
-            (allowance.entries + since * rate).min(full)
+        let capacity = rate * BURST_WINDOW.as_secs_f64();
+        let refilled = |bucket: &Bucket| {
+            let since = now.saturating_duration_since(bucket.at).as_secs_f64();
+            (bucket.tokens + since * rate).min(capacity)
         };
-        let is_full = |allowances: &BTreeMap<(NodeKey, NodeKey), Allowance>| {
-            let of_peer = allowances.range((peer, NodeKey([0; 32]))..=(peer, NodeKey([0xff; 32])));
-            of_peer.count() >= ORIGINS_MAX || allowances.len() >= ALLOWANCES_MAX
+        let is_full = |buckets: &BTreeMap<(NodeKey, NodeKey), Bucket>| {
+            let of_peer = buckets.range((peer, NodeKey([0; 32]))..=(peer, NodeKey([0xff; 32])));
+            of_peer.count() >= ORIGINS_MAX || buckets.len() >= BUCKETS_MAX
         };
-        if !self.allowances.contains_key(&(peer, origin)) && is_full(&self.allowances) {
-            self.allowances.retain(|_, allowance| grown(allowance) < full);
-            if is_full(&self.allowances) {
+        if !self.buckets.contains_key(&(peer, origin)) && is_full(&self.buckets) {
+            self.buckets.retain(|_, bucket| refilled(bucket) < capacity);
+            if is_full(&self.buckets) {
                 return false;
             }
         }
-        let allowance = self.allowances.entry((peer, origin)).or_insert(Allowance { entries: full, at: now });
-        *allowance = Allowance { entries: grown(allowance), at: now };
+        let bucket = self.buckets.entry((peer, origin)).or_insert(Bucket { tokens: capacity, at: now });
+        *bucket = Bucket { tokens: refilled(bucket), at: now };
         // What is there may be overdrawn once, or a large entry would never fit a small allowance.
-        if allowance.entries < 1.0 {
+        if bucket.tokens < 1.0 {
             return false;
         }
-        allowance.entries -= cost;
+        bucket.tokens -= cost;
         true
     }
 }
@@ -77,41 +77,41 @@ mod tests {
     const PEER: NodeKey = NodeKey([7; 32]);
 
     #[test]
-    fn an_origin_saves_up_a_minute_and_then_gets_its_rate() {
+    fn origin_gets_one_minute_burst_then_sustained_rate() {
         let rate = OriginRate::new(10.into());
-        let mut intake = Intake::new(rate.clone());
+        let mut limiter = PushRateLimiter::new(rate.clone());
         let start = Instant::now();
         let mut take = |origin: u8, after: u64| {
             let now = start + Duration::from_secs(after);
-            (0..5_000).filter(|_| intake.admits((PEER, NodeKey([origin; 32])), 1, now)).count()
+            (0..5_000).filter(|_| limiter.admits((PEER, NodeKey([origin; 32])), 1, now)).count()
         };
         assert_eq!(take(1, 0), 600);
         assert_eq!(take(1, 1), 10);
-        assert_eq!(take(2, 1), 600, "one origin's flood is not the other's");
+        assert_eq!(take(2, 1), 600, "origins have separate buckets");
         assert_eq!(take(1, 3), 20);
         assert_eq!(take(1, 1_000), 600);
         rate.store(20, Ordering::Relaxed);
-        assert_eq!(take(1, 1_001), 20, "another rate counts at once");
+        assert_eq!(take(1, 1_001), 20, "a new rate applies immediately");
     }
 
     #[test]
-    fn an_entry_of_many_changes_counts_for_several() {
-        let mut intake = Intake::new(OriginRate::new(10.into()));
+    fn large_entry_costs_multiple_tokens() {
+        let mut limiter = PushRateLimiter::new(OriginRate::new(10.into()));
         let start = Instant::now();
         let mut take = |after: u64| {
             (0..5_000)
-                .filter(|_| intake.admits((PEER, NodeKey([1; 32])), 256, start + Duration::from_secs(after)))
+                .filter(|_| limiter.admits((PEER, NodeKey([1; 32])), 256, start + Duration::from_secs(after)))
                 .count()
         };
-        assert_eq!(take(0), 38, "600 saved up, 16 for each");
+        assert_eq!(take(0), 38, "600 tokens at 16 per entry");
         assert_eq!(take(1), 1);
-        assert_eq!(take(2), 0, "what was overdrawn is paid back");
+        assert_eq!(take(2), 0, "the negative balance must be repaid first");
         assert_eq!(take(3), 1);
     }
 
     #[test]
-    fn origins_are_bounded_and_no_peer_uses_up_what_others_push() {
-        let mut intake = Intake::new(OriginRate::new(1.into()));
+    fn buckets_are_bounded_and_isolated_per_peer() {
+        let mut limiter = PushRateLimiter::new(OriginRate::new(1.into()));
         let start = Instant::now();
         let key = |number: usize| {
             let mut key = [0; 32];
@@ -119,13 +119,16 @@ mod tests {
             NodeKey(key)
         };
         for number in 0..=ORIGINS_MAX {
-            assert_eq!(intake.admits((PEER, key(number)), 1, start), number < ORIGINS_MAX);
+            assert_eq!(limiter.admits((PEER, key(number)), 1, start), number < ORIGINS_MAX);
         }
-        let replays = (0..5_000).filter(|_| intake.admits((PEER, key(1)), 1, start)).count();
+        let replays = (0..5_000).filter(|_| limiter.admits((PEER, key(1)), 1, start)).count();
         assert_eq!(replays, 59);
         let other = NodeKey([8; 32]);
-        assert!(intake.admits((other, key(1)), 1, start), "another peer pushes what the origin wrote just now");
-        assert!(intake.admits((other, key(ORIGINS_MAX)), 1, start));
-        assert!(intake.admits((PEER, NodeKey([9; 32])), 1, start + Duration::from_secs(62)), "all have saved up again");
+        assert!(limiter.admits((other, key(1)), 1, start), "another peer has its own bucket for this origin");
+        assert!(limiter.admits((other, key(ORIGINS_MAX)), 1, start));
+        assert!(
+            limiter.admits((PEER, NodeKey([9; 32])), 1, start + Duration::from_secs(62)),
+            "refilled buckets can be evicted"
+        );
     }
 }

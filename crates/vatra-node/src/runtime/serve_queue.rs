@@ -9,9 +9,9 @@ use vatra_model::NodeKey;
 use crate::core::Request;
 
 /// Requests of one peer under way or waiting here; more are refused.
-const WANTS_PER_PEER_MAX: usize = 8;
+const REQUESTS_PER_PEER_MAX: usize = 8;
 /// How long a peer whose queue is full is left before its answer goes on.
-const ROOM_WAIT: Duration = Duration::from_millis(5);
+const BACKPRESSURE_DELAY: Duration = Duration::from_millis(5);
 
 /// The waiting requests of all peers.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct ServeQueue {
 
 #[derive(Default)]
 struct State {
-    waiting: BTreeMap<NodeKey, VecDeque<Request>>,
+    queued: BTreeMap<NodeKey, VecDeque<Request>>,
     /// Peers with an answer under way, so that answers keep their order.
     busy: BTreeSet<NodeKey>,
     /// Busy peers whose link was lost since: what is left of their answers is nobody's any more.
@@ -35,23 +35,23 @@ struct State {
 
 impl ServeQueue {
     /// Takes a request; `false` if the peer has too many waiting. Urgent ones go first.
-    pub(crate) fn push(&self, peer: NodeKey, want: Request) -> bool {
+    pub(crate) fn push(&self, peer: NodeKey, request: Request) -> bool {
         let mut state = self.lock();
-        let queue = state.waiting.entry(peer).or_default();
-        if queue.len() >= WANTS_PER_PEER_MAX {
+        let queue = state.queued.entry(peer).or_default();
+        if queue.len() >= REQUESTS_PER_PEER_MAX {
             return false;
         }
-        let before = queue.iter().take_while(|waiting| waiting.class() <= want.class()).count();
-        queue.insert(before, want);
+        let before = queue.iter().take_while(|other| other.class() <= request.class()).count();
+        queue.insert(before, request);
         drop(state);
         self.arrived.notify_one();
         true
     }
 
     /// The link is gone: what it asked for is forgotten.
-    pub(crate) fn forget(&self, peer: NodeKey) {
+    pub(crate) fn remove_peer(&self, peer: NodeKey) {
         let mut state = self.lock();
-        state.waiting.remove(&peer);
+        state.queued.remove(&peer);
         state.paused.remove(&peer);
         if state.busy.contains(&peer) {
             state.stale.insert(peer);
@@ -71,7 +71,7 @@ impl ServeQueue {
             if let Some(found) = state.pop() {
                 return Some(found);
             }
-            state = match state.next_room() {
+            state = match state.next_resume_delay() {
                 Some(wait) => self.arrived.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0,
                 None => self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
             };
@@ -90,14 +90,14 @@ impl ServeQueue {
 
     /// The peer had no room for the rest of the answer: it goes on in a moment, unless the link is gone. Urgent
     /// requests that came meanwhile go before it.
-    pub(crate) fn put_back(&self, peer: NodeKey, rest: Request) {
+    pub(crate) fn requeue(&self, peer: NodeKey, rest: Request) {
         let mut state = self.lock();
         state.busy.remove(&peer);
         let is_stale = state.stale.remove(&peer);
-        if let Some(queue) = state.waiting.get_mut(&peer).filter(|_| !is_stale) {
-            let before = queue.iter().take_while(|waiting| waiting.class() < rest.class()).count();
+        if let Some(queue) = state.queued.get_mut(&peer).filter(|_| !is_stale) {
+            let before = queue.iter().take_while(|other| other.class() < rest.class()).count();
             queue.insert(before, rest);
-            state.paused.insert(peer, Instant::now() + ROOM_WAIT);
+            state.paused.insert(peer, Instant::now() + BACKPRESSURE_DELAY);
         }
         drop(state);
         self.arrived.notify_one();
@@ -115,15 +115,15 @@ impl State {
         let free = |(peer, queue): &(&NodeKey, &VecDeque<Request>)| {
             !queue.is_empty() && !self.busy.contains(*peer) && !self.paused.contains_key(*peer)
         };
-        let after_last = self.waiting.iter().filter(free).find(|(peer, _)| Some(**peer) > self.last);
-        let peer = *after_last.or_else(|| self.waiting.iter().find(free))?.0;
-        let want = self.waiting.get_mut(&peer).and_then(VecDeque::pop_front)?;
+        let after_last = self.queued.iter().filter(free).find(|(peer, _)| Some(**peer) > self.last);
+        let peer = *after_last.or_else(|| self.queued.iter().find(free))?.0;
+        let want = self.queued.get_mut(&peer).and_then(VecDeque::pop_front)?;
         self.busy.insert(peer);
         self.last = Some(peer);
         Some((peer, want))
     }
 
-    fn next_room(&self) -> Option<Duration> {
+    fn next_resume_delay(&self) -> Option<Duration> {
         let now = Instant::now();
         self.paused.values().map(|until| until.saturating_duration_since(now)).min()
     }
@@ -151,7 +151,7 @@ mod tests {
     fn requests(serve_queue: &ServeQueue, count: usize) -> Vec<(u8, u32)> {
         let mut taken = Vec::new();
         for _ in 0..count {
-            let (peer, want) = serve_queue.next().expect("open");
+            let (peer, want) = serve_queue.next().expect("queue is open");
             taken.push((peer.0[0], number(&want)));
             serve_queue.done(peer);
         }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_take_turns_and_urgent_requests_go_first() {
+    fn peers_are_served_round_robin_and_urgent_requests_first() {
         let serve_queue = ServeQueue::default();
         let (a, b) = (NodeKey([1; 32]), NodeKey([2; 32]));
         for request in 1..=3 {
@@ -174,49 +174,49 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_without_room_does_not_hold_up_others() {
+    fn paused_peer_does_not_block_others() {
         let serve_queue = ServeQueue::default();
         let (a, b) = (NodeKey([1; 32]), NodeKey([2; 32]));
         assert!(serve_queue.push(a, want(1, false)) && serve_queue.push(b, want(2, false)));
-        let (first, rest) = serve_queue.next().expect("open");
-        serve_queue.put_back(first, rest);
+        let (first, rest) = serve_queue.next().expect("queue is open");
+        serve_queue.requeue(first, rest);
         assert_eq!(requests(&serve_queue, 2), [(2, 2), (1, 1)]);
     }
 
     #[test]
-    fn an_urgent_request_goes_before_the_rest_of_an_answer() {
+    fn urgent_request_precedes_requeued_remainder() {
         let serve_queue = ServeQueue::default();
         let a = NodeKey([1; 32]);
         assert!(serve_queue.push(a, want(1, false)));
-        let (peer, rest) = serve_queue.next().expect("open");
+        let (peer, rest) = serve_queue.next().expect("queue is open");
         assert!(serve_queue.push(a, want(2, true)));
-        serve_queue.put_back(peer, rest);
+        serve_queue.requeue(peer, rest);
         assert_eq!(requests(&serve_queue, 2), [(1, 2), (1, 1)]);
     }
 
     #[test]
-    fn the_rest_of_an_answer_dies_with_its_link() {
+    fn remainder_is_discarded_when_link_is_lost() {
         let serve_queue = ServeQueue::default();
         let a = NodeKey([1; 32]);
         assert!(serve_queue.push(a, want(1, false)));
-        let (peer, rest) = serve_queue.next().expect("open");
-        serve_queue.forget(a);
-        assert!(serve_queue.push(a, want(7, false)), "the new link asks anew");
-        serve_queue.put_back(peer, rest);
+        let (peer, rest) = serve_queue.next().expect("queue is open");
+        serve_queue.remove_peer(a);
+        assert!(serve_queue.push(a, want(7, false)), "the new link sends a new request");
+        serve_queue.requeue(peer, rest);
         assert_eq!(requests(&serve_queue, 1), [(1, 7)]);
         assert!(serve_queue.push(a, want(8, false)));
         assert_eq!(requests(&serve_queue, 1), [(1, 8)]);
     }
 
     #[test]
-    fn too_many_requests_of_a_peer_are_refused_and_a_lost_link_clears_them() {
+    fn per_peer_limit_rejects_requests_and_link_loss_clears_queue() {
         let serve_queue = ServeQueue::default();
         let a = NodeKey([1; 32]);
         for request in 0..8 {
             assert!(serve_queue.push(a, want(request, false)));
         }
         assert!(!serve_queue.push(a, want(9, false)));
-        serve_queue.forget(a);
+        serve_queue.remove_peer(a);
         assert!(serve_queue.push(a, want(10, false)));
         assert_eq!(requests(&serve_queue, 1), [(1, 10)]);
         serve_queue.close();

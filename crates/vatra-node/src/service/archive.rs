@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 
 use anyhow::Context;
 use serde_json::json;
-use vatra_api::{Archive, Listed, Published, Refusal, Selection};
+use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord, ServiceError};
 use vatra_formats::export::{History, Publisher};
 use vatra_model::exercise::Exercise;
 use vatra_model::part::{PartName, part_id};
@@ -17,7 +17,7 @@ use vatra_projection::views::{Views, all_positions, event_type};
 use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::{Inner, disk_error, unreadable};
+use super::{Inner, disk_error, store_read_error};
 
 /// The fields whose elements are objects of their own at consumers.
 const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
@@ -30,47 +30,48 @@ impl Archive for Inner {
         Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members }
     }
 
-    fn select(&self, selection: &Selection<'_>) -> Vec<Listed> {
-        let Selection { kind, of_exercises, clearance, fits, newest_first, limit } = *selection;
-        let order = |listed: &Listed| if newest_first { !listed.added.0 } else { listed.added.0 };
-        let (mut found, mut bound) = (Vec::new(), u64::MAX);
+    fn select(&self, selection: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
+        let ArchiveQuery { kind, is_exercise: of_exercises, clearance, predicate: fits, newest_first, limit } =
+            *selection;
+        let order = |listed: &ArchiveEntry| if newest_first { !listed.added.0 } else { listed.added.0 };
+        let (mut selected, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
         for row in listing.all().filter(|row| {
             row.summary.record_kind == kind && row.summary.is_exercise == of_exercises && row.lowest_tlp <= clearance
         }) {
-            let listed = Listed {
+            let listed = ArchiveEntry {
                 record: row.record,
                 added: row.added,
                 is_edited: row.latest != row.created,
                 summary: row.summary,
             };
             if order(&listed) < bound && fits(&listed) {
-                found.push(listed);
+                selected.push(listed);
             }
-            if found.len() / 2 > limit {
-                bound = order(found.select_nth_unstable_by_key(limit, order).1);
-                found.truncate(limit);
+            if selected.len() / 2 > limit {
+                bound = order(selected.select_nth_unstable_by_key(limit, order).1);
+                selected.truncate(limit);
             }
         }
         drop(listing);
-        found.sort_unstable_by_key(order);
-        found.truncate(limit);
-        found
+        selected.sort_unstable_by_key(order);
+        selected.truncate(limit);
+        selected
     }
 
-    fn read(&self, listed: &Listed, clearance: Tlp) -> Result<Option<Published>, Refusal> {
+    fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
         match read(&self.shared.views, listed, clearance) {
             Ok(published) => Ok(published),
-            Err(error) if disk_error(&error).is_some() => Err(unreadable(&error)),
+            Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
             Err(error) => {
-                tracing::error!(record = %listed.record, error = format!("{error:#}"), "a record cannot be exported");
+                tracing::error!(record = %listed.record, error = format!("{error:#}"), "failed to export record");
                 Ok(None)
             }
         }
     }
 }
 
-fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option<Published>> {
+fn read(views: &Views, listed: &ArchiveEntry, clearance: Tlp) -> anyhow::Result<Option<ExportedRecord>> {
     let snapshot = views.reader.snapshot()?;
     let mut view = views.view(&snapshot, listed.record)?;
     let mut positions = all_positions(&snapshot, listed.record)?;
@@ -78,7 +79,7 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
         positions.extend(positions_of_parts(views, &snapshot, listed.record, positions[0])?);
     }
     if let Some(View::Alert(alert)) = &mut view {
-        let parts = views.held_parts(&snapshot, alert)?;
+        let parts = views.stored_parts(&snapshot, alert)?;
         alert.indicators.extend(parts.into_iter().flat_map(|part| part.view.indicators));
         for part in alert.all_parts() {
             positions.extend(all_positions(&snapshot, part.id)?);
@@ -86,9 +87,9 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
     }
     positions.sort_unstable();
     positions.dedup();
-    let rows = positions
-        .into_iter()
-        .map(|position| snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone")));
+    let rows = positions.into_iter().map(|position| {
+        snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))
+    });
     let rows = rows.collect::<anyhow::Result<Vec<StreamRow>>>()?;
     let Some(first) = rows.first() else {
         let history = History {
@@ -97,7 +98,7 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
             revisions: vec![WallMs(listed.added.0.div_ceil(1_000) * 1_000)],
             ..History::default()
         };
-        return Ok(Some(Published {
+        return Ok(Some(ExportedRecord {
             view: tombstone(listed, clearance, AlertStatus::Cancelled, "Erased by its owner")?,
             history,
         }));
@@ -117,12 +118,12 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
     }
     // It fails for a record whose sealing key is away, which must not pass for one that was taken back.
     if rows.len() > 1 || view.is_none() {
-        history.removed = ever_shown(views, &snapshot, &rows, clearance)?;
+        history.removed = elements_ever_visible(views, &snapshot, &rows, clearance)?;
     }
     let view = match view {
         Some(view) if view.summary().tlp <= clearance => view,
-        Some(_) => tombstone(listed, clearance, AlertStatus::Superseded, "No longer shared with this reader")?,
-        None => tombstone(listed, clearance, AlertStatus::Cancelled, "Written with a key that was revoked")?,
+        Some(_) => tombstone(listed, clearance, AlertStatus::Superseded, "No longer shared with this recipient")?,
+        None => tombstone(listed, clearance, AlertStatus::Cancelled, "Retracted because the signing key was revoked")?,
     };
     if let Some(alert) = view.as_alert().filter(|_| !history.removed.is_empty()) {
         let keys: [Vec<String>; 5] = [
@@ -138,7 +139,7 @@ fn read(views: &Views, listed: &Listed, clearance: Tlp) -> anyhow::Result<Option
             }
         }
     }
-    Ok(Some(Published { view, history }))
+    Ok(Some(ExportedRecord { view, history }))
 }
 
 /// The changes of an alert's parts, also of those that its view names no longer since a revocation.
@@ -148,7 +149,7 @@ fn positions_of_parts(
     alert: RecordId,
     created: Position,
 ) -> anyhow::Result<Vec<Position>> {
-    let row = snapshot.stream_row(created)?.with_context(|| format!("position {created} is gone"))?;
+    let row = snapshot.stream_row(created)?.with_context(|| format!("stream position {created} is missing"))?;
     let Change::Create(create) = views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? else {
         return Ok(Vec::new());
     };
@@ -169,13 +170,13 @@ fn positions_of_parts(
 }
 
 /// Set and key of the elements that a record had at some time at which its label was within a clearance.
-fn ever_shown(
+fn elements_ever_visible(
     views: &Views,
     snapshot: &Snapshot,
     rows: &[StreamRow],
     clearance: Tlp,
 ) -> anyhow::Result<BTreeSet<(String, String)>> {
-    let (mut shown, mut unshown, mut label) = (BTreeSet::new(), BTreeSet::new(), Tlp::Red);
+    let (mut visible, mut hidden, mut label) = (BTreeSet::new(), BTreeSet::new(), Tlp::Red);
     for row in rows.iter().filter(|row| !row.is_notice()) {
         let ops = match views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? {
             Change::Create(create) => create.ops,
@@ -188,30 +189,35 @@ fn ever_shown(
                     label = Tlp::find(&word).unwrap_or(Tlp::Red)
                 }
                 Op::Set { field, value: Value::Text(_) } if SETS.contains(&&*field) => {
-                    unshown.insert((field, String::new()));
+                    hidden.insert((field, String::new()));
                 }
-                Op::Add { set, key, .. } if SETS.contains(&&*set) => drop(unshown.insert((set, key))),
-                Op::Remove { set, key } => drop(unshown.remove(&(set, key))),
+                Op::Add { set, key, .. } if SETS.contains(&&*set) => drop(hidden.insert((set, key))),
+                Op::Remove { set, key } => drop(hidden.remove(&(set, key))),
                 _ => {}
             }
         }
         if label <= clearance {
-            shown.extend(std::mem::take(&mut unshown));
+            visible.extend(std::mem::take(&mut hidden));
         }
     }
-    Ok(shown)
+    Ok(visible)
 }
 
 /// What takes the place of a record that a reader may have and can see no longer.
-fn tombstone(listed: &Listed, clearance: Tlp, ending: AlertStatus, why: &str) -> serde_json::Result<View> {
+fn tombstone(
+    listed: &ArchiveEntry,
+    clearance: Tlp,
+    final_status: AlertStatus,
+    reason: &str,
+) -> serde_json::Result<View> {
     let summary = &listed.summary;
     let (record, status) =
-        if summary.record_kind == RecordKind::Contact { ("contact", "left") } else { ("alert", ending.as_str()) };
+        if summary.record_kind == RecordKind::Contact { ("contact", "left") } else { ("alert", final_status.as_str()) };
     serde_json::from_value(json!({
         "record": record, "id": listed.record, "code": listed.record.short(), "owner": summary.owner, "writers": [],
-        "kind": summary.alert_kind, "status": status, "title": why, "name": why, "tlp": summary.tlp.min(clearance),
+        "kind": summary.alert_kind, "status": status, "title": reason, "name": reason, "tlp": summary.tlp.min(clearance),
         "class": "routine", "severity": "unknown", "sectors": [], "cancel_disputed": false, "newer_than_node": false,
         "issued_at": listed.added, "modified_at": WallUs::new(listed.added, 0), "version": [],
-        "exercise": Exercise::named("UNKNOWN").ok().filter(|_| summary.is_exercise),
+        "exercise": Exercise::from_name("UNKNOWN").ok().filter(|_| summary.is_exercise),
     }))
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use vatra_api::{
-    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, ReaddressOrder, Readdressed, Refusal, RefusalKind,
-    Standing,
+    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest, ReaddressResult,
+    ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -14,33 +14,33 @@ use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 use vatra_seal::Readers;
 
-use super::{Inner, NodeService, refusal, stopping, terms};
-use crate::core::Readdress;
+use super::{Inner, NodeService, api_error, call_options, shutdown_error};
+use crate::core::ReaddressParams;
 use crate::core::local::LocalOp;
 use crate::runtime::clock::wall;
 
 impl NodeService {
     /// Puts members in place of the groups that a draft names, if the caller may address them all.
-    pub(super) fn resolve(
+    pub(super) fn resolve_audience(
         &self,
         caller: &Caller,
         names: &mut Option<Vec<String>>,
-    ) -> Result<Option<Audience>, Refusal> {
+    ) -> Result<Option<Audience>, ServiceError> {
         let own = self.inner.member;
         let resolved = names.as_ref().map(|names| Audience::resolve(names, own, self.trust().charter().current()));
         let audience = resolved.transpose()?.flatten();
         if let Some(allowed) = caller.may_address() {
-            let is_beyond = |member: &&MemberCode| **member != own && !allowed.contains(member);
-            let beyond = audience.as_ref().map_or("the whole federation".to_owned(), |audience| {
-                listed(audience.members().iter().filter(is_beyond))
+            let is_forbidden = |member: &&MemberCode| **member != own && !allowed.contains(member);
+            let forbidden = audience.as_ref().map_or("the whole federation".to_owned(), |audience| {
+                join_codes(audience.members().iter().filter(is_forbidden))
             });
-            if !beyond.is_empty() {
-                return Err(Refusal::new(
-                    RefusalKind::NotCleared,
-                    format!("the token {:?} may not address {beyond}", caller.name()),
+            if !forbidden.is_empty() {
+                return Err(ServiceError::new(
+                    ServiceErrorKind::NotCleared,
+                    format!("token {:?} is not allowed to address {forbidden}", caller.name()),
                 )
                 .with_field("audience")
-                .with_remedy(format!("name an audience within {}", listed(allowed.iter().chain([&own])))));
+                .with_remedy(format!("restrict the audience to {}", join_codes(allowed.iter().chain([&own])))));
             }
         }
         *names = audience.as_ref().map(Audience::codes);
@@ -48,20 +48,24 @@ impl NodeService {
     }
 
     /// Who would be able to read an alert; it is refused as its publication would be.
-    pub(super) async fn preview_of(&self, caller: &Caller, mut draft: AlertDraft) -> Result<Preview, Refusal> {
+    pub(super) async fn preview_of(&self, caller: &Caller, mut draft: AlertDraft) -> Result<Preview, ServiceError> {
         check_clearance(caller, Some(&draft.tlp))?;
         let exercise = self.join_exercise(caller, &mut draft, &mut None).await?;
-        let audience = self.resolve(caller, &mut draft.audience)?.map(|audience| audience.within(exercise));
+        let audience =
+            self.resolve_audience(caller, &mut draft.audience)?.map(|audience| audience.with_exercise(exercise));
         draft.into_creates(self.inner.member, [0; 16])?;
         let (trust, mut without_key) = (self.trust(), Vec::new());
         if let Some(audience) = &audience {
-            let readers = Readers::of(audience, trust.charter(), &self.inner.config.borrow().sealing.hold);
+            let readers = Readers::from_charter(audience, trust.charter(), &self.inner.config.borrow().sealing.hold);
             without_key = readers.without_key(trust.charter());
-            let checked =
-                self.inner.shared.ask(move |core, _| core.check_readers(&readers, true)).ok_or_else(stopping)?;
-            checked.await.map_err(|_| stopping())?.map_err(refusal)?;
+            let checked = self
+                .inner
+                .shared
+                .query(move |core, _| core.check_readers(&readers, true))
+                .ok_or_else(shutdown_error)?;
+            checked.await.map_err(|_| shutdown_error())?.map_err(api_error)?;
         }
-        let standings = self.members(&self.replica_status().await?.0);
+        let statuses = self.members(&self.replica_status().await?.0);
         let members = &trust.charter().current().members;
         let reads =
             |code| audience.as_ref().is_none_or(|audience| audience.contains(code)) && !without_key.contains(&code);
@@ -69,17 +73,18 @@ impl NodeService {
             code: member.code,
             name: member.name.clone(),
             role: member.role.as_str(),
-            reachable: standings
+            reachable: statuses
                 .iter()
-                .any(|known| known.member == member.code && known.standing != Standing::Unreachable),
+                .any(|status| status.member == member.code && status.reachability != Reachability::Unreachable),
         });
         let readers: Vec<PreviewReader> = readers.collect();
-        let closed = without_key
-            .iter()
-            .map(|code| format!("{code} cannot open it: it is held back, or its sealing key cannot be used"));
-        let away = readers.iter().filter(|reader| !reader.reachable);
-        let away = away.map(|reader| format!("{} is out of reach: it gets the alert when it is back", reader.code));
-        let warnings = closed.chain(away).collect();
+        let undecryptable = without_key.iter().map(|code| {
+            format!("{code} cannot decrypt this alert: it is listed in sealing.hold, or its sealing key is unusable")
+        });
+        let unreachable = readers.iter().filter(|reader| !reader.reachable);
+        let unreachable = unreachable
+            .map(|reader| format!("{} is unreachable and will receive the alert when it reconnects", reader.code));
+        let warnings = undecryptable.chain(unreachable).collect();
         Ok(Preview { audience, readers, members: members.len(), without_key, warnings })
     }
 
@@ -87,36 +92,39 @@ impl NodeService {
         &self,
         caller: &Caller,
         record: RecordId,
-        order: ReaddressOrder,
+        request: ReaddressRequest,
         if_match: IfMatch,
-    ) -> Result<Readdressed, Refusal> {
-        check_clearance(caller, order.tlp.as_ref())?;
-        let audience = self.resolve(caller, &mut Some(order.audience))?;
+    ) -> Result<ReaddressResult, ServiceError> {
+        check_clearance(caller, request.tlp.as_ref())?;
+        let audience = self.resolve_audience(caller, &mut Some(request.audience))?;
         let before = self.read(move |inner| {
             let view = inner.shared.views.view(&inner.shared.views.reader.snapshot()?, record)?;
             Ok(view.and_then(|view| view.audience().cloned()))
         });
-        let everybody = || self.trust().charter().current().members.iter().map(|member| member.code).collect();
-        let mut dropped: Vec<MemberCode> = before.await?.map_or_else(everybody, Vec::from);
+        let all_members = || self.trust().charter().current().members.iter().map(|member| member.code).collect();
+        let mut dropped: Vec<MemberCode> = before.await?.map_or_else(all_members, Vec::from);
         dropped.retain(|member| audience.as_ref().is_some_and(|audience| !audience.contains(*member)));
         let reason =
-            order.reason.map(|text| TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text });
-        let op = LocalOp::Readdress { record, order: Readdress { audience, tlp: order.tlp, reason } };
-        Ok(Readdressed { receipt: self.call_one(op, terms(caller, if_match)).await?, already_delivered_to: dropped })
+            request.reason.map(|text| TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text });
+        let op = LocalOp::Readdress { record, request: ReaddressParams { audience, tlp: request.tlp, reason } };
+        Ok(ReaddressResult {
+            receipt: self.call_one(op, call_options(caller, if_match)).await?,
+            already_delivered_to: dropped,
+        })
     }
 }
 
 /// Nobody writes what it could not read back.
-pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), Refusal> {
+pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), ServiceError> {
     let Some(tlp) = tlp.filter(|tlp| **tlp > caller.clearance()) else { return Ok(()) };
-    let detail = format!("tlp is {tlp}, and the token {:?} is cleared for {}", caller.name(), caller.clearance());
-    Err(Refusal::new(RefusalKind::NotCleared, detail)
+    let detail = format!("tlp is {tlp}, but token {:?} is only cleared for {}", caller.name(), caller.clearance());
+    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
         .with_field("tlp")
-        .with_remedy(format!("use a token made with --tlp {tlp}")))
+        .with_remedy(format!("use a token created with --tlp {tlp}")))
 }
 
 /// Adds up the sealed records that a caller may read. The sums are not stored: the disk would tell who the audiences are.
-pub(super) fn sums(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
+pub(super) fn totals(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
     let records: Vec<RecordId> = {
         let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
         listing
@@ -139,6 +147,6 @@ pub(super) fn sums(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Audience
     Ok(sums.into_values().collect())
 }
 
-fn listed<'m>(members: impl Iterator<Item = &'m MemberCode>) -> String {
+fn join_codes<'m>(members: impl Iterator<Item = &'m MemberCode>) -> String {
     members.map(MemberCode::as_str).collect::<Vec<_>>().join(", ")
 }

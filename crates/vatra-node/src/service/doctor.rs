@@ -1,7 +1,7 @@
 //! The facts of a running node, for the doctor's rules.
 
 use prometheus_client::metrics::counter::Counter;
-use vatra_api::{Diagnosis, Refusal, Subscriptions};
+use vatra_api::{Diagnosis, ServiceError, Subscriptions};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_projection::entry_codec::unpack_header;
@@ -13,7 +13,9 @@ use vatra_store::Health;
 use super::{NodeService, roster, status};
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
-use crate::health::{self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts, Traffic};
+use crate::health::{
+    self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
+};
 use crate::maintenance::revoked;
 use crate::runtime::clock::wall;
 
@@ -27,44 +29,44 @@ pub(super) fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
 #[derive(Default)]
 pub(super) struct Incarnations {
     /// Those of its store.
-    pub(super) here: Vec<incarnations::IncarnationNote>,
+    pub(super) local: Vec<incarnations::IncarnationInfo>,
     /// Others, with when the last entry that is held of each was written.
-    elsewhere: Vec<(Incarnation, WallMs)>,
+    foreign: Vec<(Incarnation, WallMs)>,
     is_unconfirmed: bool,
 }
 
 impl Incarnations {
     pub(super) fn read(views: &Views, own_logs: &[(LogId, u64)]) -> anyhow::Result<Incarnations> {
-        let here = incarnations::read(&views.reader)?;
+        let local = incarnations::read(&views.reader)?;
         let written = |(log, height): &(LogId, u64)| {
             let incarnation = views.origins.descriptor(log)?.incarnation;
-            if here.iter().any(|known| known.number == incarnation) {
+            if local.iter().any(|known| known.number == incarnation) {
                 return None;
             }
             // One that cannot be read tells nothing; the store's own rules tell of damage.
             let bytes = views.reader.entry(*log, Seq(height.checked_sub(1)?)).ok()??;
             Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
         };
-        let elsewhere = own_logs.iter().filter_map(written).collect();
+        let foreign = own_logs.iter().filter_map(written).collect();
         Ok(Incarnations {
-            here,
-            elsewhere,
-            is_unconfirmed: crate::maintenance::is_whole(&views.reader).is_ok_and(|is_whole| !is_whole),
+            local,
+            foreign,
+            is_unconfirmed: crate::maintenance::are_own_logs_complete(&views.reader).is_ok_and(|is_whole| !is_whole),
         })
     }
 }
 
 impl NodeService {
-    pub(super) async fn diagnose(&self, clearance: Tlp) -> Result<Diagnosis, Refusal> {
+    pub(super) async fn diagnose(&self, clearance: Tlp) -> Result<Diagnosis, ServiceError> {
         let (replica, health) = self.replica_status().await?;
         let service = self.clone();
-        let judge = move |inner: &super::Inner| {
+        let evaluate = move |inner: &super::Inner| {
             let incarnations = Incarnations::read(&inner.shared.views, &own_logs(&replica))?;
             let mut facts = service.facts(&replica, health, incarnations);
             facts.revoked = service.revoked(&replica)?;
             facts.contacts = roster::contacts(inner, clearance)?;
             let config = inner.config.borrow().clone();
-            facts.store.keeps_erased =
+            facts.store.has_erased_pages =
                 vatra_projection::rows::garbage(&inner.shared.views.reader).is_ok_and(|count| count == u64::MAX);
             facts.store.old_copies = health::old_copies(&config.store.path);
             facts.unapplied = NodeConfig::load(&config.dir)
@@ -72,7 +74,7 @@ impl NodeService {
                 .map_err(|error| format!("{error:#}"));
             Ok(health::diagnose(&facts))
         };
-        self.read(judge).await
+        self.read(evaluate).await
     }
 
     /// The facts that are at hand. Those that take a look through the store or the disk are left out; the rules make
@@ -82,31 +84,31 @@ impl NodeService {
         let (shared, config) = (&inner.shared, inner.config.borrow().clone());
         let own = config.certificate.certificate().clone();
         let trust = self.trust();
-        let (refuses_writes, refuses_since) = match health {
+        let (read_only_reason, read_only_since) = match health {
             Health::Writable => (None, None),
             Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
         };
         Facts {
             at: wall(),
-            who: (replica.node, inner.name.clone(), replica.member),
-            place: health::NodePaths {
+            identity: (replica.node, inner.name.clone(), replica.member),
+            paths: health::NodePaths {
                 dir: config.dir.clone(),
                 store: config.store.path.clone(),
                 is_lab: config.key.purpose() == Purpose::Lab,
             },
             // By the clock as it is now: it may have been set since the start.
             running_since: Some(inner.clock.wall_of(inner.started.mono)),
-            incarnations: incarnations.here,
-            incarnations_elsewhere: incarnations.elsewhere,
+            incarnations: incarnations.local,
+            foreign_incarnations: incarnations.foreign,
             next_incarnation: None,
             store: StoreFacts {
-                refuses_writes,
-                refuses_since,
-                damaged: shared.views.reader.damaged_count(),
-                free_bytes: health::space_of(&config.store.path),
+                read_only_reason,
+                read_only_since,
+                corrupt_rows: shared.views.reader.corrupt_count(),
+                free_bytes: health::free_space(&config.store.path),
                 exists: true,
                 is_lost: false,
-                keeps_erased: false,
+                has_erased_pages: false,
                 is_unconfirmed: incarnations.is_unconfirmed,
                 waived: trust.charter().current().retention.as_ref().map(|retention| retention.waived.clone()),
                 old_copies: Vec::new(),
@@ -115,14 +117,14 @@ impl NodeService {
             revoked: Vec::new(),
             members: self.members(replica),
             peers: self.wanted_peers(),
-            dials_nobody: config.dials_nobody(),
+            has_no_peers: config.has_no_peers(),
             shared_keys: self.shared_keys(),
             api_certificate: ApiCertificate::of(&config),
             certificates: [own]
                 .into_iter()
                 .chain(config.peers.iter().map(|peer| peer.certificate.certificate().clone()))
                 .collect(),
-            heard_certificates: trust.nodes().cloned().collect(),
+            received_certificates: trust.nodes().cloned().collect(),
             not_admitted: NotAdmitted::check(trust.charter(), &config.certificate).err(),
             charter_epochs: (replica.charter_epoch, config.charter.current().epoch),
             other_charters: {
@@ -132,10 +134,10 @@ impl NodeService {
             quarantine: self.quarantine(),
             traffic: self.traffic(),
             lacks_site_quorum: !shared.site.status().has_quorum,
-            cuts: inner.drills.present().into_iter().map(status::cut_status).collect(),
+            cuts: inner.drills.active().into_iter().map(status::cut_status).collect(),
             warnings: config.warnings.clone(),
             unapplied: Ok(Vec::new()),
-            stamp: shared.state.borrow().hlc.wall(),
+            hlc_time: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
             subscriptions: self.subscriptions(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter(), own_logs(replica).len()),
@@ -145,26 +147,26 @@ impl NodeService {
     fn revoked(&self, replica: &ReplicaStatus) -> anyhow::Result<Vec<RevokedEntries>> {
         let views = &self.inner.shared.views;
         let logs = replica.logs.iter().filter_map(|log| Some((log.log, views.origins.descriptor(&log.log)?)));
-        revoked::stored(&views.reader, self.trust().charter(), logs)
+        revoked::scan(&views.reader, self.trust().charter(), logs)
     }
 
     fn shared_keys(&self) -> Vec<SharedKey> {
         let trust = self.trust();
         let name = |node: &NodeKey| name_of(&trust, node);
         let keys = self.inner.mesh.shared_keys().into_iter().map(|key| SharedKey {
-            node: (key.told_by.is_none()).then(|| name(&key.node)),
-            holders: key.holders,
+            node: (key.reported_by.is_none()).then(|| name(&key.node)),
+            addresses: key.holders,
             since: status::wall_ms(key.since),
         });
         keys.collect()
     }
 
-    fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> TrafficCounters {
         let metrics = &self.inner.shared.metrics;
         let count = |counter: &Counter| counter.get();
-        Traffic {
-            waiting: u64::try_from(metrics.waiting.get()).unwrap_or(0),
-            refused: metrics.refusals(),
+        TrafficCounters {
+            queued: u64::try_from(metrics.queued.get()).unwrap_or(0),
+            rejected: metrics.rejection_counts(),
             unaudited: self.inner.shared.audit.lost(),
             shed: count(&metrics.shed),
             throttled: count(&metrics.throttled),
@@ -189,22 +191,24 @@ mod tests {
     use vatra_store::Commit;
 
     use super::*;
-    use vatra_projection::testing::{Desk, UA, create};
+    use vatra_projection::testing::{ProjectorFixture, UA, create};
 
     #[test]
-    fn lives_that_the_store_never_began_are_found_with_when_they_last_wrote() {
-        let mut desk = Desk::new();
-        let entries: Vec<_> = (1..=2).map(|number| desk.entry(UA, &[Change::Create(create(number))])).collect();
-        let (log, stamp) = (entries[1].header().log, entries[1].header().hlc.wall());
-        desk.take(entries);
-        let read =
-            |desk: &Desk| Incarnations::read(&desk.projector.views, &[(log, 2), (LogId([9; 16]), 0)]).expect("memory");
-        assert_eq!(read(&desk).elsewhere, [(Incarnation(1), stamp)]);
-        let incarnation = incarnations::IncarnationNote { number: Incarnation(1), opened: WallMs(1), reason: None };
+    fn foreign_incarnations_are_found_with_last_write_time() {
+        let mut fixture = ProjectorFixture::new();
+        let entries: Vec<_> = (1..=2).map(|number| fixture.entry(UA, &[Change::Create(create(number))])).collect();
+        let (log, written_at) = (entries[1].header().log, entries[1].header().hlc.wall());
+        fixture.ingest(entries);
+        let read = |fixture: &ProjectorFixture| {
+            Incarnations::read(&fixture.projector.views, &[(log, 2), (LogId([9; 16]), 0)])
+                .expect("in-memory store is readable")
+        };
+        assert_eq!(read(&fixture).foreign, [(Incarnation(1), written_at)]);
+        let incarnation = incarnations::IncarnationInfo { number: Incarnation(1), opened: WallMs(1), reason: None };
         let mut commit = Commit::default();
-        incarnations::note(&mut commit, Vec::new(), incarnation);
-        desk.store.commit(&commit).expect("memory has room");
-        let read = read(&desk);
-        assert_eq!((read.elsewhere, read.here.len()), (Vec::new(), 1));
+        incarnations::append(&mut commit, Vec::new(), incarnation);
+        fixture.store.commit(&commit).expect("in-memory commit succeeds");
+        let read = read(&fixture);
+        assert_eq!((read.foreign, read.local.len()), (Vec::new(), 1));
     }
 }

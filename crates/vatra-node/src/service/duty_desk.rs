@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use vatra_api::limits::DUTY_ALERTS_MAX;
 use vatra_api::{
-    Claim, Duty, DutyAlert, ListQuery, Mark, MemberMark, MeshLink, MeshNode, MeshStatus, OnCall, Page, Refusal,
-    Standing, ViewJson,
+    AlertProgress, Claim, DutyAlert, DutyReport, ListQuery, MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall,
+    Page, Reachability, ServiceError, ViewJson,
 };
 use vatra_model::schema::contact_elements::Phone;
 use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
@@ -15,11 +15,11 @@ use vatra_model::view::{AlertView, ContactView, View, with_field};
 use vatra_model::{Audience, LogId, MemberCode, NodeKey, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
-use vatra_projection::views::{Answer, SourceEntry, answers, received_at};
+use vatra_projection::views::{ResponseStatus, SourceEntry, received_at, response_statuses};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::lists::{self, PageItem};
-use super::{Inner, NodeService, stopping};
+use super::{Inner, NodeService, shutdown_error};
 use crate::runtime::clock::wall;
 
 /// Alerts in force that one report looks into, the gravest first: bounds its time.
@@ -55,12 +55,13 @@ struct MemberFrontiers {
 }
 
 impl NodeService {
-    async fn known_frontiers(&self) -> Result<KnownFrontiers, Refusal> {
-        let answer = self.inner.shared.ask(|core, _| KnownFrontiers::of(core.replica())).ok_or_else(stopping)?;
-        answer.await.map_err(|_| stopping())
+    async fn known_frontiers(&self) -> Result<KnownFrontiers, ServiceError> {
+        let response =
+            self.inner.shared.query(|core, _| KnownFrontiers::of(core.replica())).ok_or_else(shutdown_error)?;
+        response.await.map_err(|_| shutdown_error())
     }
 
-    async fn holdings(&self) -> Result<MemberFrontiers, Refusal> {
+    async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
         let mut frontiers = self.known_frontiers().await?;
         let trust = self.trust();
         let members = trust.charter().current().members.iter().map(|member| {
@@ -76,12 +77,12 @@ impl NodeService {
     }
 
     /// Alerts with what is known of each member.
-    pub(super) async fn board_page(&self, query: ListQuery) -> Result<Page<ViewJson>, Refusal> {
-        let holdings = self.holdings().await?;
+    pub(super) async fn board_page(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
+        let frontiers = self.member_frontiers().await?;
         self.read(move |inner| {
             let Page { items, next, total } = lists::items(inner, RecordKind::Alert, &query)?;
-            let items = items.into_iter().map(|PageItem { mut view, shown }| {
-                let marks = holdings.marks(shown.audience.as_ref(), &shown.answers, &shown.sources);
+            let items = items.into_iter().map(|PageItem { mut view, list_item: details }| {
+                let marks = frontiers.marks(details.audience.as_ref(), &details.responses, &details.sources);
                 view.json = with_field(view.json.to_vec(), "members", &marks).into();
                 view
             });
@@ -90,7 +91,7 @@ impl NodeService {
         .await
     }
 
-    pub(super) async fn mesh_status(&self) -> Result<MeshStatus, Refusal> {
+    pub(super) async fn mesh_status(&self) -> Result<MeshStatus, ServiceError> {
         let frontiers = self.known_frontiers().await?;
         let (replica, _) = self.replica_status().await?;
         let trust = self.trust();
@@ -98,9 +99,9 @@ impl NodeService {
             .nodes()
             .map(|certificate| {
                 let key = certificate.key;
-                let heard = replica.nodes.iter().find(|node| node.node == key).and_then(|node| node.heard);
+                let last_seen = replica.nodes.iter().find(|node| node.node == key).and_then(|node| node.last_seen);
                 let heights = frontiers.heights.get(&key).filter(|heights| !heights.is_empty());
-                let lacks = heights.map(|theirs| {
+                let missing_entries = heights.map(|theirs| {
                     let missing =
                         |(log, ours): (&LogId, &u64)| ours.saturating_sub(theirs.get(log).copied().unwrap_or(0));
                     frontiers.own.iter().map(missing).sum()
@@ -111,8 +112,8 @@ impl NodeService {
                     member: certificate.member,
                     site: certificate.site.clone(),
                     own: key == replica.node,
-                    heard_at: heard.map(|at| self.inner.clock.wall_of(at)),
-                    lacks: if key == replica.node { Some(0) } else { lacks },
+                    heard_at: last_seen.map(|at| self.inner.clock.wall_of(at)),
+                    lacks: if key == replica.node { Some(0) } else { missing_entries },
                 }
             })
             .collect();
@@ -128,18 +129,18 @@ impl NodeService {
     }
 
     /// What a duty desk has to know; `since` is when its shift began.
-    pub(super) async fn duty_report(&self, clearance: Tlp, since: Option<WallMs>) -> Result<Duty, Refusal> {
-        let (holdings, (replica, _)) = (self.holdings().await?, self.replica_status().await?);
+    pub(super) async fn duty_report(&self, clearance: Tlp, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
+        let (frontiers, (replica, _)) = (self.member_frontiers().await?, self.replica_status().await?);
         let unreachable: Vec<MemberCode> = self
             .members(&replica)
             .into_iter()
-            .filter(|member| member.standing == Standing::Unreachable)
+            .filter(|member| member.reachability == Reachability::Unreachable)
             .map(|member| member.member)
             .collect();
         self.read(move |inner| {
             let at = wall();
             let since = since.unwrap_or(WallMs(at.0.saturating_sub(SHIFT_MS)));
-            let mut duty = Duty {
+            let mut duty = DutyReport {
                 at,
                 since,
                 new: Vec::new(),
@@ -149,13 +150,13 @@ impl NodeService {
                 on_call: Vec::new(),
             };
             let snapshot = inner.shared.views.reader.snapshot()?;
-            for row in in_force(inner, clearance).into_iter().take(DUTY_VIEWS_MAX) {
-                let Some(View::Alert(alert)) = inner.shared.views.shown(&snapshot, row.record)? else { continue };
-                let written = inner.shared.views.source_entries(&snapshot, row.record)?;
+            for row in active_alerts(inner, clearance).into_iter().take(DUTY_VIEWS_MAX) {
+                let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, row.record)? else { continue };
+                let entries = inner.shared.views.source_entries(&snapshot, row.record)?;
                 let claim = inner.claim_of(row.record);
-                add_alert(&mut duty, &holdings, (received_at(&snapshot, row.record)?, claim), &alert, &written);
+                add_alert(&mut duty, &frontiers, (received_at(&snapshot, row.record)?, claim), &alert, &entries);
             }
-            duty.on_call = on_call(inner, &holdings, &unreachable, clearance, at)?;
+            duty.on_call = on_call(inner, &frontiers, &unreachable, clearance, at)?;
             Ok(duty)
         })
         .await
@@ -167,35 +168,36 @@ impl MemberFrontiers {
     fn marks(
         &self,
         audience: Option<&Audience>,
-        answers: &BTreeMap<MemberCode, Answer>,
-        written: &[SourceEntry],
-    ) -> BTreeMap<MemberCode, MemberMark> {
-        let logs = written.iter().map(|entry| &entry.log).filter(|_| audience.is_some());
-        let without_key = self.origins.without_key(logs, self.trust.charter());
+        responses: &BTreeMap<MemberCode, ResponseStatus>,
+        entries: &[SourceEntry],
+    ) -> BTreeMap<MemberCode, MemberProgress> {
+        let logs = entries.iter().map(|entry| &entry.log).filter(|_| audience.is_some());
+        let without_key = self.origins.members_without_key(logs, self.trust.charter());
         let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
-            let answer = answers.get(member);
+            let response = responses.get(member);
             // What a member wrote itself it has, whether we have heard so or not, and whether a node of it is left or not.
-            let wrote_all = !written.is_empty() && written.iter().all(|entry| entry.member == *member);
-            let holds = |node: &BTreeMap<LogId, u64>| {
-                let of_others = written.iter().filter(|entry| entry.member != *member);
-                !written.is_empty()
+            let wrote_all = !entries.is_empty() && entries.iter().all(|entry| entry.member == *member);
+            let has_entries = |node: &BTreeMap<LogId, u64>| {
+                let of_others = entries.iter().filter(|entry| entry.member != *member);
+                !entries.is_empty()
                     && of_others
                         .into_iter()
                         .all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
             };
-            let mark = match answer {
+            let mark = match response {
                 // It may hold the entries, but cannot open them.
-                _ if without_key.contains(member) => Mark::Missing,
-                Some(answer) if answer.is_acknowledged && !answer.is_outdated => Mark::Acknowledged,
+                _ if without_key.contains(member) => AlertProgress::Missing,
+                Some(response) if response.is_acknowledged && !response.is_outdated => AlertProgress::Acknowledged,
                 // It answered what was less grave, and does not know of the change.
-                Some(answer) if answer.is_outdated && !nodes.iter().any(holds) => Mark::Missing,
-                Some(answer) if answer.is_seen || answer.is_acknowledged => Mark::Seen,
-                Some(_) => Mark::Received,
-                None if *member == self.own || wrote_all || nodes.iter().any(holds) => Mark::Received,
-                None => Mark::Missing,
+                Some(response) if response.is_outdated && !nodes.iter().any(has_entries) => AlertProgress::Missing,
+                Some(response) if response.is_seen || response.is_acknowledged => AlertProgress::Seen,
+                Some(_) => AlertProgress::Received,
+                None if *member == self.own || wrote_all || nodes.iter().any(has_entries) => AlertProgress::Received,
+                None => AlertProgress::Missing,
             };
-            let (assessment, at) = (answer.and_then(|answer| answer.assessment), answer.map(|answer| answer.at));
-            (*member, MemberMark { mark, assessment, at })
+            let (assessment, at) =
+                (response.and_then(|response| response.assessment), response.map(|response| response.at));
+            (*member, MemberProgress { mark, assessment, at })
         };
         self.members
             .iter()
@@ -206,32 +208,33 @@ impl MemberFrontiers {
 }
 
 /// Alerts in force that a reader may know of, the gravest first and of equals the newest.
-fn in_force(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
+fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
     let listing = inner.shared.listing.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let is_in_force = |row: &&ListRow| {
+    let is_active = |row: &&ListRow| {
         let summary = &row.summary;
         (summary.record_kind, summary.status) == (RecordKind::Alert, AlertStatus::Active)
             && !summary.is_expired
             && !summary.is_exercise
             && summary.tlp <= clearance
     };
-    let mut rows: Vec<ListRow> = listing.newest_first(None).filter(is_in_force).copied().collect();
+    let mut rows: Vec<ListRow> = listing.newest_first(None).filter(is_active).copied().collect();
     rows.sort_by_key(|row| Reverse(row.summary.severity));
     rows
 }
 
 /// Puts an alert into the lists that it belongs to.
 fn add_alert(
-    duty: &mut Duty,
-    holdings: &MemberFrontiers,
+    duty: &mut DutyReport,
+    frontiers: &MemberFrontiers,
     (received_at, claim): (Option<WallMs>, Option<Claim>),
     alert: &AlertView,
-    written: &[SourceEntry],
+    entries: &[SourceEntry],
 ) {
     let received_at = received_at.unwrap_or(alert.issued_at);
-    let marks = holdings.marks(alert.audience.as_ref(), &answers(&alert.responses), written);
-    let missing = marks.iter().filter(|(_, mark)| mark.mark == Mark::Missing).map(|(member, _)| *member).collect();
-    let line = DutyAlert {
+    let marks = frontiers.marks(alert.audience.as_ref(), &response_statuses(&alert.responses), entries);
+    let missing =
+        marks.iter().filter(|(_, mark)| mark.mark == AlertProgress::Missing).map(|(member, _)| *member).collect();
+    let item = DutyAlert {
         id: alert.id,
         code: alert.code.clone(),
         owner: alert.owner,
@@ -241,18 +244,18 @@ fn add_alert(
         missing,
         claim,
     };
-    let own = alert.responses.get(&holdings.own);
-    let is_acknowledged = own.is_some_and(|answer| answer.acknowledged.is_some());
-    let is_outdated = own.is_some_and(|answer| answer.outdated);
+    let own = alert.responses.get(&frontiers.own);
+    let is_acknowledged = own.is_some_and(|response| response.acknowledged.is_some());
+    let is_outdated = own.is_some_and(|response| response.outdated);
     let lists = [
         (received_at >= duty.since, &mut duty.new),
-        (!line.missing.is_empty(), &mut duty.not_reached),
-        (alert.owner != holdings.own && !is_acknowledged, &mut duty.unanswered),
+        (!item.missing.is_empty(), &mut duty.not_reached),
+        (alert.owner != frontiers.own && !is_acknowledged, &mut duty.unanswered),
         (is_acknowledged && is_outdated, &mut duty.changed_since_answer),
     ];
     for (belongs, list) in lists {
         if belongs && list.len() < DUTY_ALERTS_MAX {
-            list.push(line.clone());
+            list.push(item.clone());
         }
     }
 }
@@ -260,7 +263,7 @@ fn add_alert(
 /// Whom to call in each other country: the contact that answers for it, with the person on its shift.
 fn on_call(
     inner: &Inner,
-    holdings: &MemberFrontiers,
+    frontiers: &MemberFrontiers,
     unreachable: &[MemberCode],
     clearance: Tlp,
     at: WallMs,
@@ -288,7 +291,7 @@ fn on_call(
             unreachable: unreachable.contains(&member),
         }
     };
-    let others = holdings.members.iter().map(|(member, _)| *member).filter(|member| *member != holdings.own);
+    let others = frontiers.members.iter().map(|(member, _)| *member).filter(|member| *member != frontiers.own);
     Ok(others.map(call).collect())
 }
 
@@ -308,8 +311,8 @@ fn numbers(contact: &ContactView) -> Vec<Phone> {
 /// Who is called first.
 fn rank(role: Option<ContactRole>) -> usize {
     use ContactRole::{Crisis, DutyOfficer, Head, Liaison, Technical};
-    const CALLED: [ContactRole; 5] = [DutyOfficer, Crisis, Head, Liaison, Technical];
-    role.and_then(|role| CALLED.iter().position(|called| *called == role)).unwrap_or(CALLED.len())
+    const CALL_ORDER: [ContactRole; 5] = [DutyOfficer, Crisis, Head, Liaison, Technical];
+    role.and_then(|role| CALL_ORDER.iter().position(|called| *called == role)).unwrap_or(CALL_ORDER.len())
 }
 
 /// The hour at a place.
@@ -323,8 +326,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hour_is_that_of_the_place_and_the_season() {
-        let at = |time: &str| local_time("Europe/Kyiv", WallMs::parse(time).expect("a time"));
+    fn local_time_applies_zone_and_daylight_saving() {
+        let at = |time: &str| local_time("Europe/Kyiv", WallMs::parse(time).expect("time is valid"));
         assert_eq!(at("2026-12-20T22:30:00Z").as_deref(), Some("00:30"));
         assert_eq!(at("2026-07-20T22:30:00Z").as_deref(), Some("01:30"));
         assert_eq!(local_time("Nowhere/Else", WallMs(0)), None);

@@ -7,31 +7,31 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use anyhow::Context;
 use vatra_api::limits::PAGE_ITEMS_MAX;
-use vatra_api::{ConflictWriters, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson, WrittenValue};
+use vatra_api::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Scalar, View};
 use vatra_model::{Change, ChangeId, Op, Position, RecordId, RecordKind, SectionId, Value};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::pending::ChangeLocation;
-use vatra_projection::views::{ListItem, Views, WithParts, all_positions, event_type};
+use vatra_projection::views::{ListItem, RecordWithParts, Views, all_positions, event_type};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
-use self::grouping::Seen;
+use self::grouping::SeenItems;
 use super::Inner;
 use crate::runtime::clock::wall;
 
 /// Views that one list reads when a condition can only be judged from views: bounds the time of a rare search.
 const VIEWS_READ_MAX: usize = 50_000;
 /// Rows looked at before the driver may add some: a list must not hold up a commit.
-const ROWS_AT_A_TIME: usize = 32_768;
+const ROWS_PER_LOCK: usize = 32_768;
 
 /// An item of a page.
 pub(super) struct PageItem {
     /// As it is given.
     pub(super) view: ViewJson,
     /// The record that it shows.
-    pub(super) shown: Arc<ListItem>,
+    pub(super) list_item: Arc<ListItem>,
 }
 
 /// A page of records, newest arrival first, and how many match in all.
@@ -59,8 +59,8 @@ fn page(
     let before = query.before.unwrap_or(Position(u64::MAX));
     let mut page = Page { items: Vec::new(), next: None, total: 0 };
     let mut wanted: Vec<ListRow> = Vec::with_capacity(query.limit + 1);
-    let mut seen = Seen::of(query);
-    for_each_fitting(listing, kind, query, |row| {
+    let mut seen = SeenItems::of(query);
+    for_each_match(listing, kind, query, |row| {
         if !seen.is_new(row.summary.item) {
             return true;
         }
@@ -71,7 +71,7 @@ fn page(
         query.wants_total || wanted.len() <= query.limit
     });
     let snapshot = views.reader.snapshot()?;
-    let mut found = Vec::with_capacity(wanted.len());
+    let mut page_items = Vec::with_capacity(wanted.len());
     let (mut bytes, mut last) = (0, None);
     for (index, row) in wanted.into_iter().enumerate() {
         if index == query.limit || bytes >= query.bytes_max {
@@ -79,11 +79,11 @@ fn page(
             break;
         }
         last = Some(row.created);
-        let Some(item) = shown(views, &snapshot, &row, query)? else { continue };
+        let Some(item) = load_item(views, &snapshot, &row, query)? else { continue };
         bytes += item.view.json.len();
-        found.push(item);
+        page_items.push(item);
     }
-    page.items = grouping::joined(listing, views, &snapshot, query, found)?;
+    page.items = grouping::group_items(listing, views, &snapshot, query, page_items)?;
     Ok(page)
 }
 
@@ -99,7 +99,7 @@ fn search(
     let before = query.before.unwrap_or(Position(u64::MAX));
     let (mut all, mut older) = (Vec::new(), Vec::new());
     let mut older_count = 0;
-    for_each_fitting(listing, kind, query, |row| {
+    for_each_match(listing, kind, query, |row| {
         if all.len() <= views_max {
             all.push(*row);
         }
@@ -116,20 +116,20 @@ fn search(
     let snapshot = views.reader.snapshot()?;
     let mut page = Page { items: Vec::new(), next: None, total: 0 };
     let (mut bytes, mut last) = (0, None);
-    let mut seen = Seen::of(query);
-    let mut fitting = Vec::new();
+    let mut seen = SeenItems::of(query);
+    let mut matches = Vec::new();
     for row in rows {
-        let Some(found) = shown(views, &snapshot, &row, query)? else { continue };
-        if !query.filter.matches_view(&found.view.json) || !seen.is_new(found.view.summary.item) {
+        let Some(item) = load_item(views, &snapshot, &row, query)? else { continue };
+        if !query.filter.matches_view(&item.view.json) || !seen.is_new(item.view.summary.item) {
             continue;
         }
         page.total += 1;
         if row.created >= before {
             continue;
         }
-        if fitting.len() < query.limit && bytes < query.bytes_max {
-            bytes += found.view.json.len();
-            fitting.push(found);
+        if matches.len() < query.limit && bytes < query.bytes_max {
+            bytes += item.view.json.len();
+            matches.push(item);
             last = Some(row.created);
         } else {
             page.next = last;
@@ -138,7 +138,7 @@ fn search(
             }
         }
     }
-    page.items = grouping::joined(listing, views, &snapshot, query, fitting)?;
+    page.items = grouping::group_items(listing, views, &snapshot, query, matches)?;
     if page.next.is_none() && older_count > views_max {
         page.next = end;
     }
@@ -147,23 +147,23 @@ fn search(
 
 /// Gives the rows that fit as far as their summaries tell, newest first, until no more are wanted. Where the total is
 /// not wanted it begins where the page does.
-fn for_each_fitting(
+fn for_each_match(
     listing: &RwLock<Listing>,
     kind: RecordKind,
     query: &ListQuery,
-    mut give: impl FnMut(&ListRow) -> bool,
+    mut visit: impl FnMut(&ListRow) -> bool,
 ) {
     let mut before = query.before.filter(|_| !query.wants_total);
     loop {
         let listing = listing.read().unwrap_or_else(PoisonError::into_inner);
         let mut last = None;
-        for row in listing.newest_first(before).take(ROWS_AT_A_TIME) {
+        for row in listing.newest_first(before).take(ROWS_PER_LOCK) {
             last = Some(row.created);
-            let fits = row.summary.record_kind == kind
+            let is_match = row.summary.record_kind == kind
                 && row.summary.tlp <= query.clearance
                 && query.since.is_none_or(|since| since.includes(row.latest, row.latest_at))
-                && query.wants(row.record, &row.summary);
-            if fits && !give(row) {
+                && query.matches_summary(row.record, &row.summary);
+            if is_match && !visit(row) {
                 return;
             }
         }
@@ -176,17 +176,17 @@ fn for_each_fitting(
 
 /// A record as it is shown now; `None` if it fits no longer since it was chosen (its label has become stricter, its time
 /// has passed), or what this store holds of it is damaged: that is told in the status, and the rest of the list is served.
-fn shown(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuery) -> anyhow::Result<Option<PageItem>> {
+fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuery) -> anyhow::Result<Option<PageItem>> {
     match views.list_item(snapshot, row.record, row.latest) {
         Ok(item) => {
-            let item = item.map(|shown| PageItem { view: view_json(&shown), shown });
+            let item = item.map(|list_item| PageItem { view: view_json(&list_item), list_item });
             Ok(item.filter(|PageItem { view: ViewJson { summary, .. }, .. }| {
                 summary.tlp <= query.clearance && query.filter.matches_summary(summary)
             }))
         }
-        Err(error) if error.is_of_the_disk() => Err(error.into()),
+        Err(error) if error.is_io() => Err(error.into()),
         Err(error) => {
-            tracing::error!(record = %row.record, error = format!("{error:#}"), "a record cannot be listed");
+            tracing::error!(record = %row.record, error = format!("{error:#}"), "failed to read record for listing");
             Ok(None)
         }
     }
@@ -212,14 +212,14 @@ pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
 /// Who wrote the values that an alert's readers have to settle, as far as its history tells.
 pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) -> anyhow::Result<ConflictWriters> {
     let snapshot = inner.shared.views.reader.snapshot()?;
-    let Some(View::Alert(alert)) = inner.shared.views.shown(&snapshot, record)? else { return Ok(BTreeMap::new()) };
+    let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, record)? else { return Ok(BTreeMap::new()) };
     let query = HistoryQuery { after: None, limit: PAGE_ITEMS_MAX, bytes_max: usize::MAX, clearance };
     let changes = history_page(&inner.shared.views, record, query)?.map(|page| page.items).unwrap_or_default();
     let writer = |field: &str, value: &Scalar| {
         let value = serde_json::to_value(value).unwrap_or_default();
         let wrote = |item: &&HistoryItem| item.ops.iter().any(|op| op.writes(field, &value));
         let change = changes.iter().rev().find(wrote);
-        WrittenValue { value, member: change.map(|change| change.member), at: change.map(|change| change.at) }
+        ConflictingValue { value, member: change.map(|change| change.member), at: change.map(|change| change.at) }
     };
     let fields = alert.conflicts.iter();
     Ok(fields
@@ -243,12 +243,12 @@ pub(crate) fn history_page(
     query: HistoryQuery,
 ) -> anyhow::Result<Option<Page<HistoryItem>>> {
     let snapshot = views.reader.snapshot()?;
-    let is_told = snapshot.id(record)?.is_some_and(|id| id.created > Position(0));
-    if !is_told || !views.is_shown(&snapshot, record)? {
+    let has_position = snapshot.id(record)?.is_some_and(|id| id.created > Position(0));
+    if !has_position || !views.is_visible(&snapshot, record)? {
         return Ok(None);
     }
     let whole = views.with_parts(&snapshot, record)?;
-    let (in_force, total) = changes_in_force(views, &snapshot, &whole)?;
+    let (effective, total) = effective_changes(views, &snapshot, &whole)?;
     let after = query.after.unwrap_or(Position(0));
     let mut positions = Vec::new();
     for record in whole.records() {
@@ -256,7 +256,7 @@ pub(crate) fn history_page(
     }
     positions.sort_unstable();
     positions.truncate(query.limit + 1);
-    let open = open_changes(views, &snapshot, record, query.clearance)?;
+    let visible = visible_changes(views, &snapshot, record, query.clearance)?;
     let mut items = Vec::with_capacity(positions.len());
     // One that readers went past, because it could not be read, stands there again where it was told again.
     let mut seen = BTreeSet::new();
@@ -267,9 +267,12 @@ pub(crate) fn history_page(
             break;
         }
         last = Some(*position);
-        let row = snapshot.stream_row(*position)?.with_context(|| format!("position {position} is gone"))?;
+        let row = snapshot.stream_row(*position)?.with_context(|| format!("stream position {position} is missing"))?;
         let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
-        if is_retraction || in_force.as_ref().is_some_and(|told| told.get(&ChangeLocation::of(&row)) != Some(position))
+        if is_retraction
+            || effective
+                .as_ref()
+                .is_some_and(|positions_by_change| positions_by_change.get(&ChangeLocation::of(&row)) != Some(position))
         {
             continue;
         }
@@ -288,7 +291,7 @@ pub(crate) fn history_page(
         items.push(HistoryItem {
             change: id,
             position: *position,
-            at: change.made_at(decoded.entry.header.hlc),
+            at: change.authored_at(decoded.entry.header.hlc),
             received_at: row.received,
             member: decoded.origin.member,
             node: decoded.origin.node,
@@ -301,7 +304,7 @@ pub(crate) fn history_page(
             action,
             ops: ops
                 .iter()
-                .filter(|_| open.as_ref().is_none_or(|open| open.contains(&id)))
+                .filter(|_| visible.as_ref().is_none_or(|visible| visible.contains(&id)))
                 .map(HistoryOp::from)
                 .collect(),
         });
@@ -311,7 +314,7 @@ pub(crate) fn history_page(
 
 /// The changes that a reader may see of a record whose label was once above its clearance: the edit that lowered it, and those
 /// that rest on that. `None` for all. A label is often lowered together with the texts that more people must not read.
-fn open_changes(
+fn visible_changes(
     views: &Views,
     snapshot: &Snapshot,
     record: RecordId,
@@ -320,10 +323,10 @@ fn open_changes(
     if clearance == Tlp::Red {
         return Ok(None);
     }
-    let mut open: Option<BTreeSet<ChangeId>> = None;
+    let mut visible: Option<BTreeSet<ChangeId>> = None;
     for position in all_positions(snapshot, record)? {
-        let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-        if views.is_without_effect(snapshot, &row)? {
+        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
+        if views.is_revoked(snapshot, &row)? {
             continue;
         }
         let entry = views.entry(snapshot, row.log, row.seq)?;
@@ -340,38 +343,38 @@ fn open_changes(
         });
         let label = labels.max();
         if label > Some(clearance) {
-            open = Some(BTreeSet::new());
-        } else if let Some(open) =
-            open.as_mut().filter(|open| label.is_some() || deps.iter().any(|dep| open.contains(dep)))
+            visible = Some(BTreeSet::new());
+        } else if let Some(visible) =
+            visible.as_mut().filter(|visible| label.is_some() || deps.iter().any(|dep| visible.contains(dep)))
         {
-            open.insert(entry.change_id(row.change_index));
+            visible.insert(entry.change_id(row.change_index));
         }
     }
-    Ok(open)
+    Ok(visible)
 }
 
 /// The changes of a record and its parts that were told and not taken back, each with where it was first told since, and how many
 /// these are; `None` for all while no revocation ends any log.
-fn changes_in_force(
+fn effective_changes(
     views: &Views,
     snapshot: &Snapshot,
-    whole: &WithParts,
+    whole: &RecordWithParts,
 ) -> anyhow::Result<(Option<BTreeMap<ChangeLocation, Position>>, u64)> {
     let positions = whole.all_positions(snapshot)?;
-    if !views.origins.any_ended() {
+    if !views.origins.has_revocations() {
         return Ok((None, positions.len() as u64));
     }
-    let mut in_force = BTreeMap::new();
+    let mut effective = BTreeMap::new();
     for position in positions {
-        let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
+        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
         if event_type(row.kind).is_some_and(EventType::is_retraction) {
-            in_force.remove(&ChangeLocation::of(&row));
-        } else if !views.is_without_effect(snapshot, &row)? {
-            in_force.entry(ChangeLocation::of(&row)).or_insert(position);
+            effective.remove(&ChangeLocation::of(&row));
+        } else if !views.is_revoked(snapshot, &row)? {
+            effective.entry(ChangeLocation::of(&row)).or_insert(position);
         }
     }
-    let count = in_force.len() as u64;
-    Ok((Some(in_force), count))
+    let count = effective.len() as u64;
+    Ok((Some(effective), count))
 }
 
 #[cfg(test)]

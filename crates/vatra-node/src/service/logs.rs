@@ -1,7 +1,7 @@
 //! How far the node holds which logs.
 
 use anyhow::Context;
-use vatra_api::{LogEntry, LogHead, LogsQuery, Refusal, RefusalKind};
+use vatra_api::{LogEntry, LogHead, LogsQuery, ServiceError, ServiceErrorKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::{EntryHash, LogId, Seq};
 use vatra_replica::LogStatus;
@@ -12,21 +12,24 @@ use vatra_store::ReadError;
 use super::{Inner, NodeService};
 
 impl NodeService {
-    pub(super) async fn log_heads(&self, query: LogsQuery) -> Result<Vec<LogHead>, Refusal> {
+    pub(super) async fn log_heads(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
-        let is_asked = |status: &LogStatus| {
+        let is_requested = |status: &LogStatus| {
             query.node.is_none_or(|node| node == status.origin) && query.entry.is_none_or(|(log, _)| log == status.log)
         };
-        let asked: Vec<LogStatus> = replica.logs.into_iter().filter(is_asked).collect();
+        let requested: Vec<LogStatus> = replica.logs.into_iter().filter(is_requested).collect();
         if let Some((log, seq)) = query.entry {
-            let held = asked.first().map_or(0, |status| status.head.height);
-            if seq.0 >= held {
-                let detail = format!("entry {seq} of log {log} is not held without a gap; {held} entries are");
-                return Err(Refusal::new(RefusalKind::NotFound, detail).with_field("seq"));
+            let height = requested.first().map_or(0, |status| status.head.height);
+            if seq.0 >= height {
+                let detail = format!(
+                    "entry {seq} of log {log} is beyond this node's height for that log ({height} contiguous entries)"
+                );
+                return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("seq"));
             }
         }
         let entry = query.entry;
-        self.read(move |inner| asked.iter().filter_map(|status| head(inner, status, entry).transpose()).collect()).await
+        self.read(move |inner| requested.iter().filter_map(|status| head(inner, status, entry).transpose()).collect())
+            .await
     }
 }
 
@@ -39,14 +42,14 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
     let seq = entry.map(|(_, seq)| seq).or(status.head.height.checked_sub(1).map(Seq));
     let last = seq.map(|seq| -> anyhow::Result<LogEntry> {
         let read = views.reader.entry(status.log, seq);
-        let is_of_the_disk = matches!(read, Err(ReadError::Engine(_)));
+        let is_disk_error = matches!(read, Err(ReadError::Engine(_)));
         let hash = read.map_err(anyhow::Error::from).and_then(|bytes| {
-            let bytes = bytes.with_context(|| format!("entry {seq} of log {} is gone", status.log))?;
+            let bytes = bytes.with_context(|| format!("entry {seq} of log {} is missing", status.log))?;
             Ok(unpack_header(&bytes)?.1)
         });
         let hash = match hash {
             // One damaged row must not keep an operator from revoking a key: the core has its hash, if it looks up none.
-            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_of_the_disk => status.head.head,
+            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => status.head.head,
             hash => hash?,
         };
         Ok(LogEntry { seq, hash })
@@ -60,6 +63,6 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
         incarnation: descriptor.incarnation,
         entries: status.head.height,
         last,
-        ended: views.origins.end_of(&status.log).map(|end| end.place()),
+        ended: views.origins.end_of(&status.log).map(|end| end.height()),
     }))
 }

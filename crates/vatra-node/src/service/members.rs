@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
-use vatra_api::{Behind, ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Standing};
+use vatra_api::{
+    ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
+};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::quarantine::WHOLE_ENTRY;
 use vatra_replica::{ReplicaStatus, Trust};
@@ -30,7 +32,7 @@ impl NodeService {
         let members = trust.charter().current().members.iter().map(|member| {
             let nodes = nodes.remove(&member.code).unwrap_or_default();
             let forks = forks.iter().filter(|fork| fork.member == member.code);
-            let behind = replica.behind.get(&member.code).map_or(Behind::default(), status::behind);
+            let behind = replica.behind.get(&member.code).map_or(ReplicationLag::default(), status::behind);
             let status = member_status(member.code, nodes, behind, forks);
             MemberStatus { quarantined: quarantined.get(&member.code).copied().unwrap_or(0), ..status }
         });
@@ -43,31 +45,31 @@ impl NodeService {
             self.links(replica).into_iter().map(|link| (link.node, link)).collect();
         let nodes = trust.nodes().map(|certificate| {
             let node = certificate.key;
-            let heard = replica.nodes.iter().find(|status| status.node == node);
-            let heard_at = heard.and_then(|heard| heard.heard).map(|at| self.inner.clock.wall_of(at));
+            let gossip = replica.nodes.iter().find(|status| status.node == node);
+            let last_seen = gossip.and_then(|gossip| gossip.last_seen).map(|at| self.inner.clock.wall_of(at));
             let link = links.get(&node);
             let is_linked = link.is_some_and(|link| link.state == LinkState::Up);
-            let ended = self.inner.shared.links.ended(&node).filter(|_| !is_linked);
-            let standing = match heard {
-                _ if node == replica.node => Standing::Own,
-                _ if is_linked => Standing::Linked,
-                Some(heard) if heard.reachable => Standing::Relayed,
-                _ => Standing::Unreachable,
+            let disconnect = self.inner.shared.links.last_disconnect(&node).filter(|_| !is_linked);
+            let reachability = match gossip {
+                _ if node == replica.node => Reachability::Own,
+                _ if is_linked => Reachability::Linked,
+                Some(gossip) if gossip.reachable => Reachability::Relayed,
+                _ => Reachability::Unreachable,
             };
-            let ended_at = ended.as_ref().map(|ended| ended.at);
+            let disconnected_at = disconnect.as_ref().map(|disconnect| disconnect.at);
             let status = NodeStatus {
                 node,
                 name: certificate.node.clone(),
-                standing,
-                since: match standing {
-                    Standing::Own => Some(self.inner.started.wall),
-                    Standing::Linked => link.and_then(|link| link.since),
-                    Standing::Relayed => ended_at,
-                    Standing::Unreachable => ended_at.max(heard_at),
+                reachability,
+                since: match reachability {
+                    Reachability::Own => Some(self.inner.started.wall),
+                    Reachability::Linked => link.and_then(|link| link.since),
+                    Reachability::Relayed => disconnected_at,
+                    Reachability::Unreachable => disconnected_at.max(last_seen),
                 },
-                reason: self.why_not_linked(node, ended).filter(|_| !is_linked && node != replica.node),
-                heard_at: if node == replica.node { Some(crate::runtime::clock::wall()) } else { heard_at },
-                writable: heard.filter(|heard| heard.heard.is_some()).map(|heard| heard.writable),
+                reason: self.link_down_reason(node, disconnect).filter(|_| !is_linked && node != replica.node),
+                heard_at: if node == replica.node { Some(crate::runtime::clock::wall()) } else { last_seen },
+                writable: gossip.filter(|gossip| gossip.last_seen.is_some()).map(|gossip| gossip.writable),
                 clock_ahead_ms: replica.links.iter().find(|link| link.node == node).map(|link| link.clock_ahead_ms),
             };
             (certificate.member, status)
@@ -85,7 +87,7 @@ impl NodeService {
             member: change.member,
             node: change.node,
             reason: change.reason.name(),
-            is_fault: change.reason.is_fault(),
+            is_fault: change.reason.is_bug(),
             at: change.at,
         });
         status.collect()
@@ -94,7 +96,7 @@ impl NodeService {
     /// Logs whose origin contradicted itself.
     pub(super) fn forks(&self, replica: &ReplicaStatus) -> Vec<ForkStatus> {
         let trust = self.trust();
-        let present = |node: NodeKey| match node == replica.node {
+        let current = |node: NodeKey| match node == replica.node {
             true => Some(replica.incarnation),
             false => replica.nodes.iter().find(|status| status.node == node).and_then(|status| status.incarnation),
         };
@@ -102,7 +104,7 @@ impl NodeService {
             let seq = log.forked?;
             let name = trust.node(&log.origin).map_or_else(|| log.origin.short(), |node| node.node.clone());
             let forked = self.inner.shared.views.origins.descriptor(&log.log).map(|descriptor| descriptor.incarnation);
-            let settled = present(log.origin).zip(forked).is_some_and(|(present, forked)| present != forked);
+            let settled = current(log.origin).zip(forked).is_some_and(|(current, forked)| current != forked);
             Some(ForkStatus {
                 log: log.log,
                 node: log.origin,
@@ -121,34 +123,45 @@ impl NodeService {
 fn member_status<'a>(
     member: MemberCode,
     nodes: Vec<NodeStatus>,
-    behind: Behind,
+    behind: ReplicationLag,
     forks: impl Iterator<Item = &'a ForkStatus>,
 ) -> MemberStatus {
-    let standing = nodes.iter().map(|node| node.standing).max().unwrap_or(Standing::Unreachable);
-    let best = || nodes.iter().filter(|node| node.standing == standing);
-    let since = match standing {
+    let reachability = nodes.iter().map(|node| node.reachability).max().unwrap_or(Reachability::Unreachable);
+    let best = || nodes.iter().filter(|node| node.reachability == reachability);
+    let since = match reachability {
         // It is linked since the first of its links, and out of reach since the last of its nodes was heard.
-        Standing::Own | Standing::Linked => best().filter_map(|node| node.since).min(),
-        Standing::Relayed | Standing::Unreachable => best().filter_map(|node| node.since).max(),
+        Reachability::Own | Reachability::Linked => best().filter_map(|node| node.since).min(),
+        Reachability::Relayed | Reachability::Unreachable => best().filter_map(|node| node.since).max(),
     };
-    let reason = match standing {
-        Standing::Own | Standing::Linked => None,
+    let reason = match reachability {
+        Reachability::Own | Reachability::Linked => None,
         _ => best().max_by_key(|node| node.since).and_then(|node| node.reason.clone()),
     };
-    let heard_at: Option<WallMs> = nodes.iter().filter_map(|node| node.heard_at).max();
+    let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.heard_at).max();
     let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| (forks + 1, strays + fork.strays));
-    MemberStatus { member, standing, since, reason, heard_at, behind, forks, strays, quarantined: 0, nodes }
+    MemberStatus {
+        member,
+        reachability,
+        since,
+        reason,
+        heard_at: last_seen,
+        behind,
+        forks,
+        strays,
+        quarantined: 0,
+        nodes,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn node(standing: Standing, since: Option<u64>, reason: Option<&str>) -> NodeStatus {
+    fn node(reachability: Reachability, since: Option<u64>, reason: Option<&str>) -> NodeStatus {
         NodeStatus {
             node: NodeKey([1; 32]),
             name: "lt-1".to_owned(),
-            standing,
+            reachability,
             since: since.map(WallMs),
             reason: reason.map(str::to_owned),
             heard_at: since.map(WallMs),
@@ -157,15 +170,15 @@ mod tests {
         }
     }
 
-    fn member(nodes: Vec<NodeStatus>) -> (Standing, Option<u64>, Option<String>) {
-        let status = member_status("LT".parse().unwrap(), nodes, Behind::default(), [].iter());
-        (status.standing, status.since.map(|since| since.0), status.reason)
+    fn member(nodes: Vec<NodeStatus>) -> (Reachability, Option<u64>, Option<String>) {
+        let status = member_status("LT".parse().unwrap(), nodes, ReplicationLag::default(), [].iter());
+        (status.reachability, status.since.map(|since| since.0), status.reason)
     }
 
     #[test]
-    fn a_member_stands_as_the_best_of_its_nodes() {
-        use Standing::{Linked, Relayed, Unreachable};
-        assert_eq!(member(vec![]), (Unreachable, None, None), "a member without a known node");
+    fn member_reachability_is_that_of_best_node() {
+        use Reachability::{Linked, Relayed, Unreachable};
+        assert_eq!(member(vec![]), (Unreachable, None, None), "the member has no known node");
         let down = || node(Unreachable, Some(9), Some("silent"));
         assert_eq!(
             member(vec![node(Linked, Some(7), None), node(Linked, Some(5), None), down()]),
@@ -175,7 +188,7 @@ mod tests {
         assert_eq!(
             member(vec![node(Unreachable, Some(2), Some("left")), down()]),
             (Unreachable, Some(9), Some("silent".into())),
-            "it is out of reach since the last of its nodes went"
+            "the member is unreachable since its last node was lost"
         );
     }
 }

@@ -2,36 +2,40 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api::{Delivery, MemberReach, NodeReach, NodeStatus, Reach, Refusal, RefusalKind, Standing};
+use vatra_api::{Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError, ServiceErrorKind};
 use vatra_model::{LogId, NodeKey, RecordId, Seq};
 use vatra_projection::views::SourceEntry;
 use vatra_replica::Reach as LogReach;
 
-use super::{NodeService, stopping};
+use super::{NodeService, shutdown_error};
 
 impl NodeService {
     /// Which members hold all that this node holds of a record, answers to it left out.
-    pub(super) async fn reach_of(&self, record: RecordId) -> Result<Reach, Refusal> {
-        let places = self.places_of(record).await?;
-        if places.is_empty() {
-            return Err(Refusal::new(RefusalKind::NotFound, format!("record {record} is not known here")));
+    pub(super) async fn reach_of(&self, record: RecordId) -> Result<Reach, ServiceError> {
+        let last_seqs = self.last_entries_of(record).await?;
+        if last_seqs.is_empty() {
+            return Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("record {record} was not found on this node"),
+            ));
         }
-        self.reach_of_places(record, places).await
+        self.reach_of_entries(record, last_seqs).await
     }
 
     /// Which members hold these logs up to these entries.
-    pub(super) async fn reach_of_places(
+    pub(super) async fn reach_of_entries(
         &self,
         record: RecordId,
-        places: BTreeMap<LogId, Seq>,
-    ) -> Result<Reach, Refusal> {
+        last_seqs: BTreeMap<LogId, Seq>,
+    ) -> Result<Reach, ServiceError> {
         let origins = &self.inner.shared.views.origins;
-        let key = places.keys().find_map(|log| origins.key_of(log));
-        let without_key = origins.without_key(places.keys(), self.trust().charter());
-        let mut logs = Vec::with_capacity(places.len());
-        for (log, seq) in places {
-            let answer = self.inner.shared.ask(move |core, _| core.replica().reach(&log, seq)).ok_or_else(stopping)?;
-            logs.push((seq, answer.await.map_err(|_| stopping())?));
+        let key = last_seqs.keys().find_map(|log| origins.key_of(log));
+        let without_key = origins.members_without_key(last_seqs.keys(), self.trust().charter());
+        let mut logs = Vec::with_capacity(last_seqs.len());
+        for (log, seq) in last_seqs {
+            let response =
+                self.inner.shared.query(move |core, _| core.replica().reach(&log, seq)).ok_or_else(shutdown_error)?;
+            logs.push((seq, response.await.map_err(|_| shutdown_error())?));
         }
         let (replica, _) = self.replica_status().await?;
         let trust = self.trust();
@@ -48,7 +52,7 @@ impl NodeService {
                     && !without_key.contains(&member.code),
                 holds: !nodes.is_empty(),
                 nodes,
-                heard_at: self.heard(&replica, member.code),
+                heard_at: self.last_seen(&replica, member.code),
                 delivery,
             }
         });
@@ -58,10 +62,10 @@ impl NodeService {
     }
 
     /// The logs that a record and its parts stand in, each with the place of its last entry there.
-    async fn places_of(&self, record: RecordId) -> Result<BTreeMap<LogId, Seq>, Refusal> {
+    async fn last_entries_of(&self, record: RecordId) -> Result<BTreeMap<LogId, Seq>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
-            if !inner.shared.views.is_shown(&snapshot, record)? {
+            if !inner.shared.views.is_visible(&snapshot, record)? {
                 return Ok(BTreeMap::new());
             }
             let whole = inner.shared.views.with_parts(&snapshot, record)?;
@@ -80,23 +84,23 @@ impl NodeService {
 
 /// How far a record has come to a node. `logs` are those that it stands in, each with the place of its last entry.
 fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
-    let holds = |reach: &LogReach| reach.holders.contains(&node.node);
-    let lacked = |(seq, reach): &(Seq, LogReach)| {
+    let has_entries = |reach: &LogReach| reach.holders.contains(&node.node);
+    let missing_count = |(seq, reach): &(Seq, LogReach)| {
         let height = reach.heights.get(&node.node).copied().unwrap_or(0);
-        if holds(reach) { 0 } else { (seq.0 + 1).saturating_sub(height).max(1) }
+        if has_entries(reach) { 0 } else { (seq.0 + 1).saturating_sub(height).max(1) }
     };
-    let was_heard = node.heard_at.is_some() || logs.iter().any(|(_, reach)| reach.heights.contains_key(&node.node));
-    let state = match node.standing {
-        _ if logs.iter().all(|(_, reach)| holds(reach)) => Delivery::Holds,
-        Standing::Unreachable => Delivery::Unknown,
+    let was_seen = node.heard_at.is_some() || logs.iter().any(|(_, reach)| reach.heights.contains_key(&node.node));
+    let state = match node.reachability {
+        _ if logs.iter().all(|(_, reach)| has_entries(reach)) => Delivery::Holds,
+        Reachability::Unreachable => Delivery::Unknown,
         _ => Delivery::Behind,
     };
     NodeReach {
         node: node.node,
         name: node.name.clone(),
         state,
-        missing: was_heard.then(|| logs.iter().map(lacked).sum()),
-        standing: node.standing,
+        missing: was_seen.then(|| logs.iter().map(missing_count).sum()),
+        reachability: node.reachability,
         since: node.since,
         heard_at: node.heard_at,
     }
@@ -112,14 +116,14 @@ mod tests {
 
     const NODE: NodeKey = NodeKey([1; 32]);
 
-    fn node(standing: Standing, heard: Option<u64>) -> NodeStatus {
+    fn node(reachability: Reachability, last_seen: Option<u64>) -> NodeStatus {
         NodeStatus {
             node: NODE,
             name: "lt-1".to_owned(),
-            standing,
+            reachability,
             since: None,
             reason: None,
-            heard_at: heard.map(WallMs),
+            heard_at: last_seen.map(WallMs),
             writable: None,
             clock_ahead_ms: None,
         }
@@ -133,18 +137,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_holds_a_record_when_it_holds_every_log_that_far() {
+    fn record_is_delivered_when_every_log_height_covers_it() {
         let state = |node: NodeStatus, logs: &[(Seq, LogReach)]| {
             let reach = delivery(&node, logs);
             (reach.state, reach.missing)
         };
-        let linked = || node(Standing::Linked, Some(5));
+        let linked = || node(Reachability::Linked, Some(5));
         assert_eq!(state(linked(), &[log(3, Some(4)), log(0, Some(9))]), (Delivery::Holds, Some(0)));
         assert_eq!(state(linked(), &[log(3, Some(4)), log(7, Some(5))]), (Delivery::Behind, Some(3)));
-        assert_eq!(state(linked(), &[log(3, None)]), (Delivery::Behind, Some(4)), "it said nothing of the log");
-        let gone = || node(Standing::Unreachable, Some(5));
-        assert_eq!(state(gone(), &[log(3, Some(4))]), (Delivery::Holds, Some(0)), "what it held, it holds");
-        assert_eq!(state(gone(), &[log(3, Some(2))]), (Delivery::Unknown, Some(2)), "as it was last heard");
-        assert_eq!(state(node(Standing::Unreachable, None), &[log(3, None)]), (Delivery::Unknown, None));
+        assert_eq!(state(linked(), &[log(3, None)]), (Delivery::Behind, Some(4)), "the node has not reported this log");
+        let gone = || node(Reachability::Unreachable, Some(5));
+        assert_eq!(
+            state(gone(), &[log(3, Some(4))]),
+            (Delivery::Holds, Some(0)),
+            "an unreachable node keeps the entries that it had"
+        );
+        assert_eq!(
+            state(gone(), &[log(3, Some(2))]),
+            (Delivery::Unknown, Some(2)),
+            "the count reflects the node's last report"
+        );
+        assert_eq!(state(node(Reachability::Unreachable, None), &[log(3, None)]), (Delivery::Unknown, None));
     }
 }

@@ -14,10 +14,10 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// A window at the end of the stream.
 #[derive(Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentEvents {
     window: RwLock<Window>,
     /// What was told up to here may read otherwise since.
-    rewritten: AtomicU64,
+    stale_to: AtomicU64,
     /// A reader may have got views from the store that are as new as this position.
     store_read_at: AtomicU64,
 }
@@ -30,10 +30,10 @@ struct Window {
     after: Position,
 }
 
-impl Recent {
+impl RecentEvents {
     /// An empty window at the end of the stream.
-    pub(crate) fn at(end: Position) -> Recent {
-        Recent { window: RwLock::new(Window { after: end, ..Window::default() }), ..Recent::default() }
+    pub(crate) fn starting_at(end: Position) -> RecentEvents {
+        RecentEvents { window: RwLock::new(Window { after: end, ..Window::default() }), ..RecentEvents::default() }
     }
 
     /// Adds events that have become durable, in order.
@@ -51,22 +51,22 @@ impl Recent {
     }
 
     /// Events up to a position are read from the store from now on: some have lost their effect.
-    pub(crate) fn forget_to(&self, at: Position) {
+    pub(crate) fn invalidate_to(&self, at: Position) {
         let mut window = self.window.write().unwrap_or_else(PoisonError::into_inner);
         let count = window.events.partition_point(|event| event.position <= at);
         let bytes = window.events.drain(..count).map(|event| event.view.len()).sum::<usize>();
         window.bytes -= bytes;
         window.after = window.after.max(at);
-        self.rewritten.store(at.0, Ordering::Release);
+        self.stale_to.store(at.0, Ordering::Release);
     }
 
     /// Up to where what was told may read otherwise since.
-    pub(crate) fn rewritten_to(&self) -> Position {
-        Position(self.rewritten.load(Ordering::Acquire))
+    pub(crate) fn stale_to(&self) -> Position {
+        Position(self.stale_to.load(Ordering::Acquire))
     }
 
     /// Events were read from the store when this was its last position.
-    pub(crate) fn note_store_read(&self, last: Position) {
+    pub(crate) fn record_store_read(&self, last: Position) {
         self.store_read_at.fetch_max(last.0, Ordering::AcqRel);
     }
 
@@ -86,15 +86,15 @@ impl Recent {
         }
         let from = window.events.partition_point(|event| event.position <= after);
         let mut events: Vec<StoredEvent> = window.events.range(from..).take(limit).cloned().collect();
-        let shown = self.store_read_at();
-        if !events.is_empty() && window.events.back()?.position < shown {
+        let store_read_at = self.store_read_at();
+        if !events.is_empty() && window.events.back()?.position < store_read_at {
             // A commit is in the store a moment before its events are here.
             return None;
         }
         let newest: HashMap<_, _> = window
             .events
             .range(from..)
-            .take_while(|event| event.position <= shown)
+            .take_while(|event| event.position <= store_read_at)
             .filter(|event| event.event_type != EventType::AlertCreated && event.summary.is_some())
             .map(|event| (event.record, event))
             .collect();

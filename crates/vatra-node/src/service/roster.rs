@@ -19,7 +19,7 @@ pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Rost
         record: contact.id,
         valid_until: contact.valid_until,
         key_expires: contact.keys.iter().filter_map(|key| key.expires).min(),
-        checked: contact.last_verified.unwrap_or(contact.issued_at),
+        verified_at: contact.last_verified.unwrap_or(contact.issued_at),
         name: contact.name,
     });
     Ok(own.collect())
@@ -28,19 +28,19 @@ pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Rost
 /// Contacts that are there, of one member or of all, as far as a caller with this clearance may know of them.
 pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) -> anyhow::Result<Vec<ContactView>> {
     let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-    let is_asked = |row: &&vatra_projection::listing::ListRow| {
+    let is_requested = |row: &&vatra_projection::listing::ListRow| {
         let summary = &row.summary;
         let is_of_owner = owner.is_none_or(|owner| summary.owner == owner);
         summary.record_kind == RecordKind::Contact && is_of_owner && summary.tlp <= clearance
     };
     let mut counts: HashMap<MemberCode, usize> = HashMap::new();
-    let mut has_room = |row: &&vatra_projection::listing::ListRow| {
+    let mut is_within_limit = |row: &&vatra_projection::listing::ListRow| {
         let count = counts.entry(row.summary.owner).or_default();
         *count += 1;
         *count <= CONTACTS_MAX
     };
-    let asked = listing.newest_first(None).filter(|row| !row.summary.is_exercise).filter(is_asked);
-    let records: Vec<_> = asked.filter(|row| has_room(row)).map(|row| row.record).collect();
+    let requested = listing.newest_first(None).filter(|row| !row.summary.is_exercise).filter(is_requested);
+    let records: Vec<_> = requested.filter(|row| is_within_limit(row)).map(|row| row.record).collect();
     drop(listing);
     let snapshot = inner.shared.views.reader.snapshot()?;
     let mut contacts = Vec::new();

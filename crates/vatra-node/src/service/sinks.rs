@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
-use vatra_sinks::{Ended, Progress, Sink, SinkConfig};
+use vatra_sinks::{Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::{Subscription, SubscriptionChange};
 use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
 
@@ -18,52 +18,55 @@ use super::NodeService;
 use super::subscriptions::{report, settings};
 
 /// Time between looks at who leads.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A site that has had no leader for so long will not have one soon.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// Time between notes of a sink's place: so much is delivered again after a crash.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Each note is a write to the disk, so many sinks take longer.
-const NOTES_PER_SECOND: usize = 20;
+const CHECKPOINTS_PER_SECOND: usize = 20;
 /// Time between notes while a sink only passes over what does not match.
-const NOTE_IDLE_EVERY: Duration = Duration::from_secs(30);
+const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Time before a sink that could not start, or not read, is tried again.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl NodeService {
     /// Never returns; the sinks end when it is dropped.
     pub(crate) async fn run_sinks(self, hub: Hub) {
         let (site, me) = (&self.inner.shared.site, self.inner.config.borrow().certificate.certificate().key);
-        let (mut changes, mut led_at) = (site.subscription_changes(), Instant::now());
+        let (mut changes, mut leader_seen_at) = (site.subscription_changes(), Instant::now());
         let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
         loop {
-            let is_my_turn = match site.status().leader {
+            let should_deliver = match site.status().leader {
                 Some(leader) => {
-                    led_at = Instant::now();
+                    leader_seen_at = Instant::now();
                     leader == me
                 }
-                None if led_at.elapsed() >= LEADERLESS_AFTER => site.is_first_in_reach(),
+                None if leader_seen_at.elapsed() >= LEADERLESS_AFTER => site.has_smallest_linked_key(),
                 None => !running.is_empty(),
             };
             let has_any = site.subscriptions(|all| {
                 // No two have the same generation.
-                let mut ending = std::mem::take(&mut running);
-                for (name, known) in all.iter().filter(|(_, known)| is_my_turn && known.paused.is_none()) {
+                let mut stale = std::mem::take(&mut running);
+                for (name, subscription) in
+                    all.iter().filter(|(_, subscription)| should_deliver && subscription.paused.is_none())
+                {
                     let start = || {
                         tasks.spawn(
                             self.clone()
-                                .run_sink(hub.clone(), name.clone(), known.clone())
+                                .run_sink(hub.clone(), name.clone(), subscription.clone())
                                 .instrument(tracing::warn_span!("sink", name)),
                         )
                     };
-                    running.insert(known.generation, ending.remove(&known.generation).unwrap_or_else(start));
+                    running
+                        .insert(subscription.generation, stale.remove(&subscription.generation).unwrap_or_else(start));
                 }
-                ending.values().for_each(AbortHandle::abort);
+                stale.values().for_each(AbortHandle::abort);
                 !all.is_empty()
             });
             while tasks.try_join_next().is_some() {}
             // Either way it is time for the next look.
-            let _ = timeout(if has_any { LOOK_EVERY } else { LEADERLESS_AFTER }, changes.changed()).await;
+            let _ = timeout(if has_any { LEADER_CHECK_INTERVAL } else { LEADERLESS_AFTER }, changes.changed()).await;
         }
     }
 
@@ -79,13 +82,13 @@ impl NodeService {
         let deliver = async {
             loop {
                 let reason = match self.deliver(&hub, config, &settings.filter, &start, &progress).await {
-                    Ok(Ended::Closed) => return,
-                    Ok(Ended::Gone) => break,
-                    Ok(Ended::Unreadable(error)) => error.to_string(),
+                    Ok(SinkStopReason::Closed) => return,
+                    Ok(SinkStopReason::Gone) => break,
+                    Ok(SinkStopReason::Unreadable(error)) => error.to_string(),
                     Err(error) => error.to_string(),
                 };
                 progress.send_modify(|progress| {
-                    progress.report.fail(&reason);
+                    progress.report.record_failure(&reason);
                     if progress.position != position {
                         start = Start::After(ResumePoint::Cursor(Cursor {
                             store: hub.store_id(),
@@ -93,20 +96,20 @@ impl NodeService {
                         }));
                     }
                 });
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
-            tracing::warn!("the receiver answers 410 Gone; the sink is paused");
+            tracing::warn!("receiver responded with 410 Gone; pausing sink");
             while self
-                .change(&name, SubscriptionChange::Paused(Some("the receiver answered 410 Gone".to_owned())))
+                .change(&name, SubscriptionChange::Paused(Some("the receiver responded with 410 Gone".to_owned())))
                 .await
                 .is_err()
             {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         tokio::select! {
             biased;
-            () = self.keep_place(&name, subscription.generation, progress.subscribe()) => {}
+            () = self.checkpoint_progress(&name, subscription.generation, progress.subscribe()) => {}
             () = deliver => {}
         }
     }
@@ -118,28 +121,31 @@ impl NodeService {
         filter: &[String],
         start: &Start,
         progress: &watch::Sender<Progress>,
-    ) -> anyhow::Result<Ended> {
+    ) -> anyhow::Result<SinkStopReason> {
         let events = hub.subscribe(start, Filter::default().with(filter)?, config.tlp)?;
-        let Err(ended) = Sink::new(config, &self.inner.name)?.deliver(events, progress).await;
-        Ok(ended)
+        let Err(reason) = Sink::new(config, &self.inner.name)?.deliver(events, progress).await;
+        Ok(reason)
     }
 
-    async fn keep_place(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
-        let (mut noted, mut noted_at) = (progress.borrow().clone(), Instant::now());
+    async fn checkpoint_progress(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
+        let (mut saved, mut saved_at) = (progress.borrow().clone(), Instant::now());
         while progress.changed().await.is_ok() {
             let subscriptions = self.inner.shared.site.subscriptions(BTreeMap::len);
-            sleep(NOTE_EVERY * u32::try_from(subscriptions.div_ceil(NOTES_PER_SECOND)).unwrap_or(1).max(1)).await;
-            let now = progress.borrow_and_update().clone();
-            let is_news = (now.delivered, &now.report) != (noted.delivered, &noted.report);
-            let is_due = is_news || (now != noted && noted_at.elapsed() >= NOTE_IDLE_EVERY);
+            sleep(
+                CHECKPOINT_INTERVAL * u32::try_from(subscriptions.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1).max(1),
+            )
+            .await;
+            let current = progress.borrow_and_update().clone();
+            let has_changed = (current.delivered, &current.report) != (saved.delivered, &saved.report);
+            let is_due = has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
             // What the site cannot note now, it notes after the stream's next checkpoint.
             if is_due
                 && self
-                    .note_place(name, generation, now.position, serde_json::json!(now.report).to_string())
+                    .save_progress(name, generation, current.position, serde_json::json!(current.report).to_string())
                     .await
                     .is_ok()
             {
-                (noted, noted_at) = (now, Instant::now());
+                (saved, saved_at) = (current, Instant::now());
             }
         }
     }

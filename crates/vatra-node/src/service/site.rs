@@ -1,6 +1,6 @@
 //! What callers ask of the site: claims of alerts, and how its group is.
 
-use vatra_api::{Claim, ClaimOrder, Refusal, RefusalKind, SiteGroup, SiteMember};
+use vatra_api::{Claim, ClaimRequest, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
 use vatra_model::RecordId;
 use vatra_site::{Command, NoMajority, Outcome};
 
@@ -8,24 +8,25 @@ use super::NodeService;
 use crate::runtime::clock::wall;
 
 impl NodeService {
-    pub(super) async fn agree(&self, command: Command) -> Result<Outcome, Refusal> {
+    pub(super) async fn propose(&self, command: Command) -> Result<Outcome, ServiceError> {
         self.inner.shared.site.write(command).await.map_err(|error: NoMajority| {
-            Refusal::new(RefusalKind::Unavailable, error.to_string())
-                .with_remedy("try again when this site's nodes reach each other; alerts, answers and streams go on")
+            ServiceError::new(ServiceErrorKind::Unavailable, error.to_string()).with_remedy(
+                "retry once this site's nodes can reach each other; alerts, responses and streams are not affected",
+            )
         })
     }
 
-    pub(super) async fn claim(&self, alert: RecordId, order: ClaimOrder) -> Result<Claim, Refusal> {
-        let ClaimOrder { by, takes_over } = order;
+    pub(super) async fn claim(&self, alert: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
+        let ClaimRequest { by, takes_over } = request;
         let claim = Command::Claim { alert, by, node: self.inner.name.clone(), at: wall(), takes_over };
-        match self.agree(claim).await? {
-            Outcome::Claimed(claim) => Ok(shown(claim)),
+        match self.propose(claim).await? {
+            Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
-                let detail = format!("{} has the alert since {}", claim.by, claim.since);
-                let remedy = format!("ask them, or take it over with \"takes_over\": {}", claim.token);
-                Err(Refusal::new(RefusalKind::Conflict, detail).with_remedy(remedy))
+                let detail = format!("{} has claimed this alert since {}", claim.by, claim.since);
+                let remedy = format!("ask them to release it, or take it over with \"takes_over\": {}", claim.token);
+                Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy))
             }
-            other => Err(refused(&other, "claims")),
+            other => Err(outcome_error(&other, "claims")),
         }
     }
 
@@ -44,18 +45,19 @@ impl NodeService {
 }
 
 /// A claim as callers see it.
-pub(super) fn shown(claim: vatra_site::Claim) -> Claim {
+pub(super) fn api_claim(claim: vatra_site::Claim) -> Claim {
     let vatra_site::Claim { by, node, since, until, token } = claim;
     Claim { by, node, since, until, token }
 }
 
-pub(super) fn refused(outcome: &Outcome, what: &str) -> Refusal {
+pub(super) fn outcome_error(outcome: &Outcome, resource: &str) -> ServiceError {
     match outcome {
-        Outcome::Full { limit } => {
-            Refusal::new(RefusalKind::Conflict, format!("the site has {limit} {what}, the most"))
-                .with_limit(*limit as u64)
-                .with_remedy(format!("remove {what} that nobody needs"))
-        }
-        _ => Refusal::new(RefusalKind::Fault, "the site gave an answer to another question"),
+        Outcome::Full { limit } => ServiceError::new(
+            ServiceErrorKind::Conflict,
+            format!("the site has reached its limit of {limit} {resource}"),
+        )
+        .with_limit(*limit as u64)
+        .with_remedy(format!("remove {resource} that are no longer needed")),
+        _ => ServiceError::new(ServiceErrorKind::Fault, "the site returned an unexpected result for this command"),
     }
 }

@@ -14,52 +14,52 @@ use vatra_store::ReadError;
 use vatra_store::engine::EngineError;
 use vatra_stream::{EventBatch, EventSource, EventType, NodeChangeCounts, StoreId, StoredEvent};
 
-use crate::service::recent::Recent;
+use crate::service::recent::RecentEvents;
 
 /// Rows that are read at once where only their places count.
-const ROWS_AT_ONCE: usize = 4_096;
+const PAGE_ROWS: usize = 4_096;
 /// Stretches that one reader's past may fall into; the last then goes on to the end, and it hears some things again.
-const STRETCHES_MAX: usize = 65_536;
+const RANGES_MAX: usize = 65_536;
 
 /// Finds out what a reader from another node has not heard.
 #[derive(Default)]
-struct Unheard {
-    stretches: Vec<(Position, Position)>,
+struct MissedRanges {
+    ranges: Vec<(Position, Position)>,
     /// Notices since the last entry that the reader has.
     notices: Vec<Position>,
 }
 
-impl Unheard {
-    fn add(&mut self, position: Position, is_held: bool, is_notice: bool) {
-        match (is_held, is_notice) {
+impl MissedRanges {
+    fn add(&mut self, position: Position, is_received: bool, is_notice: bool) {
+        match (is_received, is_notice) {
             // Each node tells what expires by itself, at its own place. What came here before an entry that the reader has was
             // told there before it too.
             (true, true) => self.notices.push(position),
             (true, false) => self.notices.clear(),
             (false, _) => {
-                self.take_notices();
-                self.put(position);
+                self.flush_notices();
+                self.push(position);
             }
         }
     }
 
-    fn take_notices(&mut self) {
+    fn flush_notices(&mut self) {
         for position in std::mem::take(&mut self.notices) {
-            self.put(position);
+            self.push(position);
         }
     }
 
-    fn put(&mut self, position: Position) {
-        let is_full = self.stretches.len() >= STRETCHES_MAX;
-        match self.stretches.last_mut() {
+    fn push(&mut self, position: Position) {
+        let is_full = self.ranges.len() >= RANGES_MAX;
+        match self.ranges.last_mut() {
             Some((_, last)) if last.0 + 1 == position.0 || is_full => *last = position,
-            _ => self.stretches.push((position, position)),
+            _ => self.ranges.push((position, position)),
         }
     }
 
-    fn stretches(mut self) -> Vec<(Position, Position)> {
-        self.take_notices();
-        self.stretches
+    fn into_ranges(mut self) -> Vec<(Position, Position)> {
+        self.flush_notices();
+        self.ranges
     }
 }
 
@@ -67,7 +67,7 @@ impl Unheard {
 pub(crate) struct NodeEvents {
     pub(crate) store_id: StoreId,
     pub(crate) views: Arc<Views>,
-    pub(crate) recent: Arc<Recent>,
+    pub(crate) recent: Arc<RecentEvents>,
     pub(crate) durable: watch::Receiver<Position>,
     pub(crate) listing: Arc<RwLock<Listing>>,
     pub(crate) node_changes: watch::Receiver<NodeChangeCounts>,
@@ -85,7 +85,7 @@ impl EventSource for NodeEvents {
         self.store_id
     }
 
-    fn is_gone(&self, record: RecordId) -> bool {
+    fn is_removed(&self, record: RecordId) -> bool {
         self.listing.read().unwrap_or_else(PoisonError::into_inner).get(record).is_none()
     }
 
@@ -105,7 +105,7 @@ impl EventSource for NodeEvents {
             Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
             read => read?,
         };
-        self.recent.note_store_read(self.views.reader.last_position().unwrap_or(end));
+        self.recent.record_store_read(self.views.reader.last_position().unwrap_or(end));
         Ok(EventBatch { events, end })
     }
 
@@ -113,7 +113,7 @@ impl EventSource for NodeEvents {
         Some(self.node_changes.clone())
     }
 
-    fn in_force(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
+    fn active_alerts(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         let is_wanted = |row: &&ListRow| {
             let summary = &row.summary;
             summary.item == Some(item) && summary.status == AlertStatus::Active && !summary.is_expired
@@ -138,7 +138,7 @@ impl EventSource for NodeEvents {
         Ok(events)
     }
 
-    fn new_flash(
+    fn new_flash_alerts(
         &self,
         after: Position,
         limit: usize,
@@ -161,28 +161,32 @@ impl EventSource for NodeEvents {
         self.views.reader.snapshot()?.id(record)?.map_or(Ok(None), |id| self.event_at(id.latest))
     }
 
-    fn unheard(&self, heights: &BTreeMap<LogId, u64>, to: Position) -> Result<Vec<(Position, Position)>, ReadError> {
+    fn undelivered_ranges(
+        &self,
+        heights: &BTreeMap<LogId, u64>,
+        to: Position,
+    ) -> Result<Vec<(Position, Position)>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
-        let mut unheard = Unheard::default();
+        let mut missed = MissedRanges::default();
         let mut at = Position(0);
         while at < to {
-            let page = snapshot.stream_after(at, ROWS_AT_ONCE)?;
+            let page = snapshot.stream_after(at, PAGE_ROWS)?;
             for row in page.rows.iter().filter(|row| row.position <= to) {
-                let is_held = heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
-                unheard.add(row.position, is_held, row.is_notice());
+                let is_received = heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
+                missed.add(row.position, is_received, row.is_notice());
             }
             let Some(last) = page.last else { break };
             at = last;
         }
-        Ok(unheard.stretches())
+        Ok(missed.into_ranges())
     }
 
     fn views_ahead_to(&self) -> Position {
         self.recent.store_read_at()
     }
 
-    fn rewritten_to(&self) -> Position {
-        self.recent.rewritten_to()
+    fn stale_to(&self) -> Position {
+        self.recent.stale_to()
     }
 
     fn durable(&self) -> watch::Receiver<Position> {
@@ -195,18 +199,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_hears_what_it_lacks_and_the_latest_notices() {
+    fn missed_ranges_cover_missing_entries_and_trailing_notices() {
         // A letter for each row: `h`eld, `l`acking, `n`otice of an entry that is held.
-        let stretches = |rows: &str| {
-            let mut unheard = Unheard::default();
+        let ranges = |rows: &str| {
+            let mut missed = MissedRanges::default();
             for (position, row) in (1..).zip(rows.chars()) {
-                unheard.add(Position(position), row != 'l', row == 'n');
+                missed.add(Position(position), row != 'l', row == 'n');
             }
-            unheard.stretches().into_iter().map(|(first, last)| (first.0, last.0)).collect::<Vec<_>>()
+            missed.into_ranges().into_iter().map(|(first, last)| (first.0, last.0)).collect::<Vec<_>>()
         };
-        assert_eq!(stretches("hhnhh"), []);
-        assert_eq!(stretches("hnhllhn"), [(4, 5), (7, 7)]);
-        assert_eq!(stretches("hnlnh"), [(2, 3)]);
-        assert_eq!(stretches("lll"), [(1, 3)]);
+        assert_eq!(ranges("hhnhh"), []);
+        assert_eq!(ranges("hnhllhn"), [(4, 5), (7, 7)]);
+        assert_eq!(ranges("hnlnh"), [(2, 3)]);
+        assert_eq!(ranges("lll"), [(1, 3)]);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use vatra_api::{
-    Behind, CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, Refusal, Status, StoreState,
-    StoreStatus,
+    CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, ReplicationLag, ServiceError, Status,
+    StoreState, StoreStatus,
 };
 use vatra_model::view::Digest;
 use vatra_model::{MemberCode, NodeKey, WallMs};
@@ -15,29 +15,29 @@ use vatra_store::{FORMAT_VERSION, Health};
 use vatra_transport::LinkInfo;
 
 use super::doctor::{Incarnations, own_logs};
-use super::{NodeService, stopping};
+use super::{NodeService, shutdown_error};
 use crate::config::PeerSource;
 use crate::health;
-use crate::runtime::links::Ended;
+use crate::runtime::links::Disconnect;
 use crate::runtime::peer_policy;
 
 /// How often who waits for the driver looks whether that waits for its disk.
-const DISK_LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeService {
-    pub(super) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), Refusal> {
-        let answer = self.inner.shared.ask(|core, now| (core.replica().status(now), core.health()));
-        let mut answer = answer.ok_or_else(stopping)?;
+    pub(super) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
+        let response = self.inner.shared.query(|core, now| (core.replica().status(now), core.health()));
+        let mut response = response.ok_or_else(shutdown_error)?;
         loop {
-            match tokio::time::timeout(DISK_LOOKED_AT_EVERY, &mut answer).await {
-                Ok(answer) => return answer.map_err(|_| stopping()),
+            match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
+                Ok(response) => return response.map_err(|_| shutdown_error()),
                 // The driver may have to wait for minutes.
                 Err(_) => self.inner.shared.disk.check()?,
             }
         }
     }
 
-    pub(super) async fn report(&self) -> Result<Status, Refusal> {
+    pub(super) async fn report(&self) -> Result<Status, ServiceError> {
         let (replica, health) = self.replica_status().await?;
         let shared = &self.inner.shared;
         let state = *shared.state.borrow();
@@ -46,10 +46,10 @@ impl NodeService {
         let own_logs = own_logs(&replica);
         let incarnations = self.read(move |inner| Incarnations::read(&inner.shared.views, &own_logs)).await;
         let incarnations = incarnations.unwrap_or_else(|error| {
-            tracing::error!(?error, "the incarnations of the store cannot be read");
+            tracing::error!(?error, "failed to read incarnations");
             Incarnations::default()
         });
-        let known = incarnations.here.clone();
+        let local_incarnations = incarnations.local.clone();
         let diagnosis = health::diagnose(&self.facts(&replica, health, incarnations));
         let heights = replica.logs.iter().map(|log| log.head.height);
         Ok(Status {
@@ -68,17 +68,17 @@ impl NodeService {
             links: self.links(&replica),
             behind: behind.collect(),
             members,
-            lives: known.into_iter().map(incarnation_status).collect(),
+            incarnations: local_incarnations.into_iter().map(incarnation_status).collect(),
             forks: self.forks(&replica),
             quarantined: shared.quarantine.by_member().values().sum(),
             quarantine: self.quarantine(),
             charter_epoch: replica.charter_epoch,
             charter_hash: hex::encode(replica.charter_hash),
             store: self.store_status(&health),
-            cuts: self.inner.drills.present().into_iter().map(cut_status).collect(),
+            cuts: self.inner.drills.active().into_iter().map(cut_status).collect(),
             state: diagnosis.state,
             healthy: diagnosis.healthy,
-            troubles: diagnosis.troubles(),
+            issues: diagnosis.issues(),
             frontier: FrontierStatus {
                 logs: replica.logs.len() as u64,
                 entries: heights.sum(),
@@ -97,7 +97,7 @@ impl NodeService {
                 Health::Writable => None,
                 Health::ReadOnly { reason, .. } => Some(reason.to_string()),
             },
-            damaged: reader.damaged_count(),
+            damaged: reader.corrupt_count(),
         }
     }
 
@@ -115,7 +115,7 @@ impl NodeService {
             let link = live.get(&node);
             // A link carries entries once hellos were exchanged.
             let up = link.filter(|_| greeted.contains(&node));
-            let ended = self.inner.shared.links.ended(&node);
+            let disconnect = self.inner.shared.links.last_disconnect(&node);
             Some(LinkStatus {
                 node,
                 name: Some(certificate.node.clone()),
@@ -123,12 +123,12 @@ impl NodeService {
                 state: if up.is_some() { LinkState::Up } else { LinkState::Down },
                 since: match up {
                     Some(link) => Some(wall_of(link)),
-                    None => ended.as_ref().map(|ended| ended.at),
+                    None => disconnect.as_ref().map(|disconnect| disconnect.at),
                 },
                 rtt_ms: up.map(|link| link.rtt.as_secs_f64() * 1000.0),
                 bytes_in: link.map_or(0, |link| traffic(link).0),
                 bytes_out: link.map_or(0, |link| traffic(link).1),
-                reason: if up.is_some() { None } else { self.why_not_linked(node, ended) },
+                reason: if up.is_some() { None } else { self.link_down_reason(node, disconnect) },
             })
         };
         nodes.into_iter().filter_map(status).collect()
@@ -139,42 +139,42 @@ impl NodeService {
         let config = self.inner.config.borrow().clone();
         let mut peers: Vec<NodeKey> = config.peer_keys().collect();
         if config.mesh.peers == PeerSource::Charter {
-            let wanted = peer_policy::wanted(&self.trust(), self.inner.mesh.node()).into_iter();
+            let wanted = peer_policy::desired_peers(&self.trust(), self.inner.mesh.node()).into_iter();
             peers.extend(wanted.filter(|key| !config.peer_keys().any(|listed| listed == *key)));
         }
         peers
     }
 
     /// Why there is no link to a node: what the last dial came to, or how the last link ended.
-    pub(super) fn why_not_linked(&self, node: NodeKey, ended: Option<Ended>) -> Option<String> {
-        let refused = self.inner.shared.links.refused_by(&node).map(|refused| refused.reason);
-        refused.or_else(|| self.inner.mesh.failed_dial(node)).or(ended.map(|ended| ended.reason))
+    pub(super) fn link_down_reason(&self, node: NodeKey, disconnect: Option<Disconnect>) -> Option<String> {
+        let rejection = self.inner.shared.links.rejected_by(&node).map(|rejection| rejection.reason);
+        rejection.or_else(|| self.inner.mesh.failed_dial(node)).or(disconnect.map(|disconnect| disconnect.reason))
     }
 
     /// When any node of a member was last heard of.
-    pub(super) async fn heard_of(&self, member: MemberCode) -> Result<Option<WallMs>, Refusal> {
+    pub(super) async fn query_last_seen(&self, member: MemberCode) -> Result<Option<WallMs>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
-        Ok(self.heard(&replica, member))
+        Ok(self.last_seen(&replica, member))
     }
 
-    pub(super) fn heard(&self, replica: &ReplicaStatus, member: MemberCode) -> Option<WallMs> {
+    pub(super) fn last_seen(&self, replica: &ReplicaStatus, member: MemberCode) -> Option<WallMs> {
         if member == replica.member {
             return Some(crate::runtime::clock::wall());
         }
         let nodes = replica.nodes.iter().filter(|node| node.member == Some(member));
-        nodes.filter_map(|node| node.heard).max().map(|at| self.inner.clock.wall_of(at))
+        nodes.filter_map(|node| node.last_seen).max().map(|at| self.inner.clock.wall_of(at))
     }
 }
 
-pub(super) fn behind(lag: &MemberLag) -> Behind {
-    Behind {
+pub(super) fn behind(lag: &MemberLag) -> ReplicationLag {
+    ReplicationLag {
         entries: lag.entries,
         seconds: lag.behind_ms / 1000,
         eta_seconds: lag.eta_ms.map(|eta| eta.div_ceil(1000)),
     }
 }
 
-fn incarnation_status(incarnation: vatra_projection::incarnations::IncarnationNote) -> IncarnationStatus {
+fn incarnation_status(incarnation: vatra_projection::incarnations::IncarnationInfo) -> IncarnationStatus {
     IncarnationStatus { incarnation: incarnation.number, opened: incarnation.opened, reason: incarnation.reason }
 }
 

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 
 use vatra_api::{
-    Caller, NamedSubscription, Opened, Refusal, RefusalKind, SinkStatus, Steering, SubscriptionOrder, Subscriptions,
+    Caller, NamedSubscription, OpenedSubscription, ServiceError, ServiceErrorKind, SinkStatus, SubscriptionAction,
+    SubscriptionRequest, Subscriptions,
 };
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
-use vatra_site::{Command, Outcome, Place, SETTINGS_BYTES_MAX, Subscription, SubscriptionChange};
+use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, StreamPosition, Subscription, SubscriptionChange};
 use vatra_stream::{Cursor, Start};
 
-use super::site::refused;
-use super::{NodeService, stopping, unreadable};
+use super::site::outcome_error;
+use super::{NodeService, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
-use crate::site::Moment;
+use crate::site::StreamPoint;
 
 /// Settings that this version cannot read name no token and no sink, so nothing is delivered by them.
-pub(super) fn settings(subscription: &Subscription) -> SubscriptionOrder {
+pub(super) fn settings(subscription: &Subscription) -> SubscriptionRequest {
     serde_json::from_str(&subscription.settings).unwrap_or_default()
 }
 
@@ -27,56 +28,74 @@ pub(super) fn report(subscription: &Subscription) -> Report {
 
 impl Subscriptions for NodeService {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
-        self.inner.shared.site.subscriptions(|all| all.iter().map(|(name, known)| self.describe(name, known)).collect())
+        self.inner
+            .shared
+            .site
+            .subscriptions(|all| all.iter().map(|(name, subscription)| self.describe(name, subscription)).collect())
     }
 
-    async fn put_subscription(&self, name: String, order: SubscriptionOrder) -> Result<NamedSubscription, Refusal> {
+    async fn put_subscription(
+        &self,
+        name: String,
+        request: SubscriptionRequest,
+    ) -> Result<NamedSubscription, ServiceError> {
         let is_unknown =
-            |token: &&String| self.inner.config.borrow().api.tokens.iter().all(|known| known.name != **token);
-        if order.token.as_ref().filter(is_unknown).is_some() {
-            return Err(Refusal::new(RefusalKind::Invalid, "token is not the name of a token of this node")
+            |token: &&String| self.inner.config.borrow().api.tokens.iter().all(|configured| configured.name != **token);
+        if request.token.as_ref().filter(is_unknown).is_some() {
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, "token does not name an API token on this node")
                 .with_field("token")
-                .with_remedy("see `vatra token list`"));
+                .with_remedy("run `vatra token list` to see the available tokens"));
         }
-        let wanted = encoded(&order)?;
-        let mut subscription = self.subscribe(&name, &order).await?;
+        let wanted = encode_settings(&request)?;
+        let mut subscription = self.subscribe(&name, &request).await?;
         if subscription.settings != wanted {
-            if !order.replace {
-                return Err(Refusal::new(RefusalKind::Conflict, format!("{name} is there with other settings"))
-                    .with_remedy("choose another name, or say --replace"));
+            if !request.replace {
+                return Err(ServiceError::new(
+                    ServiceErrorKind::Conflict,
+                    format!("subscription {name} already exists with different settings"),
+                )
+                .with_remedy("choose another name, or pass --replace"));
             }
             subscription = self.change(&name, SubscriptionChange::Settings(wanted)).await?;
         }
         Ok(self.describe(&name, &subscription))
     }
 
-    async fn open_subscription(&self, caller: &Caller, name: String, start: Start) -> Result<Opened, Refusal> {
+    async fn open_subscription(
+        &self,
+        caller: &Caller,
+        name: String,
+        start: Start,
+    ) -> Result<OpenedSubscription, ServiceError> {
         // A known one needs no quorum: a place that is out of date only repeats events.
-        let subscription = match self.known(&name) {
-            Ok(known) => known,
+        let subscription = match self.find_subscription(&name) {
+            Ok(existing) => existing,
             // Who shows a cursor has followed it before: added anew, it would have lost its filter and its place.
-            Err(gone) if !matches!(start, Start::Now | Start::Beginning) => {
+            Err(not_found) if !matches!(start, Start::Now | Start::Beginning) => {
                 let site = &self.inner.shared.site;
-                let is_sure = site.status().leader.is_some() && site.read(|state| state.founded.is_some());
-                return Err(if is_sure {
-                    gone
+                let is_synced = site.status().leader.is_some() && site.read(|state| state.founded.is_some());
+                return Err(if is_synced {
+                    not_found
                 } else {
-                    Refusal::new(RefusalKind::Unavailable, "this node has not heard from its site yet")
+                    ServiceError::new(ServiceErrorKind::Unavailable, "this node has not synchronised with its site yet")
                 });
             }
             Err(_) => {
-                let order = SubscriptionOrder {
+                let request = SubscriptionRequest {
                     token: Some(caller.name().to_owned()),
                     from_start: start != Start::Now,
-                    ..SubscriptionOrder::default()
+                    ..SubscriptionRequest::default()
                 };
-                self.subscribe(&name, &order).await?
+                self.subscribe(&name, &request).await?
             }
         };
         check_owner(caller, &subscription)?;
-        if let Some(why) = &subscription.paused {
-            return Err(Refusal::new(RefusalKind::Unavailable, format!("{name} is paused: {why}"))
-                .with_remedy(format!("run `vatra subscription resume {name}`")));
+        if let Some(reason) = &subscription.paused {
+            return Err(ServiceError::new(
+                ServiceErrorKind::Unavailable,
+                format!("subscription {name} is paused: {reason}"),
+            )
+            .with_remedy(format!("run `vatra subscription resume {name}`")));
         }
         let (site, generation) = (self.inner.shared.site.clone(), subscription.generation);
         self.opened().retain(|name, _| site.subscriptions(|all| all.contains_key(name)));
@@ -84,33 +103,35 @@ impl Subscriptions for NodeService {
         let start = self.start_at(&subscription.place);
         let changed = Box::pin(async move {
             // This node may hear of a new subscription a moment after the leader has answered.
-            let (mut changes, mut was_there) = (site.subscription_changes(), false);
+            let (mut changes, mut was_present) = (site.subscription_changes(), false);
             loop {
-                let present = site.subscriptions(|all| all.get(&name).map(|known| known.generation));
-                was_there |= present >= Some(generation);
-                if (was_there && present != Some(generation)) || changes.changed().await.is_err() {
+                let present = site.subscriptions(|all| all.get(&name).map(|existing| existing.generation));
+                was_present |= present >= Some(generation);
+                if (was_present && present != Some(generation)) || changes.changed().await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Opened { start, filter: settings(&subscription).filter, changed })
+        Ok(OpenedSubscription { start, filter: settings(&subscription).filter, changed })
     }
 
-    async fn steer_subscription(
+    async fn control_subscription(
         &self,
         caller: &Caller,
         name: String,
-        steering: Steering,
-    ) -> Result<NamedSubscription, Refusal> {
+        steering: SubscriptionAction,
+    ) -> Result<NamedSubscription, ServiceError> {
         let change = match steering {
-            Steering::Acknowledge(cursor) => {
+            SubscriptionAction::Acknowledge(cursor) => {
                 return Ok(self.describe(&name, &self.acknowledge(caller, &name, cursor).await?));
             }
-            Steering::Pause => SubscriptionChange::Paused(Some(format!("by {}", caller.name()))),
-            Steering::Resume => SubscriptionChange::Paused(None),
-            Steering::Replay(since) => SubscriptionChange::Place(self.place_at(&self.moment_before(since).await?)),
-            Steering::Discard => SubscriptionChange::ClearReport,
-            Steering::Remove => SubscriptionChange::Remove,
+            SubscriptionAction::Pause => SubscriptionChange::Paused(Some(format!("by {}", caller.name()))),
+            SubscriptionAction::Resume => SubscriptionChange::Paused(None),
+            SubscriptionAction::Replay(since) => {
+                SubscriptionChange::Place(self.progress_at(&self.point_before(since).await?))
+            }
+            SubscriptionAction::Discard => SubscriptionChange::ClearReport,
+            SubscriptionAction::Remove => SubscriptionChange::Remove,
         };
         Ok(self.describe(&name, &self.change(&name, change).await?))
     }
@@ -121,14 +142,14 @@ impl NodeService {
         self.inner.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn known(&self, name: &str) -> Result<Subscription, Refusal> {
-        self.inner.shared.site.subscriptions(|all| all.get(name).cloned()).ok_or_else(|| unknown(name))
+    pub(super) fn find_subscription(&self, name: &str) -> Result<Subscription, ServiceError> {
+        self.inner.shared.site.subscriptions(|all| all.get(name).cloned()).ok_or_else(|| not_found_error(name))
     }
 
     fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
-        let (SubscriptionOrder { filter, token, sink, .. }, Report { failing, dead_letters }) =
+        let (SubscriptionRequest { filter, token, sink, .. }, Report { failing, dead_letters }) =
             (settings(subscription), report(subscription));
-        let Place { cursor, portable, at } = subscription.place.clone();
+        let StreamPosition { cursor, portable, at } = subscription.place.clone();
         NamedSubscription {
             name: name.to_owned(),
             filter,
@@ -145,125 +166,146 @@ impl NodeService {
             portable_cursor: portable,
             at,
             behind: self
-                .cursor_here(&subscription.place)
+                .local_cursor(&subscription.place)
                 .map(|here| self.inner.shared.durable.borrow().0.saturating_sub(here.position.0)),
         }
     }
 
-    fn cursor_here(&self, place: &Place) -> Option<Cursor> {
-        place.cursor.parse::<Cursor>().ok().filter(|cursor| cursor.store == self.inner.store_id)
+    fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
+        progress.cursor.parse::<Cursor>().ok().filter(|cursor| cursor.store == self.inner.store_id)
     }
 
     /// Where a subscription goes on at this node. Without a place that it understands the stream says so, and begins anew.
-    pub(super) fn start_at(&self, place: &Place) -> Start {
-        let portable = place.portable.as_ref().filter(|_| self.cursor_here(place).is_none());
-        portable.unwrap_or(&place.cursor).parse().map_or_else(Start::Lost, Start::After)
+    pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
+        let portable = progress.portable.as_ref().filter(|_| self.local_cursor(progress).is_none());
+        portable.unwrap_or(&progress.cursor).parse().map_or_else(Start::InvalidCursor, Start::After)
     }
 
-    fn place_at(&self, moment: &Moment) -> Place {
-        Place {
-            cursor: Cursor { store: self.inner.store_id, position: moment.position }.to_string(),
-            portable: moment.portable(),
+    fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
+        StreamPosition {
+            cursor: Cursor { store: self.inner.store_id, position: point.position }.to_string(),
+            portable: point.portable(),
             at: wall(),
         }
     }
 
     /// How far this node holds all logs now.
-    async fn moment(&self) -> Result<Moment, Refusal> {
-        let place = self.inner.shared.ask(|core, _| core.place()).ok_or_else(stopping)?;
-        let (position, heights) = place.await.map_err(|_| stopping())?.map_err(|error| unreadable(&error.into()))?;
-        Ok(Moment { position, heights })
+    async fn current_point(&self) -> Result<StreamPoint, ServiceError> {
+        let response = self.inner.shared.query(|core, _| core.position_and_heights()).ok_or_else(shutdown_error)?;
+        let (position, heights) =
+            response.await.map_err(|_| shutdown_error())?.map_err(|error| store_read_error(&error.into()))?;
+        Ok(StreamPoint { position, heights })
     }
 
     /// How far it held them before a time, or at its beginning.
-    async fn moment_before(&self, since: Option<WallMs>) -> Result<Moment, Refusal> {
-        let Some(since) = since else { return Ok(Moment::default()) };
-        let now = self.moment().await?;
+    async fn point_before(&self, since: Option<WallMs>) -> Result<StreamPoint, ServiceError> {
+        let Some(since) = since else { return Ok(StreamPoint::default()) };
+        let now = self.current_point().await?;
         self.read(move |inner| {
-            let (snapshot, mut then) = (inner.shared.views.reader.snapshot()?, now.clone());
+            let (snapshot, mut point) = (inner.shared.views.reader.snapshot()?, now.clone());
             loop {
                 let rows =
-                    snapshot.stream_before(Some(Position(then.position.0 + 1)), vatra_store::PAGE_ROWS_MAX)?.rows;
+                    snapshot.stream_before(Some(Position(point.position.0 + 1)), vatra_store::PAGE_ROWS_MAX)?.rows;
                 if rows.first().is_none_or(|row| row.received < since) {
-                    return Ok(then);
+                    return Ok(point);
                 }
                 for row in rows.iter().take_while(|row| row.received >= since) {
-                    then.position = Position(row.position.0 - 1);
-                    then.heights.entry(row.log).and_modify(|height| *height = row.seq.0.min(*height));
+                    point.position = Position(row.position.0 - 1);
+                    point.heights.entry(row.log).and_modify(|height| *height = row.seq.0.min(*height));
                 }
             }
         })
         .await
     }
 
-    async fn subscribe(&self, name: &str, order: &SubscriptionOrder) -> Result<Subscription, Refusal> {
-        let place = self.place_at(&if order.from_start { Moment::default() } else { self.moment().await? });
-        let new = Box::new(Subscription { settings: encoded(order)?, place, ..Subscription::default() });
-        self.agree_on(Command::Subscribe { name: name.to_owned(), new }).await?.ok_or_else(|| unknown(name))
+    async fn subscribe(&self, name: &str, request: &SubscriptionRequest) -> Result<Subscription, ServiceError> {
+        let progress =
+            self.progress_at(&if request.from_start { StreamPoint::default() } else { self.current_point().await? });
+        let new =
+            Box::new(Subscription { settings: encode_settings(request)?, place: progress, ..Subscription::default() });
+        self.propose_subscription_command(Command::Subscribe { name: name.to_owned(), new })
+            .await?
+            .ok_or_else(|| not_found_error(name))
     }
 
-    pub(super) async fn change(&self, name: &str, change: SubscriptionChange) -> Result<Subscription, Refusal> {
-        self.agree_on(Command::Change { name: name.to_owned(), change }).await?.ok_or_else(|| unknown(name))
+    pub(super) async fn change(&self, name: &str, change: SubscriptionChange) -> Result<Subscription, ServiceError> {
+        self.propose_subscription_command(Command::Change { name: name.to_owned(), change })
+            .await?
+            .ok_or_else(|| not_found_error(name))
     }
 
-    async fn agree_on(&self, command: Command) -> Result<Option<Subscription>, Refusal> {
-        match self.agree(command).await? {
+    async fn propose_subscription_command(&self, command: Command) -> Result<Option<Subscription>, ServiceError> {
+        match self.propose(command).await? {
             Outcome::Subscription(subscription) => Ok(Some(*subscription)),
             Outcome::Unknown => Ok(None),
-            other => Err(refused(&other, "subscriptions")),
+            other => Err(outcome_error(&other, "subscriptions")),
         }
     }
 
-    async fn acknowledge(&self, caller: &Caller, name: &str, cursor: Cursor) -> Result<Subscription, Refusal> {
-        let known = self.known(name)?;
-        check_owner(caller, &known)?;
+    async fn acknowledge(&self, caller: &Caller, name: &str, cursor: Cursor) -> Result<Subscription, ServiceError> {
+        let subscription = self.find_subscription(name)?;
+        check_owner(caller, &subscription)?;
         // Two that read under one name, or an answer that was late, never move it back.
-        if self.cursor_here(&known.place) >= Some(cursor) {
-            return Ok(known);
+        if self.local_cursor(&subscription.place) >= Some(cursor) {
+            return Ok(subscription);
         }
-        let generation = self.opened().get(name).copied().unwrap_or(known.generation);
-        self.note_place(name, generation, cursor.position, String::new()).await
+        let generation = self.opened().get(name).copied().unwrap_or(subscription.generation);
+        self.save_progress(name, generation, cursor.position, String::new()).await
     }
 
     /// Has the site note that everything up to a position of this store is delivered.
-    pub(super) async fn note_place(
+    pub(super) async fn save_progress(
         &self,
         name: &str,
         generation: u64,
         position: Position,
         report: String,
-    ) -> Result<Subscription, Refusal> {
-        let portable = self.inner.places.reached(name, position, self.moment().await?);
-        let place = Place { cursor: Cursor { store: self.inner.store_id, position }.to_string(), portable, at: wall() };
-        let noted = self.agree_on(Command::Acknowledge { name: name.to_owned(), generation, place, report }).await?;
-        noted.ok_or_else(|| {
-            Refusal::new(RefusalKind::Conflict, format!("{name} was changed since this event"))
-                .with_remedy("follow it anew")
+    ) -> Result<Subscription, ServiceError> {
+        let portable = self.inner.cursors.advance(name, position, self.current_point().await?);
+        let progress = StreamPosition {
+            cursor: Cursor { store: self.inner.store_id, position }.to_string(),
+            portable,
+            at: wall(),
+        };
+        let saved = self
+            .propose_subscription_command(Command::Acknowledge {
+                name: name.to_owned(),
+                generation,
+                place: progress,
+                report,
+            })
+            .await?;
+        saved.ok_or_else(|| {
+            ServiceError::new(
+                ServiceErrorKind::Conflict,
+                format!("subscription {name} has changed since this event was delivered"),
+            )
+            .with_remedy("reconnect to the subscription")
         })
     }
 }
 
-fn encoded(order: &SubscriptionOrder) -> Result<String, Refusal> {
-    let text = serde_json::json!({"filter": order.filter, "token": order.token, "sink": order.sink}).to_string();
+fn encode_settings(request: &SubscriptionRequest) -> Result<String, ServiceError> {
+    let text = serde_json::json!({"filter": request.filter, "token": request.token, "sink": request.sink}).to_string();
     if text.len() <= SETTINGS_BYTES_MAX {
         return Ok(text);
     }
-    Err(Refusal::new(RefusalKind::Invalid, format!("the settings have {} bytes", text.len()))
+    Err(ServiceError::new(ServiceErrorKind::Invalid, format!("the settings are too large: {} bytes", text.len()))
         .with_limit(SETTINGS_BYTES_MAX as u64)
-        .with_remedy("give fewer certificates or conditions"))
+        .with_remedy("use fewer certificates or filter conditions"))
 }
 
 /// Whoever could move another's place could make it miss alerts.
-fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), Refusal> {
+fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
     if settings(subscription).token.as_deref() == Some(caller.name()) {
         return Ok(());
     }
-    Err(Refusal::new(RefusalKind::NotCleared, "another token or a sink has this name")
+    Err(ServiceError::new(ServiceErrorKind::NotCleared, "this subscription name belongs to another token or to a sink")
         .with_field("name")
-        .with_remedy("choose another name; a program's tokens need the same name at all nodes of the site"))
+        .with_remedy("choose another name; an application's tokens must have the same name on all nodes of the site"))
 }
 
-fn unknown(name: &str) -> Refusal {
-    Refusal::new(RefusalKind::NotFound, format!("this site has no subscription named {name}"))
-        .with_remedy("see `vatra subscription list`")
+fn not_found_error(name: &str) -> ServiceError {
+    ServiceError::new(ServiceErrorKind::NotFound, format!("this site has no subscription named {name}"))
+        .with_remedy("run `vatra subscription list` to see the existing subscriptions")
 }

@@ -15,7 +15,7 @@ use vatra_store::Reader;
 use vatra_transport::{Lane, Mesh};
 
 use crate::runtime::clock::wall;
-use crate::runtime::driver::Item;
+use crate::runtime::driver::DriverInput;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, encode};
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
@@ -25,7 +25,7 @@ pub(crate) struct SiteHost {
     pub(crate) me: NodeCertificate,
     /// Where this node listens.
     pub(crate) listen: SocketAddr,
-    pub(crate) mailbox: Arc<Mailbox<Item>>,
+    pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) trust: SharedTrust,
     pub(crate) links: Arc<Links>,
     pub(crate) mesh: Mesh,
@@ -90,15 +90,17 @@ impl Host for SiteHost {
     fn rows(&self) -> Result<Vec<Row>, String> {
         let page = self.reader.site_rows().map_err(|error| error.to_string())?;
         // A value that cannot be read makes the whole unreadable, and its key is deleted with the others.
-        let damaged = page.damaged.into_iter().map(|damage| (damage.key, Vec::new()));
-        Ok(page.rows.into_iter().chain(damaged).collect())
+        let corrupt = page.corrupt.into_iter().map(|corruption| (corruption.key, Vec::new()));
+        Ok(page.rows.into_iter().chain(corrupt).collect())
     }
 
     fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>) {
-        let item = Item::KeepSite { rows, done };
-        if let Err(Item::KeepSite { done, .. }) = self.mailbox.try_post(Urgency::Control, Weight::SMALL, item) {
+        let item = DriverInput::WriteSiteRows { rows, done };
+        if let Err(DriverInput::WriteSiteRows { done, .. }) =
+            self.mailbox.try_post(Urgency::Control, Weight::SMALL, item)
+        {
             // Who waits for it hears of a closed channel if it has gone.
-            let _ = done.send(Err("the node has too much to do, or stops".to_owned()));
+            let _ = done.send(Err("the node is overloaded or stopping".to_owned()));
         }
     }
 

@@ -16,10 +16,10 @@ use vatra_model::{NodeKey, RecordId, WallMs};
 use vatra_projection::views::Views;
 use vatra_site::{Command, Outcome, Site};
 
-use crate::core::Serials;
-use crate::core::local::{LocalError, LocalOp, LocalResult, Terms};
+use crate::core::SerialAllocator;
+use crate::core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use crate::runtime::clock::wall;
-use crate::runtime::driver::{DriverHandle, Item};
+use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};
 
 /// Numbers of the smallest block: what a start leaves unused.
@@ -27,54 +27,54 @@ const BLOCK_MIN: u32 = 16;
 /// Numbers of the largest.
 const BLOCK_MAX: u32 = 16_384;
 /// A block that is used up sooner is followed by a larger one.
-const BLOCK_LASTS: Duration = Duration::from_secs(10);
+const BLOCK_TARGET_LIFETIME: Duration = Duration::from_secs(10);
 /// Time that a group of alerts waits for enough numbers.
-const GROUP_WAITS: Duration = Duration::from_millis(200);
+const GROUP_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time that the start of a site's only node waits for its first numbers.
-const START_WAITS: Duration = Duration::from_millis(500);
+const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Alerts without a number that are remembered; others wait for the next start.
 const UNNUMBERED_MAX: usize = 100_000;
 /// Changes, back from the newest, among which a start looks for alerts without a number.
-const LOOK_BACK: usize = 10_000;
+const STARTUP_SCAN_ROWS: usize = 10_000;
 /// Alerts that get their number together.
-const NUMBERED_AT_ONCE: usize = 64;
+const NUMBERING_BATCH: usize = 64;
 /// Time before the site or the store is asked again after it could not.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time between looks at the year.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const YEAR_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The numbers at hand.
 pub(crate) struct SerialNumbers {
     site: Arc<Site>,
     /// What stands before and after the year.
     prefix: (String, String),
-    stock: Mutex<Stock>,
+    pool: Mutex<Pool>,
     /// More numbers are needed, or there are alerts without one.
     wanted: Notify,
     /// There are more numbers.
-    stocked: Notify,
+    refilled: Notify,
 }
 
 #[derive(Default)]
-struct Stock {
+struct Pool {
     /// The group that gave them out, and their year: others are worth nothing.
     origin: (Option<(WallMs, u64)>, u16),
     blocks: VecDeque<Range<u64>>,
     /// Numbers of the next block.
-    block: u32,
+    block_size: u32,
     leased_at: Option<Instant>,
     unnumbered: VecDeque<RecordId>,
 }
 
-impl Stock {
-    fn left(&self) -> u64 {
+impl Pool {
+    fn remaining(&self) -> u64 {
         self.blocks.iter().map(|block| block.end - block.start).sum()
     }
 
     /// Whether it is time for the next block.
     fn is_low(&self) -> bool {
-        self.left() <= u64::from(self.block / 2)
+        self.remaining() <= u64::from(self.block_size / 2)
     }
 
     fn take(&mut self) -> Option<u64> {
@@ -86,8 +86,8 @@ impl Stock {
 
 /// The year of a time and the minute in it, both in UTC.
 pub(crate) fn year_and_minute(at: WallMs) -> (u16, u64) {
-    let moment = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
-    let time = TimeZone::UTC.to_datetime(moment);
+    let timestamp = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
+    let time = TimeZone::UTC.to_datetime(timestamp);
     let minute = (i64::from(time.day_of_year()) - 1) * 1_440 + i64::from(time.hour()) * 60 + i64::from(time.minute());
     (u16::try_from(time.year()).unwrap_or(0), u64::try_from(minute).unwrap_or(0))
 }
@@ -98,18 +98,18 @@ impl SerialNumbers {
         // A member with several sites counts in each of them.
         let name = me.site.to_uppercase();
         let after = if name == member { String::new() } else { format!("{name}-") };
-        let stock = Stock { block: BLOCK_MIN, ..Stock::default() };
+        let pool = Pool { block_size: BLOCK_MIN, ..Pool::default() };
         SerialNumbers {
             site,
             prefix: (member, after),
-            stock: Mutex::new(stock),
+            pool: Mutex::new(pool),
             wanted: Notify::new(),
-            stocked: Notify::new(),
+            refilled: Notify::new(),
         }
     }
 
-    fn stock(&self) -> MutexGuard<'_, Stock> {
-        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pool(&self) -> MutexGuard<'_, Pool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The group that gives out numbers, and the year.
@@ -118,144 +118,144 @@ impl SerialNumbers {
     }
 
     /// A number for this moment, if there is one.
-    fn pick(&self, now: WallMs) -> Option<String> {
+    fn next_serial(&self, now: WallMs) -> Option<String> {
         let origin = self.origin(now);
-        let mut stock = self.stock();
-        if stock.origin != origin {
-            stock.blocks.clear();
+        let mut pool = self.pool();
+        if pool.origin != origin {
+            pool.blocks.clear();
         }
-        let number = stock.take();
-        if stock.is_low() {
+        let number = pool.take();
+        if pool.is_low() {
             self.wanted.notify_one();
         }
         Some(format!("{}-{}-{}{:06}", self.prefix.0, origin.1, self.prefix.1, number?))
     }
 
     /// Sees to it that there are numbers for a group of alerts, unless that takes longer than a moment.
-    pub(crate) async fn stock_up(&self, count: usize) {
+    pub(crate) async fn reserve(&self, count: usize) {
         // Alerts never wait for a quorum.
         if self.site.status().has_quorum {
-            self.wait_for(count, GROUP_WAITS).await;
+            self.wait_for(count, GROUP_TIMEOUT).await;
         }
     }
 
     /// Waits for the first numbers where they depend on this node's disk alone, so that the first alert has one.
-    pub(crate) async fn first_block(&self) {
+    pub(crate) async fn wait_for_first_block(&self) {
         if self.site.is_alone() {
-            self.wait_for(1, START_WAITS).await;
+            self.wait_for(1, STARTUP_TIMEOUT).await;
         }
     }
 
-    async fn wait_for(&self, count: usize, patience: Duration) {
+    async fn wait_for(&self, count: usize, timeout: Duration) {
         let count = u32::try_from(count).unwrap_or(BLOCK_MAX).min(BLOCK_MAX / 2);
         let enough = async {
             loop {
-                let stocked = self.stocked.notified();
+                let refilled = self.refilled.notified();
                 {
-                    let mut stock = self.stock();
-                    if stock.left() >= u64::from(count) {
+                    let mut pool = self.pool();
+                    if pool.remaining() >= u64::from(count) {
                         return;
                     }
-                    stock.block = stock.block.max(2 * count);
+                    pool.block_size = pool.block_size.max(2 * count);
                 }
                 self.wanted.notify_one();
-                stocked.await;
+                refilled.await;
             }
         };
         // Those for which there is none get theirs later.
-        let _ = tokio::time::timeout(patience, enough).await;
+        let _ = tokio::time::timeout(timeout, enough).await;
     }
 
     /// Has the site give out more numbers if there are few; `false` if it cannot now.
     async fn lease(&self, now: WallMs) -> bool {
         let origin = self.origin(now);
         let count = {
-            let stock = self.stock();
-            if stock.origin == origin && !stock.is_low() {
+            let pool = self.pool();
+            if pool.origin == origin && !pool.is_low() {
                 return true;
             }
-            stock.block
+            pool.block_size
         };
         let lease = Command::LeaseSerials { year: origin.1, count, from: 0 };
         let Ok(Outcome::Serials { first }) = self.site.write(lease).await else { return false };
         // The group may have been founded while the lease waited for it.
         let origin = (origin.0.or(self.origin(now).0), origin.1);
-        let mut stock = self.stock();
-        if stock.origin != origin {
-            stock.blocks.clear();
+        let mut pool = self.pool();
+        if pool.origin != origin {
+            pool.blocks.clear();
         }
-        let was_short = stock.leased_at.is_some_and(|at| at.elapsed() < BLOCK_LASTS);
-        stock.block = if was_short { count.saturating_mul(2).min(BLOCK_MAX) } else { (count / 2).max(BLOCK_MIN) };
-        (stock.origin, stock.leased_at) = (origin, Some(Instant::now()));
-        stock.blocks.push_back(first..first + u64::from(count));
-        drop(stock);
-        self.stocked.notify_waiters();
+        let was_short = pool.leased_at.is_some_and(|at| at.elapsed() < BLOCK_TARGET_LIFETIME);
+        pool.block_size = if was_short { count.saturating_mul(2).min(BLOCK_MAX) } else { (count / 2).max(BLOCK_MIN) };
+        (pool.origin, pool.leased_at) = (origin, Some(Instant::now()));
+        pool.blocks.push_back(first..first + u64::from(count));
+        drop(pool);
+        self.refilled.notify_waiters();
         true
     }
 
     /// Keeps numbers at hand, and gives one to what was made without, until the node stops.
     pub(crate) async fn run(self: Arc<Self>, node: Arc<DriverHandle>, me: NodeCertificate) {
-        let mut has_looked_back = false;
+        let mut has_scanned = false;
         loop {
             if !self.lease(wall()).await {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            if !has_looked_back {
+            if !has_scanned {
                 let (views, own) = (node.views.clone(), me.key);
                 // What cannot be read now has no number until the next start.
-                if let Ok(Ok(found)) = tokio::task::spawn_blocking(move || unnumbered(&views, own)).await {
-                    self.stock().unnumbered.extend(found);
+                if let Ok(Ok(records)) = tokio::task::spawn_blocking(move || unnumbered(&views, own)).await {
+                    self.pool().unnumbered.extend(records);
                 }
-                has_looked_back = true;
+                has_scanned = true;
             }
-            if self.number_some(&node).await {
+            if self.number_batch(&node).await {
                 continue;
             }
             // A new year needs new numbers before its first alert.
-            let _ = tokio::time::timeout(LOOK_EVERY, self.wanted.notified()).await;
+            let _ = tokio::time::timeout(YEAR_CHECK_INTERVAL, self.wanted.notified()).await;
         }
     }
 
     /// Gives numbers to alerts that have none; whether there is more to do at once.
-    async fn number_some(&self, node: &DriverHandle) -> bool {
+    async fn number_batch(&self, node: &DriverHandle) -> bool {
         let (mut ops, mut records) = (Vec::new(), Vec::new());
-        while ops.len() < NUMBERED_AT_ONCE {
-            let Some(record) = self.stock().unnumbered.pop_front() else { break };
-            let Some(serial) = self.pick(wall()) else {
-                self.stock().unnumbered.push_front(record);
+        while ops.len() < NUMBERING_BATCH {
+            let Some(record) = self.pool().unnumbered.pop_front() else { break };
+            let Some(serial) = self.next_serial(wall()) else {
+                self.pool().unnumbered.push_front(record);
                 break;
             };
             records.push(record);
-            ops.push(LocalOp::Number { record, serial });
+            ops.push(LocalOp::AssignSerial { record, serial });
         }
         if ops.is_empty() {
             return false;
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let weight = Weight { changes: ops.len(), ..Weight::SMALL };
-        let call = Item::Call { ops, terms: Terms::cleared_for(Tlp::Red), reply };
+        let call = DriverInput::Call { ops, options: CallOptions::with_clearance(Tlp::Red), reply };
         let results = match node.mailbox.try_post(Urgency::Bulk, weight, call) {
-            Ok(()) => answer.await.unwrap_or_default(),
+            Ok(()) => response.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         };
         // A disk that takes no writes will take them again; an alert that is gone needs no number.
-        let may_come = |result: Option<&LocalResult>| {
+        let is_retryable = |result: Option<&LocalResult>| {
             matches!(
                 result,
                 None | Some(Err(LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored))
             )
         };
-        let again: Vec<RecordId> = records
+        let to_retry: Vec<RecordId> = records
             .into_iter()
             .enumerate()
-            .filter(|(index, _)| may_come(results.get(*index)))
+            .filter(|(index, _)| is_retryable(results.get(*index)))
             .map(|(_, id)| id)
             .collect();
-        let is_done = again.is_empty();
-        self.stock().unnumbered.extend(again);
+        let is_done = to_retry.is_empty();
+        self.pool().unnumbered.extend(to_retry);
         if !is_done {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         true
     }
@@ -264,8 +264,8 @@ impl SerialNumbers {
 /// Alerts among the newest changes that this node made and that have no number.
 fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
     let snapshot = views.reader.snapshot()?;
-    let mut found = Vec::new();
-    for row in snapshot.stream_before(None, LOOK_BACK)?.rows {
+    let mut records = Vec::new();
+    for row in snapshot.stream_before(None, STARTUP_SCAN_ROWS)?.rows {
         let is_create = snapshot.id(row.record)?.is_some_and(|id| id.created == row.position);
         if !is_create || views.origins.get(&row.log).is_none_or(|origin| origin.node != own) {
             continue;
@@ -274,20 +274,20 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
             && alert.serial.is_none()
             && alert.exercise.is_none()
         {
-            found.push(row.record);
+            records.push(row.record);
         }
     }
-    found.reverse();
-    Ok(found)
+    records.reverse();
+    Ok(records)
 }
 
-impl Serials for SerialNumbers {
-    fn take(&self, alert: RecordId, now: WallMs) -> Option<String> {
-        let serial = self.pick(now);
+impl SerialAllocator for SerialNumbers {
+    fn allocate(&self, alert: RecordId, now: WallMs) -> Option<String> {
+        let serial = self.next_serial(now);
         if serial.is_none() {
-            let mut stock = self.stock();
-            if stock.unnumbered.len() < UNNUMBERED_MAX {
-                stock.unnumbered.push_back(alert);
+            let mut pool = self.pool();
+            if pool.unnumbered.len() < UNNUMBERED_MAX {
+                pool.unnumbered.push_back(alert);
             }
         }
         serial
@@ -299,19 +299,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_year_begins_in_utc() {
-        let at = |text| year_and_minute(WallMs::parse(text).expect("a time"));
+    fn year_and_minute_use_utc() {
+        let at = |text| year_and_minute(WallMs::parse(text).expect("time is valid"));
         assert_eq!(at("2026-12-31T23:59:59Z"), (2026, 365 * 1_440 - 1));
         assert_eq!(at("2027-01-01T00:00:00Z"), (2027, 0));
         assert_eq!(at("2026-01-02T01:01:00Z"), (2026, 1_440 + 61));
     }
 
     #[test]
-    fn numbers_are_used_block_by_block() {
-        let mut stock = Stock { block: 4, blocks: VecDeque::from([1..3, 9..12]), ..Stock::default() };
-        assert!(!stock.is_low());
-        let taken: Vec<Option<u64>> = (0..6).map(|_| stock.take()).collect();
+    fn pool_issues_numbers_block_by_block() {
+        let mut pool = Pool { block_size: 4, blocks: VecDeque::from([1..3, 9..12]), ..Pool::default() };
+        assert!(!pool.is_low());
+        let taken: Vec<Option<u64>> = (0..6).map(|_| pool.take()).collect();
         assert_eq!(taken, [Some(1), Some(2), Some(9), Some(10), Some(11), None]);
-        assert!(stock.is_low() && stock.blocks.is_empty());
+        assert!(pool.is_low() && pool.blocks.is_empty());
     }
 }

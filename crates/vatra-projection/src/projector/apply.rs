@@ -2,20 +2,20 @@
 
 use vatra_model::view::View;
 use vatra_model::{Change, Position, RecordId};
-use vatra_record::{Applied, MissingDependency, Record, view_of_create};
+use vatra_record::{ApplyOutcome, MissingDependency, Record, view_of_create};
 use vatra_store::IdRow;
 
-use super::record_state::Working;
-use super::round::{Round, Shown, count, created_type, edited_type, record_of, updated_type};
-use super::{Projector, provoke};
+use super::record_state::RecordState;
+use super::round::{EventPayload, Round, created_type, edited_type, increment_count, record_of, updated_type};
+use super::{Projector, inject_faults};
 use crate::Result;
 use crate::error::Context;
-use crate::pending::{Pending, section_of};
+use crate::pending::{PendingChange, section_of};
 use crate::quarantine::Reason;
 
 impl Projector {
-    pub(super) fn project_change(&mut self, round: &mut Round<'_>, place: usize, index: u16) -> Result<()> {
-        let decoded = round.entries[place].clone();
+    pub(super) fn project_change(&mut self, round: &mut Round<'_>, entry_index: usize, index: u16) -> Result<()> {
+        let decoded = round.entries[entry_index].clone();
         if decoded.is_dropped(index) || decoded.statement(index).is_some() {
             return Ok(());
         }
@@ -29,139 +29,147 @@ impl Projector {
             self.metrics.newer.inc_by(u64::from(matches!(change, Change::Unknown { .. })));
             return Ok(());
         };
-        provoke(&change);
-        match self.project_onto(round, place, index, record, &change) {
-            Err(error) if !error.is_of_the_disk() => {
+        inject_faults(&change);
+        match self.apply_or_create(round, entry_index, index, record, &change) {
+            Err(error) if !error.is_io() => {
                 // What this store holds of the record is damaged. That must not keep the rest of the log away.
-                self.metrics.put_off.inc();
-                tracing::error!(%record, error = format!("{error:#}"), "a change waits for its record's repair");
-                round.put_off(record, &decoded, index)
+                self.metrics.deferred.inc();
+                tracing::error!(%record, error = format!("{error:#}"), "change deferred until its record is repaired");
+                round.defer(record, &decoded, index)
             }
             result => result,
         }
     }
 
-    fn project_onto(
+    fn apply_or_create(
         &mut self,
         round: &mut Round<'_>,
-        place: usize,
+        entry_index: usize,
         index: u16,
         record: RecordId,
         change: &Change,
     ) -> Result<()> {
         if let Change::Create(create) = change
-            && !round.working.contains_key(&record)
+            && !round.records.contains_key(&record)
             && round.snapshot.id(record)?.is_none()
         {
-            let authored = round.entries[place].authored(index, change);
+            let authored = round.entries[entry_index].authored(index, change);
             if let Some(view) = view_of_create(record, authored.id, authored.author, authored.hlc, create) {
-                note_create(round, place, index, record, &view);
+                create_record(round, entry_index, index, record, &view);
                 return Ok(());
             }
         }
-        self.apply(round, place, index, record, change)
+        self.apply(round, entry_index, index, record, change)
     }
 
     /// Any other change of a record.
     fn apply(
         &mut self,
         round: &mut Round<'_>,
-        place: usize,
+        entry_index: usize,
         index: u16,
         record_id: RecordId,
         change: &Change,
     ) -> Result<()> {
-        let decoded = round.entries[place].clone();
-        let mut working = self.take_working(round, record_id)?;
-        let record = working.record.as_mut().expect("a record under work is loaded");
+        let decoded = round.entries[entry_index].clone();
+        let mut state = self.take_record_state(round, record_id)?;
+        let record = state.record.as_mut().expect("record should be loaded");
         let authored = decoded.authored(index, change);
-        let pending =
-            || Pending { entry: decoded.clone(), index, section: section_of(change), id: decoded.change_id(index) };
+        let pending = || PendingChange {
+            entry: decoded.clone(),
+            index,
+            section: section_of(change),
+            id: decoded.change_id(index),
+        };
         let result = match record.missing_dependency(authored) {
             Some(dependency) => {
-                working.wait(record_id, dependency, pending());
+                state.add_pending(record_id, dependency, pending());
                 Ok(())
             }
             None => match record.apply(authored) {
-                Applied::Duplicate => Ok(()),
-                Applied::Refused(reason) => {
-                    round.quarantine(&decoded, index, Reason::Refused(reason));
+                ApplyOutcome::Duplicate => Ok(()),
+                ApplyOutcome::Rejected(reason) => {
+                    round.quarantine(&decoded, index, Reason::Rejected(reason));
                     Ok(())
                 }
-                Applied::Applied => self.show(round, &mut working, record_id, pending(), Some(change)),
-                Applied::Quarantined(reason) => {
+                ApplyOutcome::Applied => self.publish_change(round, &mut state, record_id, pending(), Some(change)),
+                ApplyOutcome::Quarantined(reason) => {
                     round.quarantine(&decoded, index, Reason::Quarantined(reason));
-                    self.show(round, &mut working, record_id, pending(), None)
+                    self.publish_change(round, &mut state, record_id, pending(), None)
                 }
                 // Only what lacks something waits.
-                Applied::Waiting | Applied::Overflow => {
-                    working.wait(record_id, MissingDependency::Create, pending());
+                ApplyOutcome::Waiting | ApplyOutcome::Overflow => {
+                    state.add_pending(record_id, MissingDependency::Create, pending());
                     Ok(())
                 }
             },
         };
-        round.working.insert(record_id, working);
+        round.records.insert(record_id, state);
         result
     }
 
     /// A change has become part of a record: what waited for it gets its turn, and readers learn of all of it.
     /// `change` is given if it has an effect.
-    fn show(
+    fn publish_change(
         &mut self,
         round: &mut Round<'_>,
-        working: &mut Working,
+        state: &mut RecordState,
         record_id: RecordId,
-        pending: Pending,
+        pending: PendingChange,
         change: Option<&Change>,
     ) -> Result<()> {
-        (working.is_edited, working.is_changed) = (true, true);
-        let Some(mut view) = working.record.as_ref().and_then(Record::view) else {
-            working.hide(round);
-            working.wait(record_id, MissingDependency::Create, pending);
+        (state.is_edited, state.is_changed) = (true, true);
+        let Some(mut view) = state.record.as_ref().and_then(Record::view) else {
+            state.hide(round);
+            state.add_pending(record_id, MissingDependency::Create, pending);
             return Ok(());
         };
-        let unlocked = if working.may_wait() {
+        let unblocked = if state.may_have_pending() {
             let dependencies = vec![MissingDependency::Change(pending.id), MissingDependency::Create];
-            self.unlock(round, working, record_id, dependencies)?
+            self.unblock(round, state, record_id, dependencies)?
         } else {
             Vec::new()
         };
-        if !unlocked.is_empty() {
-            view = working.record.as_ref().and_then(Record::view).context("a record that was shown is shown")?;
+        if !unblocked.is_empty() {
+            view = state
+                .record
+                .as_ref()
+                .and_then(Record::view)
+                .context("record lost its view after pending changes were applied")?;
         }
-        let was_shown = working.item.is_some();
-        let shown = working.show(round, record_id, &view);
-        let event_type = match (was_shown, change) {
+        let was_visible = state.digest_item.is_some();
+        let payload = state.set_view(round, record_id, &view);
+        let event_type = match (was_visible, change) {
             (false, _) => created_type(&view),
             (true, Some(change)) => edited_type(change, &view),
             (true, None) => updated_type(&view),
         };
-        let position = round.emit(&pending.entry, pending.index, record_id, event_type, shown.clone());
+        let position = round.emit(&pending.entry, pending.index, record_id, event_type, payload.clone());
         if change.is_none() {
             round.out.positions.remove(&(pending.entry.stored, pending.entry.entry.header.seq, pending.index));
         }
-        working.id.latest = position;
-        if !was_shown {
+        state.id.latest = position;
+        if !was_visible {
             round.out.hidden.retain(|hidden| *hidden != record_id);
             // One that was shown before a revocation took it back keeps its first place.
-            if working.id.created == Position(0) {
-                working.id.created = position;
+            if state.id.created == Position(0) {
+                state.id.created = position;
             }
-            count(&mut round.out.state, &view, 1);
+            increment_count(&mut round.out.state, &view, 1);
         }
-        working.tell(round, record_id, &view, Shown { before: None, ..shown }, unlocked);
+        state.emit_unblocked(round, record_id, &view, EventPayload { before: None, ..payload }, unblocked);
         Ok(())
     }
 }
 
 /// A record that is new here and has nothing but its create.
-fn note_create(round: &mut Round<'_>, place: usize, index: u16, record: RecordId, view: &View) {
-    let mut working = Working::new(IdRow { created: Position(0), latest: Position(0), flags: [0; 8] }, None);
-    let shown = working.show(round, record, view);
-    let decoded = round.entries[place].clone();
-    let position = round.emit(&decoded, index, record, created_type(view), shown);
-    count(&mut round.out.state, view, 1);
-    (working.id.created, working.id.latest) = (position, position);
-    (working.fresh, working.is_changed) = (Some((place, index)), true);
-    round.working.insert(record, working);
+fn create_record(round: &mut Round<'_>, entry_index: usize, index: u16, record: RecordId, view: &View) {
+    let mut state = RecordState::new(IdRow { created: Position(0), latest: Position(0), flags: [0; 8] }, None);
+    let payload = state.set_view(round, record, view);
+    let decoded = round.entries[entry_index].clone();
+    let position = round.emit(&decoded, index, record, created_type(view), payload);
+    increment_count(&mut round.out.state, view, 1);
+    (state.id.created, state.id.latest) = (position, position);
+    (state.fresh, state.is_changed) = (Some((entry_index, index)), true);
+    round.records.insert(record, state);
 }

@@ -1,89 +1,95 @@
 //! The turn of changes that waited for what has now come.
 
 use vatra_model::RecordId;
-use vatra_record::{Applied, MissingDependency, Record};
+use vatra_record::{ApplyOutcome, MissingDependency, Record};
 
-use super::record_state::{Unlocked, Working};
+use super::record_state::{RecordState, UnblockedChange};
 use super::round::Round;
-use super::{PART_UNLOCKED_MAX, Projector, Reason, provoke};
+use super::{CHUNK_UNBLOCKED_MAX, Projector, Reason, inject_faults};
 use crate::Result;
-use crate::pending::{self, ChangeLocation, Pending};
+use crate::pending::{self, ChangeLocation, PendingChange};
 
 impl Projector {
     /// Gives their turn to changes that wait for something that has come, and to those that wait for them. What became
     /// part of the record, oldest first. What exceeds a commit stays in the backlog for the next.
-    pub(super) fn unlock(
+    pub(super) fn unblock(
         &mut self,
         round: &mut Round<'_>,
-        working: &mut Working,
+        state: &mut RecordState,
         record: RecordId,
         mut dependencies: Vec<MissingDependency>,
-    ) -> Result<Vec<Unlocked>> {
-        let (at, under_work) = (self.crash_marker.at, round.out.hashes.last().copied());
-        let mut unlocked = Vec::new();
+    ) -> Result<Vec<UnblockedChange>> {
+        let (at, current_entry) = (self.crash_marker.current_change, round.out.hashes.last().copied());
+        let mut unblocked = Vec::new();
         while let Some(dependency) = dependencies.pop() {
-            let room = PART_UNLOCKED_MAX.saturating_sub(round.unlocked);
-            let (rows, mut is_cut) = working.waiting_for(round, record, dependency, room)?;
-            let before = round.unlocked;
-            for (key, place, pending) in rows {
-                if round.unlocked >= PART_UNLOCKED_MAX {
-                    is_cut = true;
+            let capacity = CHUNK_UNBLOCKED_MAX.saturating_sub(round.unblocked);
+            let (rows, mut has_more) = state.waiting_for(round, record, dependency, capacity)?;
+            let before = round.unblocked;
+            for (key, location, pending) in rows {
+                if round.unblocked >= CHUNK_UNBLOCKED_MAX {
+                    has_more = true;
                     break;
                 }
-                let Some(pending) = pending.map_or_else(|| self.read_pending(round, record, place), |p| Ok(Some(p)))?
+                let Some(pending) =
+                    pending.map_or_else(|| self.read_pending(round, record, location), |p| Ok(Some(p)))?
                 else {
                     continue;
                 };
-                round.unlocked += 1;
-                if let Some(done) = self.apply_waiting(round, working, record, key, pending) {
+                round.unblocked += 1;
+                if let Some(done) = self.apply_pending(round, state, record, key, pending) {
                     dependencies.push(MissingDependency::Change(done.pending.id));
-                    unlocked.push(done);
+                    unblocked.push(done);
                 }
             }
             // A row that cannot be read is no reason to come back at once.
-            if is_cut && (room == 0 || round.unlocked > before) {
+            if has_more && (capacity == 0 || round.unblocked > before) {
                 round.out.backlog.insert((record, dependency), true);
             }
         }
-        self.crash_marker.at = at;
-        if let Some(entry) = under_work {
+        self.crash_marker.current_change = at;
+        if let Some(entry) = current_entry {
             self.crash_marker.begin(entry);
         }
-        unlocked.sort_by_key(|done| (done.pending.entry.entry.header.hlc, done.pending.id));
-        Ok(unlocked)
+        unblocked.sort_by_key(|done| (done.pending.entry.entry.header.hlc, done.pending.id));
+        Ok(unblocked)
     }
 
-    fn read_pending(&self, round: &Round<'_>, record: RecordId, place: ChangeLocation) -> Result<Option<Pending>> {
-        let at = (place.log, place.seq);
-        let known = round.entries.iter().find(|entry| (entry.stored, entry.entry.header.seq) == at);
-        let read = match known {
-            Some(entry) => pending::of_entry(entry.clone(), place.index),
-            None => pending::read(&self.views, &round.snapshot, place),
+    fn read_pending(
+        &self,
+        round: &Round<'_>,
+        record: RecordId,
+        location: ChangeLocation,
+    ) -> Result<Option<PendingChange>> {
+        let at = (location.log, location.seq);
+        let in_round = round.entries.iter().find(|entry| (entry.stored, entry.entry.header.seq) == at);
+        let read = match in_round {
+            Some(entry) => pending::from_entry(entry.clone(), location.index),
+            None => pending::read(&self.views, &round.snapshot, location),
         };
         match read {
             Ok(pending) => Ok(Some(pending)),
-            Err(error) if error.is_of_the_disk() => Err(error),
+            Err(error) if error.is_io() => Err(error),
             Err(error) => {
-                tracing::error!(%record, error = format!("{error:#}"), "a change that waits cannot be read");
+                tracing::error!(%record, error = format!("{error:#}"), "failed to read a pending change");
                 Ok(None)
             }
         }
     }
 
     /// Brings one change that waited to its record.
-    fn apply_waiting(
+    fn apply_pending(
         &mut self,
         round: &mut Round<'_>,
-        working: &mut Working,
+        state: &mut RecordState,
         record_id: RecordId,
         key: Vec<u8>,
-        pending: Pending,
-    ) -> Option<Unlocked> {
-        let place = pending.place();
-        let at = (place.log, place.seq, place.index);
-        self.crash_marker.at = Some(at);
-        working.is_changed = true;
-        working.waiting.insert(key, None);
+        pending: PendingChange,
+    ) -> Option<UnblockedChange> {
+        let location = pending.location();
+        let at = (location.log, location.seq, location.index);
+        self.crash_marker.current_change = Some(at);
+        state.is_changed = true;
+        state.pending_updates.insert(key, None);
         if self.views.is_past_end(&pending.entry) {
             return None;
         }
@@ -93,26 +99,26 @@ impl Projector {
             return None;
         };
         self.crash_marker.begin(pending.entry.hash);
-        provoke(&change);
-        let record = working.record.as_mut().expect("a record under work is loaded");
+        inject_faults(&change);
+        let record = state.record.as_mut().expect("record should be loaded");
         let authored = pending.entry.authored(pending.index, &change);
         if let Some(dependency) = record.missing_dependency(authored) {
-            working.wait(record_id, dependency, pending);
+            state.add_pending(record_id, dependency, pending);
             return None;
         }
-        working.is_edited = true;
+        state.is_edited = true;
         match record.apply(authored) {
-            Applied::Refused(reason) => {
-                round.quarantine(&pending.entry, pending.index, Reason::Refused(reason));
+            ApplyOutcome::Rejected(reason) => {
+                round.quarantine(&pending.entry, pending.index, Reason::Rejected(reason));
                 None
             }
-            Applied::Waiting | Applied::Overflow => {
-                working.wait(record_id, MissingDependency::Create, pending);
+            ApplyOutcome::Waiting | ApplyOutcome::Overflow => {
+                state.add_pending(record_id, MissingDependency::Create, pending);
                 None
             }
-            Applied::Applied | Applied::Duplicate | Applied::Quarantined(_) => {
-                let reason = record.quarantine_of(pending.section, &pending.id).map(Reason::Quarantined);
-                Some(Unlocked { pending, reason })
+            ApplyOutcome::Applied | ApplyOutcome::Duplicate | ApplyOutcome::Quarantined(_) => {
+                let reason = record.quarantine_reason(pending.section, &pending.id).map(Reason::Quarantined);
+                Some(UnblockedChange { pending, reason })
             }
         }
     }
@@ -120,18 +126,18 @@ impl Projector {
     /// Goes on with what earlier commits left in the backlog.
     pub(super) fn process_backlog(&mut self, round: &mut Round<'_>) -> Result<()> {
         for (record, dependency) in self.backlog.clone() {
-            if round.unlocked >= PART_UNLOCKED_MAX {
+            if round.unblocked >= CHUNK_UNBLOCKED_MAX {
                 break;
             }
             round.out.backlog.insert((record, dependency), false);
             if let Err(error) = self.process_backlog_one(round, record, dependency) {
-                if error.is_of_the_disk() {
+                if error.is_io() {
                     return Err(error);
                 }
-                tracing::error!(%record, error = format!("{error:#}"), "what waits cannot have its turn");
+                tracing::error!(%record, error = format!("{error:#}"), "failed to apply pending changes");
             }
         }
-        self.crash_marker.at = None;
+        self.crash_marker.current_change = None;
         Ok(())
     }
 
@@ -141,28 +147,28 @@ impl Projector {
         record: RecordId,
         dependency: MissingDependency,
     ) -> Result<()> {
-        let mut working = self.take_working(round, record)?;
-        let has_come = |record: &&Record| match dependency {
+        let mut state = self.take_record_state(round, record)?;
+        let has_dependency = |record: &&Record| match dependency {
             MissingDependency::Change(id) => record.has_change(&id),
             MissingDependency::Create => true,
         };
-        let result = match working.record.as_ref().filter(has_come).and_then(Record::view) {
+        let result = match state.record.as_ref().filter(has_dependency).and_then(Record::view) {
             // A revocation took back what had come.
             None => Ok(()),
-            Some(_) => self.unlock(round, &mut working, record, vec![dependency]).map(|unlocked| {
-                let view = working.record.as_ref().and_then(Record::view);
-                if let Some(view) = view.filter(|_| !unlocked.is_empty()) {
-                    let shown = working.show(round, record, &view);
-                    working.tell(round, record, &view, shown, unlocked);
+            Some(_) => self.unblock(round, &mut state, record, vec![dependency]).map(|unblocked| {
+                let view = state.record.as_ref().and_then(Record::view);
+                if let Some(view) = view.filter(|_| !unblocked.is_empty()) {
+                    let payload = state.set_view(round, record, &view);
+                    state.emit_unblocked(round, record, &view, payload, unblocked);
                 }
             }),
         };
-        round.working.insert(record, working);
+        round.records.insert(record, state);
         result
     }
 }
 
-impl Working {
+impl RecordState {
     /// What waits for one thing: keys, places, and the changes of this batch.
     #[expect(clippy::type_complexity, reason = "used in one place")]
     fn waiting_for(
@@ -171,22 +177,25 @@ impl Working {
         record: RecordId,
         dependency: MissingDependency,
         max: usize,
-    ) -> Result<(Vec<(Vec<u8>, ChangeLocation, Option<Pending>)>, bool)> {
+    ) -> Result<(Vec<(Vec<u8>, ChangeLocation, Option<PendingChange>)>, bool)> {
         let prefix = pending::prefix(record, dependency);
-        let fresh = self.waiting.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+        let fresh = self.pending_updates.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
         let fresh = fresh.filter_map(|(key, pending)| Some((key.clone(), pending.clone()?)));
-        let mut rows: Vec<_> = fresh.map(|(key, pending)| (key, pending.place(), Some(pending))).collect();
-        let mut is_cut = false;
-        if self.has_rows {
+        let mut rows: Vec<_> = fresh.map(|(key, pending)| (key, pending.location(), Some(pending))).collect();
+        let mut has_more = false;
+        if self.has_pending_rows {
             // Rows that this batch has deleted are still in the snapshot.
-            let deleted = self.waiting.len();
+            let deleted = self.pending_updates.len();
             let (stored, more) =
                 pending::waiting_for(&round.snapshot, record, dependency, max.saturating_add(deleted))?;
             rows.extend(
-                stored.into_iter().filter(|(key, _)| !self.waiting.contains_key(key)).map(|(k, p)| (k, p, None)),
+                stored
+                    .into_iter()
+                    .filter(|(key, _)| !self.pending_updates.contains_key(key))
+                    .map(|(k, p)| (k, p, None)),
             );
-            is_cut = more;
+            has_more = more;
         }
-        Ok((rows, is_cut))
+        Ok((rows, has_more))
     }
 }

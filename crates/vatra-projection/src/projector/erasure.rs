@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use vatra_model::erasure::Forgotten;
+use vatra_model::erasure::ErasureLedger;
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::view::View;
@@ -17,17 +17,17 @@ use vatra_replica::Batch;
 use vatra_store::{EntryRow, IdRow, MetaKey, PageLimits, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::record_state::Working;
+use super::record_state::RecordState;
 use super::retraction::retraction_of;
-use super::round::{Round, count, record_of, uncount};
+use super::round::{Round, decrement_count, increment_count, record_of};
 use super::sealed_logs::closed_key;
-use super::{Projected, Projector};
+use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
 use crate::error::{Context, ProjectionError, Result};
 use crate::expiry::{self, Expiry};
-use crate::pending::{self, PENDING_READ_MAX, Pending, section_of};
+use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::sealed::wrap_key;
-use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, not_shown};
+use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json};
 
 /// Records, or entries, that one commit works on: a few milliseconds, which an urgent alert may have to wait.
 const STEP_ITEMS_MAX: usize = 16;
@@ -36,7 +36,7 @@ const SWEEP_ROWS: usize = 512;
 
 /// What is left to do, in its order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum ErasureStep {
     /// A place with erased changes, after its number among those that came with it: many do not hold up a few.
     Erase(usize, LogId, u64),
     /// A log with pruned places, from one on.
@@ -45,112 +45,116 @@ pub(super) enum Step {
     Sweep(Position),
 }
 
-pub(super) type Forgetting = BTreeSet<Step>;
+pub(super) type ErasureQueue = BTreeSet<ErasureStep>;
 
 /// One commit of it.
-struct Work<'b> {
+struct ErasureRound<'b> {
     round: Round<'b>,
-    forgotten: Forgotten,
+    ledger: ErasureLedger,
     records: BTreeSet<RecordId>,
     /// As [`crate::rows::garbage`] counts.
     garbage: u64,
 }
 
 /// All that is read of a record before any of it is changed.
-struct Remade {
+struct RebuiltRecord {
     id: IdRow,
-    item: Option<[u8; 32]>,
+    digest_item: Option<[u8; 32]>,
     before: Option<View>,
     /// Rows of the stream, with the change unless it is dropped.
     rows: Vec<(StreamRow, Arc<DecodedEntry>, Option<Change>)>,
     /// Keys of waiting changes that are dropped.
-    unawaited: Vec<Vec<u8>>,
-    has_waiting: bool,
+    dropped_pending: Vec<Vec<u8>>,
+    has_pending: bool,
     after: Record,
-    lacking: BTreeMap<vatra_model::ChangeId, MissingDependency>,
+    missing: BTreeMap<vatra_model::ChangeId, MissingDependency>,
 }
 
 impl Projector {
     /// These statements are in force: what is new of them is to be carried out.
-    pub fn apply_statements(&mut self, forgotten: Forgotten) {
-        let before = self.views.origins.replace_forgotten(forgotten.clone());
+    pub fn apply_statements(&mut self, ledger: ErasureLedger) {
+        let before = self.views.origins.replace_erasure_ledger(ledger.clone());
         for (log, origin) in self.views.origins.all().iter() {
-            let (was, is) = (before.of(origin.member), forgotten.of(origin.member));
-            if Arc::ptr_eq(was, is) {
+            let (previous, current) = (before.for_member(origin.member), ledger.for_member(origin.member));
+            if Arc::ptr_eq(previous, current) {
                 continue;
             }
-            let erased = is.erased_from(*log, Seq(0)).filter(|(change, _)| !was.erased.contains_key(change));
-            self.removals.forgetting.extend(
+            let erased = current.erased_from(*log, Seq(0)).filter(|(change, _)| !previous.erased.contains_key(change));
+            self.removal_work.erasure.extend(
                 BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
                     .into_iter()
                     .enumerate()
-                    .map(|(nth, seq)| Step::Erase(nth, *log, seq)),
+                    .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
             );
-            if is.pruned.ranges_from(*log, 0).ne(was.pruned.ranges_from(*log, 0)) {
-                self.removals.forgetting.retain(|step| !matches!(step, Step::Prune(other, _) if other == log));
-                self.removals.forgetting.insert(Step::Prune(*log, 0));
+            if current.pruned.ranges_from(*log, 0).ne(previous.pruned.ranges_from(*log, 0)) {
+                self.removal_work.erasure.retain(|step| !matches!(step, ErasureStep::Prune(other, _) if other == log));
+                self.removal_work.erasure.insert(ErasureStep::Prune(*log, 0));
             }
         }
-        if self.is_forgetting() {
-            self.removals.forgetting.retain(|step| !matches!(step, Step::Sweep(_)));
-            self.removals.forgetting.insert(Step::Sweep(Position(0)));
+        if self.has_removal_work() {
+            self.removal_work.erasure.retain(|step| !matches!(step, ErasureStep::Sweep(_)));
+            self.removal_work.erasure.insert(ErasureStep::Sweep(Position(0)));
         }
     }
 
     /// Whether anything is left to do for statements.
-    pub fn is_forgetting(&self) -> bool {
-        !self.removals.forgetting.is_empty()
+    pub fn has_removal_work(&self) -> bool {
+        !self.removal_work.erasure.is_empty()
     }
 
     /// Whether erased changes may still be shown.
     pub fn is_erasing(&self) -> bool {
-        matches!(self.removals.forgetting.first(), Some(Step::Erase(..)))
+        matches!(self.removal_work.erasure.first(), Some(ErasureStep::Erase(..)))
     }
 
-    pub(super) fn after_forgetting(&mut self, projected: &Projected) {
-        if let Some(forgotten) = &projected.forgotten {
-            self.apply_statements(forgotten.clone());
+    pub(super) fn after_removal(&mut self, projected: &ProjectedChunk) {
+        if let Some(ledger) = &projected.erasure_ledger {
+            self.apply_statements(ledger.clone());
         }
-        if let Some((done, next)) = projected.forgetting {
-            self.removals.forgetting.remove(&done);
-            self.removals.forgetting.extend(next);
-            self.views.forget_entries();
+        if let Some((done, next)) = projected.erasure_step {
+            self.removal_work.erasure.remove(&done);
+            self.removal_work.erasure.extend(next);
+            self.views.clear_entry_cache();
             self.heights.retain(|log, _| !projected.commit.deleted.logs.contains(log));
         }
     }
 
     /// Works out the next step, as [`Projector::project`] does a batch. The commit is empty if it found nothing to drop.
-    pub fn forget_some(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<Projected> {
-        let step = *self.removals.forgetting.first().context("nothing is left to drop")?;
+    pub fn project_removal_step(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<ProjectedChunk> {
+        let step = *self.removal_work.erasure.first().context("no erasure or pruning work remains")?;
         let (batch, skipped) = (Batch::default(), BTreeSet::new());
         let mut round = Round::new(self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
-        (round.now, round.told_to) = (now, self.expiring.told_to);
-        let mut work = Work { round, forgotten: self.views.origins.forgotten(), records: BTreeSet::new(), garbage: 0 };
+        (round.now, round.watermark) = (now, self.expiry.watermark);
+        let mut work =
+            ErasureRound { round, ledger: self.views.origins.erasure_ledger(), records: BTreeSet::new(), garbage: 0 };
         let rest = match step {
-            Step::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
-            Step::Prune(log, from) => self.prune(&mut work, log, from)?.map(|from| Step::Prune(log, from)),
-            Step::Sweep(after) => self.sweep(&mut work, after)?.map(Step::Sweep),
+            ErasureStep::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
+            ErasureStep::Prune(log, from) => {
+                self.prune(&mut work, log, from)?.map(|from| ErasureStep::Prune(log, from))
+            }
+            ErasureStep::Sweep(after) => self.sweep(&mut work, after)?.map(ErasureStep::Sweep),
         };
-        let Work { mut round, garbage, .. } = work;
-        round.out.forgetting = Some((step, rest));
+        let ErasureRound { mut round, garbage, .. } = work;
+        round.out.erasure_step = Some((step, rest));
         if garbage > 0 {
             let sum = crate::rows::garbage(&self.views.reader)?.saturating_add(garbage);
             round.out.commit.meta.push((MetaKey::GARBAGE, codec::encode(&sum)));
         }
-        if round.out.commit.is_empty() && round.working.is_empty() { Ok(round.out) } else { self.finish(round) }
+        if round.out.commit.is_empty() && round.records.is_empty() { Ok(round.out) } else { self.finish(round) }
     }
 
     /// Works on the next pruned places of a log; says where to go on.
-    fn prune(&mut self, work: &mut Work<'_>, log: LogId, mut from: u64) -> Result<Option<u64>> {
-        let dropped = work.forgotten.of(self.views.origins.get(&log).context("the log is known")?.member).clone();
-        let held = |work: &Work<'_>, from| {
+    fn prune(&mut self, work: &mut ErasureRound<'_>, log: LogId, mut from: u64) -> Result<Option<u64>> {
+        let dropped = work.ledger.for_member(self.views.origins.get(&log).context("unknown log")?.member).clone();
+        let next_stored = |work: &ErasureRound<'_>, from| {
             work.round.snapshot.entries(log, Seq(from), Seq(u64::MAX), PageLimits::rows(1)).map(|page| page.last)
         };
         for _ in 0..STEP_ITEMS_MAX {
-            let Some(seq) = dropped.pruned.next_touched(log, from).map(|from| held(work, from)).transpose()?.flatten()
+            let Some(seq) =
+                dropped.pruned.next_touched(log, from).map(|from| next_stored(work, from)).transpose()?.flatten()
             else {
                 let kept = dropped.pruned.next_kept(log, 0);
-                if kept > 0 && held(work, kept)?.is_none() && !self.views.origins.forks().contains_key(&log) {
+                if kept > 0 && next_stored(work, kept)?.is_none() && !self.views.origins.forks().contains_key(&log) {
                     work.round.out.commit.deleted.logs.push(log);
                     work.round.out.commit.index.push((wrap_key(log), None));
                 }
@@ -165,27 +169,28 @@ impl Projector {
     }
 
     /// Drops what is to go at one place of a log, in every branch; `false` if this commit has no room for all of it.
-    fn drop_at(&mut self, work: &mut Work<'_>, log: LogId, seq: Seq) -> Result<bool> {
-        let origin = self.views.origins.get(&log).context("the log is known")?;
-        let dropped = work.forgotten.of(origin.member).clone();
+    fn drop_at(&mut self, work: &mut ErasureRound<'_>, log: LogId, seq: Seq) -> Result<bool> {
+        let origin = self.views.origins.get(&log).context("unknown log")?;
+        let dropped = work.ledger.for_member(origin.member).clone();
         // Nodes compare a fork by the headers from the end of its trunk on.
-        let is_forked = self.views.origins.forks().get(&log).is_some_and(|place| seq.0.saturating_add(1) >= *place);
+        let is_forked =
+            self.views.origins.forks().get(&log).is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
         let strays =
             if is_forked { work.round.snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
-        let goes = !is_forked && dropped.pruned.has_entry(log, seq.0);
+        let is_deleted = !is_forked && dropped.pruned.has_entry(log, seq.0);
         for stored in
             strays.iter().filter(|stray| stray.seq == seq).map(|stray| stray_log(log, stray.hash)).chain([log])
         {
             let decoded = match self.views.entry(&work.round.snapshot, stored, seq) {
                 Ok(decoded) => decoded,
-                Err(error) if error.is_of_the_disk() => return Err(error),
+                Err(error) if error.is_io() => return Err(error),
                 // It has not come yet, or is damaged; then the sweep finds its rows.
                 Err(_) => continue,
             };
             let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
             for (index, slot) in (0..).zip(&mut entry.changes).filter(|(_, slot)| slot.bytes().is_some()) {
                 let change = decoded.change_ref(index);
-                if !dropped.has(&change) {
+                if !dropped.contains(&change) {
                     continue;
                 }
                 if work.records.len() >= STEP_ITEMS_MAX {
@@ -198,7 +203,7 @@ impl Projector {
                 garbage = if dropped.erased.contains_key(&change) { u64::MAX } else { garbage.saturating_add(1) };
             }
             work.garbage = work.garbage.saturating_add(garbage);
-            if garbage > 0 && !goes {
+            if garbage > 0 && !is_deleted {
                 work.round.out.commit.entries.push(EntryRow {
                     log: stored,
                     seq,
@@ -206,7 +211,7 @@ impl Projector {
                 });
             }
         }
-        if goes {
+        if is_deleted {
             work.round.out.commit.deleted.entries.push((log, seq));
             work.round.out.commit.index.extend(origin.is_sealed().then(|| (closed_key(log, seq, log), None)));
         }
@@ -214,73 +219,82 @@ impl Projector {
     }
 
     /// Takes all dropped changes out of a record.
-    fn drop_from(&self, work: &mut Work<'_>, record: RecordId) -> Result<()> {
+    fn drop_from(&self, work: &mut ErasureRound<'_>, record: RecordId) -> Result<()> {
         if work.records.contains(&record) {
             return Ok(());
         }
-        let remade = catch_unwind(AssertUnwindSafe(|| self.remake(&work.round.snapshot, &work.forgotten, record)));
-        match remade.unwrap_or_else(|_| Err(ProjectionError::damaged("making it anew makes this program panic"))) {
+        let rebuilt =
+            catch_unwind(AssertUnwindSafe(|| self.rebuild_without_dropped(&work.round.snapshot, &work.ledger, record)));
+        match rebuilt.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while rebuilding the record"))) {
             Ok(None) => {}
-            Ok(Some(remade)) => {
+            Ok(Some(rebuilt)) => {
                 work.records.insert(record);
-                remade.write(&mut work.round, &work.forgotten, record)?;
+                rebuilt.write(&mut work.round, &work.ledger, record)?;
             }
-            Err(error) if error.is_of_the_disk() => return Err(error),
+            Err(error) if error.is_io() => return Err(error),
             Err(error) => {
-                tracing::error!(%record, error = format!("{error:#}"), "a record with dropped changes cannot be read");
-                self.views.reader.note_wrong_rows();
+                tracing::error!(%record, error = format!("{error:#}"), "failed to read a record that has dropped changes");
+                self.views.reader.report_inconsistency();
             }
         }
         Ok(())
     }
 
     /// The record without its dropped changes; `None` if it has none.
-    fn remake(&self, snapshot: &Snapshot, forgotten: &Forgotten, record: RecordId) -> Result<Option<Remade>> {
+    fn rebuild_without_dropped(
+        &self,
+        snapshot: &Snapshot,
+        ledger: &ErasureLedger,
+        record: RecordId,
+    ) -> Result<Option<RebuiltRecord>> {
         let Some(id) = snapshot.id(record)? else { return Ok(None) };
-        let is_dropped = |entry: &DecodedEntry, index| forgotten.of(entry.origin.member).has(&entry.change_ref(index));
-        let (mut rows, mut unawaited, mut has_waiting) = (Vec::new(), Vec::new(), false);
+        let is_dropped =
+            |entry: &DecodedEntry, index| ledger.for_member(entry.origin.member).contains(&entry.change_ref(index));
+        let (mut rows, mut dropped_pending, mut has_pending) = (Vec::new(), Vec::new(), false);
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
+            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
             let entry = self.views.entry(snapshot, row.log, row.seq)?;
             let change = (!is_dropped(&entry, row.change_index)).then(|| entry.change(row.change_index)).transpose()?;
             rows.push((row, entry, change));
         }
         for key in pending::keys(snapshot, record, PENDING_READ_MAX)? {
-            let place = pending::parse(&key).context("the key of a waiting change")?;
-            if self.views.is_pruned(&place)
-                || is_dropped(&*self.views.entry(snapshot, place.log, place.seq)?, place.index)
+            let location = pending::parse(&key).context("invalid key of a pending change")?;
+            if self.views.is_pruned(&location)
+                || is_dropped(&*self.views.entry(snapshot, location.log, location.seq)?, location.index)
             {
-                unawaited.push(key);
+                dropped_pending.push(key);
             } else {
-                has_waiting = true;
+                has_pending = true;
             }
         }
-        if unawaited.is_empty() && rows.iter().all(|(_, _, change)| change.is_some()) {
+        if dropped_pending.is_empty() && rows.iter().all(|(_, _, change)| change.is_some()) {
             return Ok(None);
         }
-        let (item, before) = if id.flags[0] & FLAG_EDITED == 0 {
+        let (digest_item, before) = if id.flags[0] & FLAG_EDITED == 0 {
             self.views.view(snapshot, record).map(|view| (view.as_ref().map(View::digest_item), view))?
         } else {
-            self.views.edited(snapshot, record).map(|(item, loaded)| (item, item.and_then(|_| loaded.view())))?
+            self.views
+                .load_edited(snapshot, record)
+                .map(|(digest_item, loaded)| (digest_item, digest_item.and_then(|_| loaded.view())))?
         };
         let valid = rows.iter().filter(|(_, entry, _)| !self.views.is_past_end(entry));
         let valid = valid.filter_map(|(row, entry, change)| Some(entry.authored(row.change_index, change.as_ref()?)));
-        let (after, lacking) = Record::from_applicable(record, valid);
-        let lacking = lacking.into_iter().map(|(change, dependency)| (change.id, dependency)).collect();
-        Ok(Some(Remade { id, item, before, rows, unawaited, has_waiting, after, lacking }))
+        let (after, missing) = Record::from_applicable(record, valid);
+        let missing = missing.into_iter().map(|(change, dependency)| (change.id, dependency)).collect();
+        Ok(Some(RebuiltRecord { id, digest_item, before, rows, dropped_pending, has_pending, after, missing }))
     }
 
     /// Deletes notices of what is gone; says where to go on. A row of a dropped change is left only where its entry could not be
     /// read or opened, and then the store has to be made anew.
-    fn sweep(&self, work: &mut Work<'_>, after: Position) -> Result<Option<Position>> {
+    fn sweep(&self, work: &mut ErasureRound<'_>, after: Position) -> Result<Option<Position>> {
         let Round { snapshot, out, .. } = &mut work.round;
         let page = snapshot.stream_after(after, SWEEP_ROWS)?;
         for row in &page.rows {
-            let dropped = self.views.origins.get(&row.log).map(|origin| work.forgotten.of(origin.member));
+            let dropped = self.views.origins.get(&row.log).map(|origin| work.ledger.for_member(origin.member));
             let is_pruned = match dropped {
                 Some(dropped) => dropped.pruned.has_change(row.log, row.seq, row.change_index),
                 None => {
-                    work.forgotten.iter().any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
+                    work.ledger.iter().any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
                         && matches!(snapshot.entry(row.log, row.seq), Ok(None))
                 }
             };
@@ -289,79 +303,83 @@ impl Projector {
                     && self
                         .views
                         .entry(snapshot, row.log, row.seq)
-                        .map_or_else(|error| !error.is_of_the_disk(), |entry| entry.is_dropped(row.change_index))
+                        .map_or_else(|error| !error.is_io(), |entry| entry.is_dropped(row.change_index))
             };
             if row.is_notice() {
-                let tells_of_erasure = event_type(row.kind).is_some_and(EventType::is_retraction);
-                if is_pruned || !(tells_of_erasure || has_position(snapshot, row.record)?) {
+                let is_erasure_notice = event_type(row.kind).is_some_and(EventType::is_retraction);
+                if is_pruned || !(is_erasure_notice || has_position(snapshot, row.record)?) {
                     out.commit.deleted.stream.push(row.position);
                 }
             } else if is_pruned || is_erased() {
-                self.views.reader.note_wrong_rows();
+                self.views.reader.report_inconsistency();
             }
         }
-        Ok(page.last.filter(|_| page.is_cut))
+        Ok(page.last.filter(|_| page.has_more))
     }
 }
 
-impl Remade {
-    fn write(self, round: &mut Round<'_>, forgotten: &Forgotten, record: RecordId) -> Result<()> {
+impl RebuiltRecord {
+    fn write(self, round: &mut Round<'_>, ledger: &ErasureLedger, record: RecordId) -> Result<()> {
         let view = self.after.view();
-        self.item.iter().for_each(|item| round.digest.remove(item));
+        self.digest_item.iter().for_each(|item| round.digest.remove(item));
         if let Some(before) = &self.before {
-            round.note_expiry(Expiry::of(before), None);
-            uncount(&mut round.out.state, before.kind());
+            round.update_expiry(Expiry::of(before), None);
+            decrement_count(&mut round.out.state, before.kind());
         }
         if view.is_none() {
-            self.tell_readers(round, forgotten, record)?;
+            self.emit_removal(round, ledger, record)?;
         }
-        let mut working =
-            Working::new(IdRow { created: Position(0), latest: Position(0), ..self.id }, Some(self.after));
-        (working.is_edited, working.is_changed) = (true, true);
-        working.waiting.extend(self.unawaited.into_iter().map(|key| (key, None)));
+        let mut state =
+            RecordState::new(IdRow { created: Position(0), latest: Position(0), ..self.id }, Some(self.after));
+        (state.is_edited, state.is_changed) = (true, true);
+        state.pending_updates.extend(self.dropped_pending.into_iter().map(|key| (key, None)));
         let deleted = &mut round.out.commit.deleted;
         for (row, entry, change) in self.rows {
             let (index, id) = (row.change_index, entry.change_id(row.change_index));
-            let stays = view.is_some() && change.is_some() && !self.lacking.contains_key(&id);
+            let is_kept = view.is_some() && change.is_some() && !self.missing.contains_key(&id);
             // The first row of a record stands in no history.
-            if !stays || working.id.created == Position(0) {
+            if !is_kept || state.id.created == Position(0) {
                 deleted.history.push((record, row.position));
             }
-            if stays {
-                working.id.latest = row.position;
-                working.id.created = if working.id.created == Position(0) { row.position } else { working.id.created };
+            if is_kept {
+                state.id.latest = row.position;
+                state.id.created = if state.id.created == Position(0) { row.position } else { state.id.created };
                 continue;
             }
             deleted.stream.push(row.position);
-            if let (Some(change), Some(dependency)) = (change, self.lacking.get(&id)) {
-                working.wait(record, *dependency, Pending { entry, index, section: section_of(&change), id });
+            if let (Some(change), Some(dependency)) = (change, self.missing.get(&id)) {
+                state.add_pending(
+                    record,
+                    *dependency,
+                    PendingChange { entry, index, section: section_of(&change), id },
+                );
             }
         }
         if let Some(view) = &view {
             // Readers are not told: its owner's statement is on the way, and the record goes with that.
-            working.show(round, record, view);
-            count(&mut round.out.state, view, 1);
-        } else if !self.has_waiting && working.waiting.values().all(Option::is_none) {
-            round.out.commit.index.extend(working.waiting.into_keys().map(|key| (key, None)));
+            state.set_view(round, record, view);
+            increment_count(&mut round.out.state, view, 1);
+        } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
+            round.out.commit.index.extend(state.pending_updates.into_keys().map(|key| (key, None)));
             round.out.commit.ids.push((record, IdRow::DELETED));
             return Ok(());
         }
-        round.working.insert(record, working);
+        round.records.insert(record, state);
         Ok(())
     }
 
     /// Whoever was shown an erased record is told to let go of it. A pruned one had ended long ago.
-    fn tell_readers(&self, round: &mut Round<'_>, forgotten: &Forgotten, record: RecordId) -> Result<()> {
+    fn emit_removal(&self, round: &mut Round<'_>, ledger: &ErasureLedger, record: RecordId) -> Result<()> {
         let Some(before) = &self.before else { return Ok(()) };
         let erased = self.rows.iter().find(|(row, entry, _)| {
-            forgotten.of(entry.origin.member).erased.contains_key(&entry.change_ref(row.change_index))
+            ledger.for_member(entry.origin.member).erased.contains_key(&entry.change_ref(row.change_index))
         });
         let Some((first, entry, _)) = erased.filter(|_| before.kind() != RecordKind::Part) else {
             round.out.pruned.push(record);
             return Ok(());
         };
-        let mut summary = expiry::summary(before, round.told_to);
-        summary.texts = 0;
+        let mut summary = expiry::summary(before, round.watermark);
+        summary.text_hash = 0;
         let kind = event_kind(retraction_of(&summary)) | StreamRow::NOTICE;
         let row = StreamRow {
             position: round.next,
@@ -372,7 +390,7 @@ impl Remade {
             ..*first
         };
         round.next.0 += 1;
-        round.out.events.push(entry.event(&row, None, not_shown(record, before.kind()))?);
+        round.out.events.push(entry.event(&row, None, tombstone_json(record, before.kind()))?);
         round.out.commit.stream.push(row);
         round.out.hidden.push(record);
         Ok(())

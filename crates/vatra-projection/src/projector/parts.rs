@@ -16,19 +16,19 @@ use crate::views::event_kind;
 impl Projector {
     /// Tells once of each alert that names a part of this batch, unless it is told of anyway. A part that comes before its
     /// alert needs no word: whoever is told of the alert then finds it.
-    pub(super) fn tell_of_parts(&self, round: &mut Round<'_>) -> Result<()> {
+    pub(super) fn emit_part_notices(&self, round: &mut Round<'_>) -> Result<()> {
         if round.parts.is_empty() {
             return Ok(());
         }
-        let told: HashSet<RecordId> = round.out.events.iter().map(|event| event.record).collect();
+        let with_event: HashSet<RecordId> = round.out.events.iter().map(|event| event.record).collect();
         for (alert, part) in std::mem::take(&mut round.parts) {
-            if told.contains(&alert) {
+            if with_event.contains(&alert) {
                 continue;
             }
-            match self.tell_of_part(round, alert, part) {
-                Err(error) if !error.is_of_the_disk() => {
+            match self.emit_part_notice(round, alert, part) {
+                Err(error) if !error.is_io() => {
                     let error = format!("{error:#}");
-                    tracing::error!(%alert, error, "an alert cannot be read, so nobody is told that a part of it has changed");
+                    tracing::error!(%alert, error, "failed to read an alert; no event emitted for its changed part");
                 }
                 result => result?,
             }
@@ -36,13 +36,13 @@ impl Projector {
         Ok(())
     }
 
-    fn tell_of_part(&self, round: &mut Round<'_>, alert: RecordId, part: RecordId) -> Result<()> {
+    fn emit_part_notice(&self, round: &mut Round<'_>, alert: RecordId, part: RecordId) -> Result<()> {
         let Some(id) = round.snapshot.id(alert)?.filter(|id| id.latest > Position(0)) else { return Ok(()) };
         let Some(view) = self.views.view(&round.snapshot, alert)? else { return Ok(()) };
-        let names =
-            |part| view.as_alert().is_some_and(|alert| alert.named_parts().iter().any(|named| named.id == part));
-        let Some(latest) = round.snapshot.stream_row(id.latest)?.filter(|_| names(part)) else { return Ok(()) };
-        let summary = expiry::summary(&view, round.told_to);
+        let references =
+            |part| view.as_alert().is_some_and(|alert| alert.active_parts().iter().any(|named| named.id == part));
+        let Some(latest) = round.snapshot.stream_row(id.latest)?.filter(|_| references(part)) else { return Ok(()) };
+        let summary = expiry::summary(&view, round.watermark);
         let row = StreamRow {
             position: round.next,
             kind: event_kind(EventType::AlertUpdated) | StreamRow::NOTICE,
@@ -51,10 +51,10 @@ impl Projector {
             received: round.now,
             ..latest
         };
-        let Some(event) = self.views.event(&round.snapshot, &row, round.told_to)? else { return Ok(()) };
+        let Some(event) = self.views.event(&round.snapshot, &row, round.watermark)? else { return Ok(()) };
         round.next = Position(round.next.0 + 1);
         round.out.events.push(event);
-        round.out.noted.push((alert, row.position, summary));
+        round.out.list_updates.push((alert, row.position, summary));
         round.out.commit.stream.push(row);
         Ok(())
     }
@@ -63,7 +63,9 @@ impl Projector {
 /// The alert that a record is a part of, by its changes.
 pub(super) fn alert_of<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Option<RecordId> {
     changes.into_iter().find_map(|change| match change {
-        Change::Create(create) if create.kind == RecordKind::Part => Some(PartName::of(&create.naming)?.alert),
+        Change::Create(create) if create.kind == RecordKind::Part => {
+            Some(PartName::from_id_source(&create.id_source)?.alert)
+        }
         _ => None,
     })
 }

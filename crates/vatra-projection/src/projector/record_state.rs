@@ -7,121 +7,121 @@ use vatra_model::{Position, RecordId};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::IdRow;
 
-use super::round::{Round, Shown, edited_type, updated_type};
+use super::round::{EventPayload, Round, edited_type, updated_type};
 use super::{Projector, Reason};
 use crate::Result;
 use crate::expiry::{self, Expiry};
-use crate::pending::{self, Pending};
+use crate::pending::{self, PendingChange};
 use crate::views::{FLAG_EDITED, FLAG_PENDING};
 
 /// A record as this batch has left it so far.
-pub(super) struct Working {
+pub(super) struct RecordState {
     pub(super) id: IdRow,
     /// Loaded once an edit needs it; a fresh create is kept as its place in the batch.
     pub(super) record: Option<Record>,
     pub(super) fresh: Option<(usize, u16)>,
     /// What the record adds to the digest in `state`.
-    pub(super) item: Option<[u8; 32]>,
+    pub(super) digest_item: Option<[u8; 32]>,
     /// What filters see of it, and when it ceases to count.
-    shown: Option<(Summary, Option<Expiry>)>,
+    visible: Option<(Summary, Option<Expiry>)>,
     /// Its document row must be written.
     pub(super) is_edited: bool,
     /// Its id row must be written.
     pub(super) is_changed: bool,
     /// A change of it waits for its repair.
-    pub(super) is_put_off: bool,
+    pub(super) has_deferred: bool,
     /// The store has rows of changes that wait for something of this record.
-    pub(super) has_rows: bool,
+    pub(super) has_pending_rows: bool,
     /// Such rows that this batch puts, or deletes (`None`).
-    pub(super) waiting: BTreeMap<Vec<u8>, Option<Pending>>,
+    pub(super) pending_updates: BTreeMap<Vec<u8>, Option<PendingChange>>,
 }
 
 /// A change that waited and has become part of its record.
-pub(super) struct Unlocked {
-    pub(super) pending: Pending,
+pub(super) struct UnblockedChange {
+    pub(super) pending: PendingChange,
     /// Why it has no effect, if it has none.
     pub(super) reason: Option<Reason>,
 }
 
 impl Projector {
     /// Takes a record out of the round to work on it, loaded.
-    pub(super) fn take_working(&self, round: &mut Round<'_>, record: RecordId) -> Result<Working> {
-        if !round.working.contains_key(&record) {
-            let working = self.load(round, record)?;
-            round.working.insert(record, working);
+    pub(super) fn take_record_state(&self, round: &mut Round<'_>, record: RecordId) -> Result<RecordState> {
+        if !round.records.contains_key(&record) {
+            let state = self.load(round, record)?;
+            round.records.insert(record, state);
         }
-        let known = &round.working[&record];
-        if known.record.is_none() {
-            let loaded = round.materialize(&self.views, known.fresh, record)?;
-            round.working.get_mut(&record).expect("inserted above").record = Some(loaded);
+        let cached = &round.records[&record];
+        if cached.record.is_none() {
+            let loaded = round.materialize(&self.views, cached.fresh, record)?;
+            round.records.get_mut(&record).expect("record state was inserted above").record = Some(loaded);
         }
-        Ok(round.working.remove(&record).expect("inserted above"))
+        Ok(round.records.remove(&record).expect("record state was inserted above"))
     }
 
-    fn load(&self, round: &mut Round<'_>, record: RecordId) -> Result<Working> {
+    fn load(&self, round: &mut Round<'_>, record: RecordId) -> Result<RecordState> {
         let Some(id) = round.snapshot.id(record)? else {
             let id = IdRow { created: Position(0), latest: Position(0), flags: [0; 8] };
-            return Ok(Working::new(id, Some(Record::new(record))));
+            return Ok(RecordState::new(id, Some(Record::new(record))));
         };
-        let mut working = Working::new(id, None);
+        let mut state = RecordState::new(id, None);
         let view = if id.flags[0] & FLAG_EDITED != 0 {
-            let (item, loaded) = self.views.edited(&round.snapshot, record)?;
+            let (item, loaded) = self.views.load_edited(&round.snapshot, record)?;
             round.bytes += loaded.weight();
-            working.item = item;
+            state.digest_item = item;
             let view = item.and_then(|_| loaded.view());
-            working.record = Some(loaded);
+            state.record = Some(loaded);
             view
         } else {
             let view = self.views.view(&round.snapshot, record)?;
-            working.item = view.as_ref().map(View::digest_item);
-            working.record = self.views.record(&round.snapshot, record)?;
+            state.digest_item = view.as_ref().map(View::digest_item);
+            state.record = self.views.record(&round.snapshot, record)?;
             view
         };
-        working.shown = view.map(|view| (expiry::summary(&view, round.told_to), Expiry::of(&view)));
-        Ok(working)
+        state.visible = view.map(|view| (expiry::summary(&view, round.watermark), Expiry::of(&view)));
+        Ok(state)
     }
 }
 
-impl Working {
-    pub(super) fn new(id: IdRow, record: Option<Record>) -> Working {
-        Working {
+impl RecordState {
+    pub(super) fn new(id: IdRow, record: Option<Record>) -> RecordState {
+        RecordState {
             id,
             record,
             fresh: None,
-            item: None,
-            shown: None,
+            digest_item: None,
+            visible: None,
             is_edited: false,
             is_changed: false,
-            is_put_off: false,
-            has_rows: id.flags[0] & FLAG_PENDING != 0,
-            waiting: BTreeMap::new(),
+            has_deferred: false,
+            has_pending_rows: id.flags[0] & FLAG_PENDING != 0,
+            pending_updates: BTreeMap::new(),
         }
     }
 
     /// Notes a change that has no place in the stream for now.
-    pub(super) fn wait(&mut self, record: RecordId, dependency: MissingDependency, pending: Pending) {
+    pub(super) fn add_pending(&mut self, record: RecordId, dependency: MissingDependency, pending: PendingChange) {
         (self.is_edited, self.is_changed) = (true, true);
-        self.waiting.insert(pending::key(record, dependency, pending.place()), Some(pending));
+        self.pending_updates.insert(pending::key(record, dependency, pending.location()), Some(pending));
     }
 
     /// Whether there may be changes that wait.
-    pub(super) fn may_wait(&self) -> bool {
-        self.has_rows || !self.waiting.is_empty()
+    pub(super) fn may_have_pending(&self) -> bool {
+        self.has_pending_rows || !self.pending_updates.is_empty()
     }
 
     /// The record has no view any more; what filters saw of it.
     pub(super) fn hide(&mut self, round: &mut Round<'_>) -> Option<Summary> {
-        if let Some(item) = self.item.take() {
+        if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
         }
-        let (before, expiry) = self.shown.take()?;
-        round.note_expiry(expiry, None);
+        let (before, expiry) = self.visible.take()?;
+        round.update_expiry(expiry, None);
         Some(before)
     }
 
     /// The record has this view now; what readers are told of it.
-    pub(super) fn show(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> Shown {
-        if let Some(item) = self.item.take() {
+    pub(super) fn set_view(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> EventPayload {
+        if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
         }
         if let View::Part(part) = view {
@@ -134,25 +134,25 @@ impl Working {
             round.bytes += bytes.len();
         }
         round.digest.add(&item);
-        self.item = Some(item);
-        let shown = (expiry::summary(view, round.told_to), Expiry::of(view));
-        let (before, expiry) = self.shown.replace(shown).unzip();
-        round.note_expiry(expiry.flatten(), shown.1);
-        let now = shown.0;
+        self.digest_item = Some(item);
+        let visible = (expiry::summary(view, round.watermark), Expiry::of(view));
+        let (before, expiry) = self.visible.replace(visible).unzip();
+        round.update_expiry(expiry.flatten(), visible.1);
+        let now = visible.0;
         let before = before.filter(|before| *before != now);
-        Shown { now: Some(now), before, told: None, view: expiry::marked(bytes, &now) }
+        EventPayload { now: Some(now), before, retracted: None, view: expiry::with_expired_flag(bytes, &now) }
     }
 
     /// Gives what waited its place in the stream.
-    pub(super) fn tell(
+    pub(super) fn emit_unblocked(
         &mut self,
         round: &mut Round<'_>,
         record: RecordId,
         view: &View,
-        mut shown: Shown,
-        unlocked: Vec<Unlocked>,
+        mut payload: EventPayload,
+        unblocked: Vec<UnblockedChange>,
     ) {
-        for Unlocked { pending, reason } in unlocked {
+        for UnblockedChange { pending, reason } in unblocked {
             let (entry, index) = (pending.entry, pending.index);
             if let Some(reason) = reason {
                 round.quarantine(&entry, index, reason);
@@ -161,21 +161,21 @@ impl Working {
                 Ok(change) if reason.is_none() => edited_type(&change, view),
                 _ => updated_type(view),
             };
-            self.id.latest = round.emit(&entry, index, record, event_type, shown.clone());
-            shown.before = None;
+            self.id.latest = round.emit(&entry, index, record, event_type, payload.clone());
+            payload.before = None;
         }
     }
 
     /// Whether changes wait once this batch is stored.
-    pub(super) fn will_wait(&self, round: &Round<'_>, record: RecordId) -> Result<bool> {
-        if self.is_put_off || self.waiting.values().any(Option::is_some) {
+    pub(super) fn has_pending_after_commit(&self, round: &Round<'_>, record: RecordId) -> Result<bool> {
+        if self.has_deferred || self.pending_updates.values().any(Option::is_some) {
             return Ok(true);
         }
-        if !self.has_rows {
+        if !self.has_pending_rows {
             return Ok(false);
         }
-        let deleted = self.waiting.len();
+        let deleted = self.pending_updates.len();
         let keys = pending::keys(&round.snapshot, record, deleted.saturating_add(1))?;
-        Ok(keys.iter().any(|key| !self.waiting.contains_key(key)))
+        Ok(keys.iter().any(|key| !self.pending_updates.contains_key(key)))
     }
 }

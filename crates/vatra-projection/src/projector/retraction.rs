@@ -18,14 +18,14 @@ use vatra_stream::EventType;
 
 use super::Projector;
 use super::parts::alert_of;
-use super::round::{Round, Shown, record_of, uncount};
+use super::round::{EventPayload, Round, decrement_count, record_of};
 use crate::error::Context;
-use crate::pending::{ChangeLocation, Pending, section_of};
-use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, not_shown};
+use crate::pending::{ChangeLocation, PendingChange, section_of};
+use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json};
 use crate::{ProjectionError, Result};
 
 /// What the keys of rows begin with that tell how far an ended log was looked through; the log follows.
-const ENDED_PREFIX: &[u8] = b"ended/";
+const SCAN_PREFIX: &[u8] = b"ended/";
 /// Entries that one commit looks through, and bytes of them.
 const SCAN_ENTRIES_MAX: usize = 64;
 const SCAN_BYTES_MAX: usize = 4 << 20;
@@ -49,7 +49,7 @@ impl LogScan {
         LogScan { end, next: Some(end.last.map_or(0, |(last, _)| last.0)), next_stray: Some(0) }
     }
 
-    fn is_open(&self) -> bool {
+    fn is_unfinished(&self) -> bool {
         self.next.is_some() || self.next_stray.is_some()
     }
 }
@@ -58,26 +58,26 @@ impl LogScan {
 ///
 /// # Errors
 /// The store cannot be read.
-pub fn ended_places(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
-    let (mut places, mut after) = (BTreeMap::new(), None);
+pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
+    let (mut ends, mut after) = (BTreeMap::new(), None);
     loop {
-        let page = snapshot.index_with_prefix(ENDED_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
+        let page = snapshot.index_with_prefix(SCAN_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         for (key, row) in &page.rows {
-            let log = key.strip_prefix(ENDED_PREFIX).and_then(|log| log.try_into().ok()).map(LogId);
+            let log = key.strip_prefix(SCAN_PREFIX).and_then(|log| log.try_into().ok()).map(LogId);
             // One that is damaged says nothing: the log is looked through anew.
-            let scan = codec::decode::<LogScan>(row, "an ended log's row").ok();
-            places.extend(log.zip(scan.map(|scan| scan.end.place())));
+            let scan = codec::decode::<LogScan>(row, "the scan progress of a revoked log").ok();
+            ends.extend(log.zip(scan.map(|scan| scan.end.height())));
         }
         match page.last {
-            Some(last) if page.is_cut => after = Some(last),
-            _ => return Ok(places),
+            Some(last) if page.has_more => after = Some(last),
+            _ => return Ok(ends),
         }
     }
 }
 
 /// What is left to be done.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Retracting {
+pub(super) struct RetractionProgress {
     scans: BTreeMap<LogId, LogScan>,
     has_records: bool,
     /// The key of the last record that had its turn, while the rest has not.
@@ -86,14 +86,14 @@ pub(super) struct Retracting {
     pub(super) awaits_charter: bool,
 }
 
-impl Retracting {
+impl RetractionProgress {
     /// Whether there is something left.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         self.has_records || !self.scans.is_empty()
     }
 
     /// Something was repaired: records that could not be read get another turn.
-    pub(super) fn try_again(&mut self) {
+    pub(super) fn retry_records(&mut self) {
         (self.has_records, self.after) = (true, None);
     }
 }
@@ -102,224 +102,236 @@ impl Projector {
     /// A charter is in force: logs that it ends otherwise than was known are to be looked through.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
-        self.unsealing.in_force =
+        self.sealed_logs.current_keys =
             charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
-        for (log, end) in self.views.origins.ended() {
+        for (log, end) in self.views.origins.revoked_logs() {
             // One that is damaged says nothing: the log is looked through anew.
-            let known = match snapshot.index(&[ENDED_PREFIX, &log.0].concat()) {
-                Ok(known) => known.and_then(|row| codec::decode::<LogScan>(&row, "an ended log's row").ok()),
-                Err(ReadError::Damaged(_)) => None,
+            let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
+                Ok(saved) => {
+                    saved.and_then(|row| codec::decode::<LogScan>(&row, "the scan progress of a revoked log").ok())
+                }
+                Err(ReadError::Corrupt(_)) => None,
                 Err(error) => return Err(error.into()),
             };
-            let scan = known.filter(|known| known.end == end).unwrap_or(LogScan::of(end));
-            if scan.is_open() {
-                tracing::warn!(%log, place = end.place(), "a revocation ends a log; what it did past that is taken back");
-                self.removals.retracting.scans.insert(log, scan);
+            let scan = saved.filter(|saved| saved.end == end).unwrap_or(LogScan::of(end));
+            if scan.is_unfinished() {
+                tracing::warn!(%log, end_seq = end.height(), "log ended by a revocation; retracting later changes");
+                self.removal_work.retraction.scans.insert(log, scan);
             }
         }
         let page = snapshot.index_with_prefix(RETRACT_PREFIX, None, 1)?;
-        if !(page.rows.is_empty() && page.damaged.is_empty()) {
-            self.removals.retracting.try_again();
+        if !(page.rows.is_empty() && page.corrupt.is_empty()) {
+            self.removal_work.retraction.retry_records();
         }
         Ok(())
     }
 
     /// Does the next part of what is left.
     pub(super) fn retract(&mut self, round: &mut Round<'_>) -> Result<()> {
-        if !self.removals.retracting.is_open()
-            || (self.removals.retracting.awaits_charter && round.batch.charter.is_none())
+        if !self.removal_work.retraction.has_work()
+            || (self.removal_work.retraction.awaits_charter && round.batch.charter.is_none())
         {
             return Ok(());
         }
-        let mut left = self.removals.retracting.clone();
-        if left.has_records {
-            let page = round.snapshot.index_with_prefix(RETRACT_PREFIX, left.after.as_deref(), RECORDS_MAX)?;
-            left.has_records = page.is_cut;
-            left.after = page.last.filter(|_| page.is_cut);
+        let mut remaining = self.removal_work.retraction.clone();
+        if remaining.has_records {
+            let page = round.snapshot.index_with_prefix(RETRACT_PREFIX, remaining.after.as_deref(), RECORDS_MAX)?;
+            remaining.has_records = page.has_more;
+            remaining.after = page.last.filter(|_| page.has_more);
             // What stands in the key is whole even if the empty value's checksum is not.
-            let damaged = page.damaged.iter().map(|damage| damage.key.to_vec());
-            for key in page.rows.into_iter().map(|(key, _)| key).chain(damaged) {
+            let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
+            for key in page.rows.into_iter().map(|(key, _)| key).chain(corrupt) {
                 if round.retracted >= RETRACTED_MAX {
-                    left.try_again();
+                    remaining.retry_records();
                     break;
                 }
                 let Some(record) = key.strip_prefix(RETRACT_PREFIX).and_then(RecordId::from_slice) else { continue };
                 match self.retract_from(round, record)? {
-                    Turn::Done => round.out.commit.index.push((key, None)),
-                    Turn::Unfinished => {
-                        round.out.commit.index.push((key, Some(AppliedRetraction::row(self.views.origins.ended()))));
-                        left.try_again();
+                    RetractionOutcome::Done => round.out.commit.index.push((key, None)),
+                    RetractionOutcome::Unfinished => {
+                        round
+                            .out
+                            .commit
+                            .index
+                            .push((key, Some(AppliedRetraction::row(self.views.origins.revoked_logs()))));
+                        remaining.retry_records();
                     }
                     // It gets another turn when something is put back, and at the next start.
-                    Turn::Unreadable => {}
+                    RetractionOutcome::Unreadable => {}
                 }
             }
         }
-        if let Some((log, scan)) = left.scans.pop_first() {
+        if let Some((log, scan)) = remaining.scans.pop_first() {
             // The scan of a sealed log stays unfinished in the store until its key is here.
             let is_closed = self.views.origins.get(&log).is_some_and(|origin| origin.is_closed());
-            let (scan, found) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
-            if !found.is_empty() {
-                left.try_again();
+            let (scan, affected) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
+            if !affected.is_empty() {
+                remaining.retry_records();
             }
-            for record in found {
+            for record in affected {
                 let key = [RETRACT_PREFIX, &record.0].concat();
                 // One that was just made anew is named again: what this part found of it was not looked at. One that is
                 // named already keeps what its row says.
-                let now = round.out.commit.index.iter().rev().find(|(changed, _)| *changed == key);
-                let is_named = match now {
+                let staged = round.out.commit.index.iter().rev().find(|(changed, _)| *changed == key);
+                let is_queued = match staged {
                     Some((_, row)) => row.is_some(),
-                    None => matches!(round.snapshot.index(&key), Ok(Some(_)) | Err(ReadError::Damaged(_))),
+                    None => matches!(round.snapshot.index(&key), Ok(Some(_)) | Err(ReadError::Corrupt(_))),
                 };
-                if !is_named {
+                if !is_queued {
                     round.out.commit.index.push((key, Some(Vec::new())));
                 }
             }
-            round.out.commit.index.push(([ENDED_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
-            if scan.is_open() && !is_closed {
-                left.scans.insert(log, scan);
+            round.out.commit.index.push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
+            if scan.is_unfinished() && !is_closed {
+                remaining.scans.insert(log, scan);
             }
         }
-        round.out.retracting = Some(left);
+        round.out.retraction = Some(remaining);
         Ok(())
     }
 
     /// The records with changes in the next entries past the end of a log, and how far that went.
     fn scan_log(&self, round: &Round<'_>, log: LogId, mut scan: LogScan) -> Result<(LogScan, BTreeSet<RecordId>)> {
-        let (snapshot, mut found) = (&round.snapshot, BTreeSet::new());
+        let (snapshot, mut affected) = (&round.snapshot, BTreeSet::new());
         if let Some(from) = scan.next {
             let limits = PageLimits { rows_max: SCAN_ENTRIES_MAX, bytes_max: SCAN_BYTES_MAX };
             let page = snapshot.entries(log, Seq(from), Seq(u64::MAX), limits)?;
-            for damage in &page.damaged {
-                tracing::error!(%log, %damage, "an entry past the end of its log is damaged: what it changed stays");
+            for corruption in &page.corrupt {
+                tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
             }
             for row in &page.rows {
-                self.records_of(snapshot, log, row.seq, &mut found)?;
+                self.collect_affected(snapshot, log, row.seq, &mut affected)?;
             }
-            scan.next = page.last.and_then(Seq::next).filter(|_| page.is_cut).map(|next| next.0);
+            scan.next = page.last.and_then(Seq::next).filter(|_| page.has_more).map(|next| next.0);
         } else if let Some(number) = scan.next_stray {
             let limits = PageLimits { rows_max: STRAYS_MAX, bytes_max: SCAN_BYTES_MAX };
             let strays = snapshot.strays(log, limits)?.rows;
             let next = number as usize + SCAN_ENTRIES_MAX;
             for stray in strays.iter().take(next).skip(number as usize) {
                 if !scan.end.covers(stray.seq, stray.hash) {
-                    self.records_of(snapshot, stray_log(log, stray.hash), stray.seq, &mut found)?;
+                    self.collect_affected(snapshot, stray_log(log, stray.hash), stray.seq, &mut affected)?;
                 }
             }
             scan.next_stray = u32::try_from(next).ok().filter(|next| (*next as usize) < strays.len());
         }
-        Ok((scan, found))
+        Ok((scan, affected))
     }
 
     /// Adds the records of an entry that is past the end of its log.
-    fn records_of(&self, snapshot: &Snapshot, stored: LogId, seq: Seq, found: &mut BTreeSet<RecordId>) -> Result<()> {
+    fn collect_affected(
+        &self,
+        snapshot: &Snapshot,
+        stored: LogId,
+        seq: Seq,
+        affected: &mut BTreeSet<RecordId>,
+    ) -> Result<()> {
         let decoded = match self.views.entry(snapshot, stored, seq) {
             Ok(decoded) => decoded,
-            Err(error) if error.is_of_the_disk() => return Err(error),
+            Err(error) if error.is_io() => return Err(error),
             Err(error) => {
-                tracing::error!(%stored, seq = seq.0, error = format!("{error:#}"), "an entry past the end of its log cannot be read: what it changed stays");
+                tracing::error!(%stored, seq = seq.0, error = format!("{error:#}"), "unreadable entry past the end of a revoked log; its changes cannot be retracted");
                 return Ok(());
             }
         };
         if self.views.is_past_end(&decoded) {
             let changes = (0..decoded.entry.header.change_count).filter_map(|index| decoded.change(index).ok());
-            found.extend(changes.filter_map(|change| record_of(&change, &decoded)));
+            affected.extend(changes.filter_map(|change| record_of(&change, &decoded)));
         }
         Ok(())
     }
 
     /// Makes a record anew without the changes past the ends of their logs, and tells what that takes back.
-    fn retract_from(&mut self, round: &mut Round<'_>, record: RecordId) -> Result<Turn> {
+    fn retract_from(&mut self, round: &mut Round<'_>, record: RecordId) -> Result<RetractionOutcome> {
         // Nothing of the round is touched before all that may fail is done.
-        let made = catch_unwind(AssertUnwindSafe(|| self.make_anew(&round.snapshot, record)));
-        let made = made.unwrap_or_else(|_| {
+        let rebuild = catch_unwind(AssertUnwindSafe(|| self.rebuild_without_revoked(&round.snapshot, record)));
+        let rebuild = rebuild.unwrap_or_else(|_| {
             self.metrics.panics.inc();
-            Err(ProjectionError::damaged("making it anew makes this program panic"))
+            Err(ProjectionError::corrupt("panic while rebuilding the record"))
         });
-        let (told, whole, kind) = match made {
-            Ok(made) => made,
-            Err(error) if error.is_of_the_disk() => return Err(error),
-            Err(error) => return Ok(self.leave_unread(record, &error)),
+        let (emitted, rebuilt, kind) = match rebuild {
+            Ok(rebuild) => rebuild,
+            Err(error) if error.is_io() => return Err(error),
+            Err(error) => return Ok(self.defer_unreadable(record, &error)),
         };
         if round.snapshot.id(record)?.is_none() {
-            return Ok(Turn::Done);
+            return Ok(RetractionOutcome::Done);
         }
-        let taken = catch_unwind(AssertUnwindSafe(|| self.take_working(round, record)));
-        let mut working =
-            match taken.unwrap_or_else(|_| Err(ProjectionError::damaged("reading it makes this program panic"))) {
-                Ok(working) => working,
-                Err(error) if error.is_of_the_disk() => return Err(error),
-                Err(error) => return Ok(self.leave_unread(record, &error)),
-            };
-        (working.is_edited, working.is_changed) = (true, true);
-        working.record = Some(whole);
-        let was_shown = working.item.is_some();
-        let view = working.record.as_ref().and_then(Record::view);
-        let shown = match &view {
-            Some(view) => working.show(round, record, view),
+        let loaded = catch_unwind(AssertUnwindSafe(|| self.take_record_state(round, record)));
+        let mut state = match loaded.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while loading the record")))
+        {
+            Ok(state) => state,
+            Err(error) if error.is_io() => return Err(error),
+            Err(error) => return Ok(self.defer_unreadable(record, &error)),
+        };
+        (state.is_edited, state.is_changed) = (true, true);
+        state.record = Some(rebuilt);
+        let was_visible = state.digest_item.is_some();
+        let view = state.record.as_ref().and_then(Record::view);
+        let payload = match &view {
+            Some(view) => state.set_view(round, record, view),
             None => {
-                let view = not_shown(record, kind.unwrap_or(RecordKind::Alert));
-                Shown { now: None, before: working.hide(round), told: None, view }
+                let view = tombstone_json(record, kind.unwrap_or(RecordKind::Alert));
+                EventPayload { now: None, before: state.hide(round), retracted: None, view }
             }
         };
-        let mut turn = Turn::Done;
-        for ToldChange { decoded, change, row, is_retracted, dependency } in &told {
+        let mut outcome = RetractionOutcome::Done;
+        for EmittedChange { decoded, change, row, is_retracted, dependency } in &emitted {
             if let Some(dependency) = *dependency {
                 // It rests on what is no more: it waits, as at a node that never had that.
                 let (entry, index, id) = (decoded.clone(), row.change_index, decoded.change_id(row.change_index));
-                working.wait(record, dependency, Pending { entry, index, section: section_of(change), id });
+                state.add_pending(record, dependency, PendingChange { entry, index, section: section_of(change), id });
             }
             if *is_retracted || (dependency.is_none() && !self.views.is_past_end(decoded)) {
                 continue;
             }
             if round.retracted >= RETRACTED_MAX {
-                turn = Turn::Unfinished;
+                outcome = RetractionOutcome::Unfinished;
                 continue;
             }
             // Who was told of it is told that it is no more, though what is left may not pass the same filter.
-            let told = summary_of(row)?;
-            let shown = Shown { told: Some(told), ..shown.clone() };
-            working.id.latest = round.emit(decoded, row.change_index, record, retraction_of(&told), shown);
+            let emitted = summary_of(row)?;
+            let payload = EventPayload { retracted: Some(emitted), ..payload.clone() };
+            state.id.latest = round.emit(decoded, row.change_index, record, retraction_of(&emitted), payload);
             round.retracted += 1;
         }
-        if let (None, Some(alert)) = (&view, alert_of(told.iter().map(|told| &told.change))) {
+        if let (None, Some(alert)) = (&view, alert_of(emitted.iter().map(|emitted| &emitted.change))) {
             round.parts.insert(alert, record);
         }
-        if let (true, None, Some(kind)) = (was_shown, &view, kind) {
-            uncount(&mut round.out.state, kind);
+        if let (true, None, Some(kind)) = (was_visible, &view, kind) {
+            decrement_count(&mut round.out.state, kind);
         }
-        match shown.now {
-            Some(now) => round.out.noted.push((record, working.id.latest, now)),
+        match payload.now {
+            Some(now) => round.out.list_updates.push((record, state.id.latest, now)),
             None => round.out.hidden.push(record),
         }
-        tracing::debug!(%record, shown = view.is_some(), "a record was made anew without changes of a revoked key");
-        round.working.insert(record, working);
-        Ok(turn)
+        tracing::debug!(%record, shown = view.is_some(), "rebuilt record without the changes of a revoked key");
+        round.records.insert(record, state);
+        Ok(outcome)
     }
 
-    fn leave_unread(&self, record: RecordId, error: &ProjectionError) -> Turn {
-        self.metrics.put_off.inc();
+    fn defer_unreadable(&self, record: RecordId, error: &ProjectionError) -> RetractionOutcome {
+        self.metrics.deferred.inc();
         let error = format!("{error:#}");
-        tracing::error!(%record, error, "a record keeps changes of a revoked key until it can be read");
-        Turn::Unreadable
+        tracing::error!(%record, error, "unreadable record keeps the changes of a revoked key until it is repaired");
+        RetractionOutcome::Unreadable
     }
 
     /// What readers were told of a record, the record without what lies past the ends of logs, and as what it was told
     /// last, if that can be read.
-    fn make_anew(
+    fn rebuild_without_revoked(
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-    ) -> Result<(Vec<ToldChange>, Record, Option<RecordKind>)> {
-        let mut told = self.told_changes(snapshot, record)?;
-        let valid = told.iter().filter(|told| !self.views.is_past_end(&told.decoded));
-        let authored = valid.map(|told| told.decoded.authored(told.row.change_index, &told.change));
-        let (whole, lacking) = Record::from_applicable(record, authored);
-        let lacking: BTreeMap<_, MissingDependency> =
-            lacking.into_iter().map(|(authored, dependency)| (authored.id, dependency)).collect();
-        for told in &mut told {
-            told.dependency = lacking.get(&told.decoded.change_id(told.row.change_index)).copied();
-            summary_of(&told.row)?;
+    ) -> Result<(Vec<EmittedChange>, Record, Option<RecordKind>)> {
+        let mut emitted = self.emitted_changes(snapshot, record)?;
+        let valid = emitted.iter().filter(|emitted| !self.views.is_past_end(&emitted.decoded));
+        let authored = valid.map(|emitted| emitted.decoded.authored(emitted.row.change_index, &emitted.change));
+        let (rebuilt, missing) = Record::from_applicable(record, authored);
+        let missing: BTreeMap<_, MissingDependency> =
+            missing.into_iter().map(|(authored, dependency)| (authored.id, dependency)).collect();
+        for emitted in &mut emitted {
+            emitted.dependency = missing.get(&emitted.decoded.change_id(emitted.row.change_index)).copied();
+            summary_of(&emitted.row)?;
         }
         let last = all_positions(snapshot, record)?.last().copied();
         let last = last.map(|position| snapshot.stream_row(position)).transpose()?.flatten();
@@ -327,43 +339,43 @@ impl Projector {
             .map(|row| summary_of(&self.views.origins.unmasked(row)))
             .transpose()?
             .map(|summary| summary.record_kind);
-        Ok((told, whole, kind))
+        Ok((emitted, rebuilt, kind))
     }
 
     /// The changes of a record that readers were told of, each once, in the order in which they were first told.
-    fn told_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<ToldChange>> {
-        let mut told: Vec<ToldChange> = Vec::new();
-        let mut places: BTreeMap<ChangeLocation, usize> = BTreeMap::new();
+    fn emitted_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<EmittedChange>> {
+        let mut emitted: Vec<EmittedChange> = Vec::new();
+        let mut indexes: BTreeMap<ChangeLocation, usize> = BTreeMap::new();
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
+            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
             let row = self.views.origins.unmasked(row);
             let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
-            let place = ChangeLocation::of(&row);
-            match places.get(&place) {
+            let location = ChangeLocation::of(&row);
+            match indexes.get(&location) {
                 // What was taken back may have got its turn again, and the other way round.
-                Some(known) => (told[*known].row, told[*known].is_retracted) = (row, is_retracted),
+                Some(known) => (emitted[*known].row, emitted[*known].is_retracted) = (row, is_retracted),
                 None => {
                     let decoded = match self.views.entry(snapshot, row.log, row.seq) {
                         // What it did is gone without it; only nobody can be told of that.
-                        Err(error) if !error.is_of_the_disk() && self.views.is_past_unread(snapshot, &row)? => {
+                        Err(error) if !error.is_io() && self.views.is_unreadable_past_end(snapshot, &row)? => {
                             tracing::error!(log = %row.log, seq = row.seq.0, error = format!("{error:#}"),
-                                "an entry past the end of its log cannot be read, so nobody is told what it did");
+                                "unreadable entry past the end of a revoked log; no retraction event emitted");
                             continue;
                         }
                         read => read?,
                     };
                     let change = decoded.change(row.change_index)?;
-                    places.insert(place, told.len());
-                    told.push(ToldChange { decoded, change, row, is_retracted, dependency: None });
+                    indexes.insert(location, emitted.len());
+                    emitted.push(EmittedChange { decoded, change, row, is_retracted, dependency: None });
                 }
             }
         }
-        Ok(told)
+        Ok(emitted)
     }
 }
 
 fn summary_of(row: &StreamRow) -> Result<Summary> {
-    Summary::from_bytes(&row.summary).context("a stream row's summary is damaged")
+    Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")
 }
 
 pub(super) fn retraction_of(summary: &Summary) -> EventType {
@@ -371,7 +383,7 @@ pub(super) fn retraction_of(summary: &Summary) -> EventType {
 }
 
 /// What came of a record's turn.
-enum Turn {
+enum RetractionOutcome {
     Done,
     /// More of it is to be taken back than one commit tells.
     Unfinished,
@@ -379,7 +391,7 @@ enum Turn {
 }
 
 /// A change that readers were told of.
-struct ToldChange {
+struct EmittedChange {
     decoded: std::sync::Arc<DecodedEntry>,
     change: Change,
     /// Where it was told last.

@@ -12,9 +12,9 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::record_state::Working;
-use super::sealed_logs::Unsealed;
-use super::{At, PART_BYTES, PART_CHANGES, Projected, Stored};
+use super::record_state::RecordState;
+use super::sealed_logs::UnsealUpdate;
+use super::{CHUNK_BYTES, CHUNK_CHANGES, ChangeAddress, ProjectedChunk, StoredChange};
 use crate::Result;
 use crate::expiry::Expiry;
 use crate::pending::{self, ChangeLocation};
@@ -25,13 +25,13 @@ use crate::views::{DecodedEntry, Views, all_positions, event_kind};
 
 /// What readers are told of a record with an event.
 #[derive(Clone)]
-pub(super) struct Shown {
+pub(super) struct EventPayload {
     /// What filters see of it; `None` if it is shown no longer.
     pub(super) now: Option<Summary>,
     /// What they saw before, if that was something else.
     pub(super) before: Option<Summary>,
     /// What the change was told with that is taken back, if one is.
-    pub(super) told: Option<Summary>,
+    pub(super) retracted: Option<Summary>,
     pub(super) view: Arc<[u8]>,
 }
 
@@ -41,25 +41,25 @@ pub(super) struct Round<'b> {
     pub(super) now: WallMs,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Arc<DecodedEntry>>,
-    pub(super) working: HashMap<RecordId, Working>,
+    pub(super) records: HashMap<RecordId, RecordState>,
     pub(super) next: Position,
     pub(super) digest: Digest,
     /// This node.
     pub(super) me: NodeKey,
-    pub(super) out: Projected,
+    pub(super) out: ProjectedChunk,
     pub(super) batch: &'b Batch,
     /// Changes that made this program panic.
-    pub(super) skipped: &'b BTreeSet<At>,
+    pub(super) skipped: &'b BTreeSet<ChangeAddress>,
     /// Bytes of entries and documents, about.
     pub(super) bytes: usize,
     /// Changes that waited and had their turn.
-    pub(super) unlocked: usize,
+    pub(super) unblocked: usize,
     /// Changes that were taken back.
     pub(super) retracted: usize,
     /// Records of entries that are put back.
-    whole_again: BTreeSet<RecordId>,
+    repaired_records: BTreeSet<RecordId>,
     /// Up to where readers were told what has expired.
-    pub(super) told_to: Expiry,
+    pub(super) watermark: Expiry,
     /// Alerts of which parts have changed, each with one of these.
     pub(super) parts: BTreeMap<RecordId, RecordId>,
 }
@@ -72,44 +72,44 @@ impl<'b> Round<'b> {
         me: NodeKey,
         next: Position,
         state: &StateRow,
-        skipped: &'b BTreeSet<At>,
+        skipped: &'b BTreeSet<ChangeAddress>,
     ) -> Round<'b> {
         let changes = batch.entries[from..].iter().map(|entry| usize::from(entry.header().change_count));
         Round {
             now: WallMs(0),
             snapshot,
             entries: Vec::with_capacity(batch.entries.len() - from),
-            working: HashMap::with_capacity(changes.sum::<usize>().min(PART_CHANGES)),
+            records: HashMap::with_capacity(changes.sum::<usize>().min(CHUNK_CHANGES)),
             next,
             digest: Digest(state.digest),
             me,
-            out: Projected {
+            out: ProjectedChunk {
                 commit: Commit::default(),
                 next_entry: from,
                 positions: HashMap::new(),
                 events: Vec::new(),
-                noted: Vec::new(),
+                list_updates: Vec::new(),
                 quarantined: Vec::new(),
                 state: StateRow { hlc: batch.hlc.max(state.hlc), ..*state },
                 heights: Vec::new(),
                 backlog: BTreeMap::new(),
                 hashes: Vec::new(),
-                has_put_back: false,
+                has_repairs: false,
                 hidden: Vec::new(),
                 pruned: Vec::new(),
-                forgotten: batch.forgotten.clone(),
-                forgetting: None,
+                erasure_ledger: batch.removals.clone(),
+                erasure_step: None,
                 next_expiry: None,
-                retracting: None,
-                unsealed: Unsealed::default(),
+                retraction: None,
+                unsealed: UnsealUpdate::default(),
             },
             batch,
             skipped,
             bytes: 0,
-            unlocked: 0,
+            unblocked: 0,
             retracted: 0,
-            whole_again: BTreeSet::new(),
-            told_to: Expiry::FIRST,
+            repaired_records: BTreeSet::new(),
+            watermark: Expiry::FIRST,
             parts: BTreeMap::new(),
         }
     }
@@ -117,7 +117,7 @@ impl<'b> Round<'b> {
     /// Whether the commit takes no further entry.
     pub(super) fn is_full(&self) -> bool {
         let changes = self.out.commit.stream.len() + self.parts.len();
-        changes >= PART_CHANGES + self.unlocked + self.retracted || self.bytes >= PART_BYTES
+        changes >= CHUNK_CHANGES + self.unblocked + self.retracted || self.bytes >= CHUNK_BYTES
     }
 
     /// Notes a change, or an entry as a whole, that has no effect.
@@ -129,50 +129,54 @@ impl<'b> Round<'b> {
     }
 
     /// Notes a change of a record that cannot be read at present.
-    pub(super) fn put_off(&mut self, record: RecordId, decoded: &DecodedEntry, index: u16) -> Result<()> {
+    pub(super) fn defer(&mut self, record: RecordId, decoded: &DecodedEntry, index: u16) -> Result<()> {
         let header = &decoded.entry.header;
-        let place = ChangeLocation { log: decoded.stored, seq: header.seq, index };
-        self.out.commit.index.push((pending::key(record, MissingDependency::Create, place), Some(Vec::new())));
-        if self.whole_again.contains(&record) {
+        let location = ChangeLocation { log: decoded.stored, seq: header.seq, index };
+        self.out.commit.index.push((pending::key(record, MissingDependency::Create, location), Some(Vec::new())));
+        if self.repaired_records.contains(&record) {
             // What it waits for comes with this very commit.
             self.out.backlog.insert((record, MissingDependency::Create), true);
         }
-        let working = match self.working.entry(record) {
+        let state = match self.records.entry(record) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => match self.snapshot.id(record) {
-                Ok(Some(id)) => new.insert(Working::new(id, None)),
+                Ok(Some(id)) => new.insert(RecordState::new(id, None)),
                 // A damaged id row is made anew from the stream by a repair.
-                Ok(None) | Err(ReadError::Damaged(_)) => return Ok(()),
+                Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(()),
                 Err(error) => return Err(error.into()),
             },
         };
-        working.is_changed = true;
-        working.has_rows = true;
-        working.is_put_off = true;
+        state.is_changed = true;
+        state.has_pending_rows = true;
+        state.has_deferred = true;
         Ok(())
     }
 
     /// An entry that could not be read is there again: its events are told again, and what waited because a record of it
     /// could not be shown gets its turn.
-    pub(super) fn put_back(&mut self, place: usize) -> Result<()> {
-        self.out.has_put_back = true;
-        let decoded = self.entries[place].clone();
+    pub(super) fn restore_entry(&mut self, entry_index: usize) -> Result<()> {
+        self.out.has_repairs = true;
+        let decoded = self.entries[entry_index].clone();
         for index in 0..decoded.entry.header.change_count {
             let Ok(change) = decoded.change(index) else { continue };
             let Some(record) = record_of(&change, &decoded) else { continue };
-            self.whole_again.insert(record);
-            let place = ChangeLocation { log: decoded.stored, seq: decoded.entry.header.seq, index };
-            let is_of_it = |position: &Position| {
+            self.repaired_records.insert(record);
+            let location = ChangeLocation { log: decoded.stored, seq: decoded.entry.header.seq, index };
+            let is_same_change = |position: &Position| {
                 // A row that is damaged is made anew with the whole store.
-                self.snapshot.stream_row(*position).ok().flatten().is_some_and(|row| ChangeLocation::of(&row) == place)
+                self.snapshot
+                    .stream_row(*position)
+                    .ok()
+                    .flatten()
+                    .is_some_and(|row| ChangeLocation::of(&row) == location)
             };
             // What became of it last: it may have been taken back, or told again before.
-            if let Some(last) = all_positions(&self.snapshot, record)?.into_iter().rev().find(is_of_it) {
+            if let Some(last) = all_positions(&self.snapshot, record)?.into_iter().rev().find(is_same_change) {
                 self.out.commit.index.push((reemit::key(last), Some(Vec::new())));
             }
-            let is_awaited = self.working.get(&record).is_some_and(|working| working.is_put_off)
+            let has_pending = self.records.get(&record).is_some_and(|state| state.has_deferred)
                 || !pending::keys(&self.snapshot, record, 1)?.is_empty();
-            if is_awaited {
+            if has_pending {
                 self.out.backlog.insert((record, MissingDependency::Create), true);
             }
         }
@@ -186,9 +190,9 @@ impl<'b> Round<'b> {
         index: u16,
         record: RecordId,
         event_type: EventType,
-        shown: Shown,
+        payload: EventPayload,
     ) -> Position {
-        let summary = shown.told.or(shown.now).expect("it is shown, or a change of it is taken back");
+        let summary = payload.retracted.or(payload.now).expect("event should have a current or a retracted summary");
         let position = self.next;
         self.next = Position(position.0 + 1);
         let header = &decoded.entry.header;
@@ -201,38 +205,38 @@ impl<'b> Round<'b> {
             kind: event_kind(event_type),
             summary: summary.to_bytes(),
             received: self.now,
-            before: shown.before.map(|before| before.to_bytes()),
+            before: payload.before.map(|before| before.to_bytes()),
         };
         if summary.record_kind != RecordKind::Part {
-            let event = decoded.event(&row, shown.now, shown.view).expect("the kind is one of ours");
+            let event = decoded.event(&row, payload.now, payload.view).expect("event kind should be known");
             self.out.events.push(event);
         }
-        self.out.noted.push((record, position, summary));
+        self.out.list_updates.push((record, position, summary));
         self.out.commit.stream.push(row);
         if decoded.origin.node == self.me {
             let is_new = matches!(event_type, EventType::AlertCreated | EventType::ContactCreated);
-            self.out.positions.insert((decoded.stored, header.seq, index), Stored { record, position, is_new });
+            self.out.positions.insert((decoded.stored, header.seq, index), StoredChange { record, position, is_new });
         }
         position
     }
 
     /// Keeps the index of when records cease to count.
-    pub(super) fn note_expiry(&mut self, before: Option<Expiry>, now: Option<Expiry>) {
+    pub(super) fn update_expiry(&mut self, before: Option<Expiry>, now: Option<Expiry>) {
         if before == now {
             return;
         }
         self.out.commit.index.extend(before.map(|expiry| (expiry.key(), None)));
         self.out.commit.index.extend(now.map(|expiry| (expiry.key(), Some(Vec::new()))));
-        let is_ahead = |expiry: &Expiry| *expiry > self.told_to;
+        let is_ahead = |expiry: &Expiry| *expiry > self.watermark;
         self.out.next_expiry = self.out.next_expiry.into_iter().chain(now.filter(is_ahead)).min();
     }
 
     /// The record of a create that came earlier in this batch.
     pub(super) fn materialize(&self, views: &Views, fresh: Option<(usize, u16)>, record: RecordId) -> Result<Record> {
-        let Some((place, index)) = fresh else {
+        let Some((entry_index, index)) = fresh else {
             return Ok(views.record(&self.snapshot, record)?.unwrap_or_else(|| Record::new(record)));
         };
-        let decoded = &self.entries[place];
+        let decoded = &self.entries[entry_index];
         let change = decoded.change(index)?;
         let mut loaded = Record::new(record);
         loaded.apply(decoded.authored(index, &change));
@@ -282,16 +286,16 @@ pub(super) fn edited_type(change: &Change, view: &View) -> EventType {
 }
 
 /// A record is shown no longer.
-pub(super) fn uncount(state: &mut StateRow, kind: RecordKind) {
-    let known = match kind {
+pub(super) fn decrement_count(state: &mut StateRow, kind: RecordKind) {
+    let counter = match kind {
         RecordKind::Alert => &mut state.alerts,
         RecordKind::Contact => &mut state.contacts,
         RecordKind::Part => return,
     };
-    *known = known.saturating_sub(1);
+    *counter = counter.saturating_sub(1);
 }
 
-pub(super) fn count(state: &mut StateRow, view: &View, more: u64) {
+pub(super) fn increment_count(state: &mut StateRow, view: &View, more: u64) {
     match view {
         View::Alert(_) => state.alerts += more,
         View::Contact(_) => state.contacts += more,

@@ -8,10 +8,10 @@ use vatra_seal::SealedLog;
 use vatra_store::MetaKey;
 
 use super::round::Round;
-use super::{PART_DOCUMENT_BYTES_MAX, Projected, Projector};
+use super::{CHUNK_DOCUMENT_BYTES_MAX, ProjectedChunk, Projector};
 use crate::Result;
 use crate::expiry;
-use crate::incarnations::{self, IncarnationNote};
+use crate::incarnations::{self, IncarnationInfo};
 use crate::pending;
 use crate::rows::{IncarnationRow, STATE};
 use crate::sealed::seal_document;
@@ -20,43 +20,43 @@ use crate::views::{DocumentRow, FLAG_EDITED, FLAG_PENDING};
 
 /// A log's row is written again when the log has grown by so many entries; where it ends meanwhile is found by
 /// its entries at start. So most commits touch one table less.
-const LOG_ROW_EVERY: u64 = 256;
+const LOG_ROW_INTERVAL: u64 = 256;
 
 impl Projector {
     /// Completes the commit of a round.
-    pub(super) fn finish(&self, mut round: Round<'_>) -> Result<Projected> {
+    pub(super) fn finish(&self, mut round: Round<'_>) -> Result<ProjectedChunk> {
         let mut document_bytes = 0;
-        for (record, mut working) in std::mem::take(&mut round.working) {
-            let will_wait = working.is_changed && working.will_wait(&round, record)?;
-            let is_sealed = working.record.as_ref().is_some_and(|record| record.audience().is_some());
-            let key = is_sealed.then(|| self.key_at(&round, working.id.latest)).flatten();
+        for (record, mut state) in std::mem::take(&mut round.records) {
+            let has_pending = state.is_changed && state.has_pending_after_commit(&round, record)?;
+            let is_sealed = state.record.as_ref().is_some_and(|record| record.audience().is_some());
+            let key = is_sealed.then(|| self.key_at(&round, state.id.latest)).flatten();
             let out = &mut round.out;
-            let waiting = std::mem::take(&mut working.waiting);
+            let waiting = std::mem::take(&mut state.pending_updates);
             out.commit.index.extend(waiting.into_iter().map(|(key, row)| (key, row.map(|_| Vec::new()))));
-            if working.is_edited {
-                working.id.flags[0] |= FLAG_EDITED;
-                let loaded = working.record.as_ref().expect("an edited record was loaded");
-                let mut row = DocumentRow::write(working.item, loaded);
-                if document_bytes + row.len() > PART_DOCUMENT_BYTES_MAX || (is_sealed && key.is_none()) {
-                    row = DocumentRow::without_record(working.item);
+            if state.is_edited {
+                state.id.flags[0] |= FLAG_EDITED;
+                let loaded = state.record.as_ref().expect("edited record should be loaded");
+                let mut row = DocumentRow::encode(state.digest_item, loaded);
+                if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX || (is_sealed && key.is_none()) {
+                    row = DocumentRow::without_record(state.digest_item);
                 } else if let Some(key) = &key {
                     row = seal_document(key, &row);
                 }
                 document_bytes += row.len();
                 out.commit.documents.push((record, row));
             }
-            if working.is_changed {
-                working.id.flags[0] &= !FLAG_PENDING;
-                working.id.flags[0] |= if will_wait { FLAG_PENDING } else { 0 };
-                out.commit.ids.push((record, working.id));
+            if state.is_changed {
+                state.id.flags[0] &= !FLAG_PENDING;
+                state.id.flags[0] |= if has_pending { FLAG_PENDING } else { 0 };
+                out.commit.ids.push((record, state.id));
             }
         }
         let out = &mut round.out;
         let quarantined = out.quarantined.iter().filter_map(|change| self.quarantine.row(change));
         out.commit.index.extend(quarantined.map(|(key, row)| (key, Some(row))));
         let backlog = out.backlog.iter();
-        let backlog = backlog.map(|((record, dependency), is_left)| {
-            (pending::backlog_key(*record, *dependency), is_left.then(Vec::new))
+        let backlog = backlog.map(|((record, dependency), is_pending)| {
+            (pending::backlog_key(*record, *dependency), is_pending.then(Vec::new))
         });
         out.commit.index.extend(backlog);
         out.state.digest = round.digest.0;
@@ -75,7 +75,7 @@ impl Projector {
                     Some(height) => Some(*height),
                     None => round.snapshot.log_row(*log)?.map(|row| written_height(&row)).transpose()?,
                 };
-                if written.is_none_or(|height| row.head.height >= height.saturating_add(LOG_ROW_EVERY)) {
+                if written.is_none_or(|height| row.head.height >= height.saturating_add(LOG_ROW_INTERVAL)) {
                     out.commit.logs.push((*log, codec::encode(row)));
                     out.heights.push((*log, row.head.height));
                 } else {
@@ -88,18 +88,23 @@ impl Projector {
         if let Some(charter) = &round.batch.charter {
             out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
         }
-        out.commit.meta.extend(out.forgotten.as_ref().map(|forgotten| (crate::rows::FORGOTTEN, forgotten.encode())));
-        if let Some((incarnation, opened, why)) = round.batch.incarnation {
+        out.commit
+            .meta
+            .extend(out.erasure_ledger.as_ref().map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())));
+        if let Some((incarnation, opened, cause)) = round.batch.incarnation {
             let row = IncarnationRow { number: incarnation, opened, boot: self.incarnation.boot };
             out.commit.meta.push((MetaKey::INCARNATION, codec::encode(&row)));
-            let noted =
-                IncarnationNote { number: incarnation, opened, reason: Some(incarnations::reason_of(why).to_owned()) };
-            incarnations::note(&mut out.commit, incarnations::read(&self.views.reader)?, noted);
+            let info = IncarnationInfo {
+                number: incarnation,
+                opened,
+                reason: Some(incarnations::describe_reason(cause).to_owned()),
+            };
+            incarnations::append(&mut out.commit, incarnations::read(&self.views.reader)?, info);
         }
         out.commit.meta.push((STATE, codec::encode(&out.state)));
         // What is told as expired from the start counts as told.
-        if out.noted.iter().any(|(_, _, summary)| summary.is_expired) {
-            expiry::note_told(&mut out.commit, round.told_to);
+        if out.list_updates.iter().any(|(_, _, summary)| summary.is_expired) {
+            expiry::save_watermark(&mut out.commit, round.watermark);
         }
         self.views.origins.mask(&mut out.commit);
         Ok(round.out)
@@ -109,17 +114,17 @@ impl Projector {
     fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<SealedLog>> {
         let fresh = &round.out.commit.stream;
         let stored = match fresh.binary_search_by_key(&position, |row| row.position) {
-            Ok(place) => fresh[place].log,
+            Ok(index) => fresh[index].log,
             Err(_) => round.snapshot.stream_row(position).ok()??.log,
         };
         self.views.origins.key_of(&stored).filter(|log| {
             let mut keys = log.readers().audience().members().iter().filter_map(|member| log.readers().key_of(*member));
-            keys.all(|key| self.unsealing.in_force.contains(key))
+            keys.all(|key| self.sealed_logs.current_keys.contains(key))
         })
     }
 }
 
 /// How far a stored row tells that its log goes.
 fn written_height(row: &[u8]) -> Result<u64> {
-    Ok(codec::decode::<LogRow>(row, "a log's row")?.head.height)
+    Ok(codec::decode::<LogRow>(row, "a log row")?.head.height)
 }

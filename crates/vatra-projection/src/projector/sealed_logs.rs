@@ -21,16 +21,16 @@ const PREFIX: &[u8] = b"closed/";
 const ENTRIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The key of the last row of a log that had its turn; `None` before the first.
-type After = Option<Vec<u8>>;
+type ResumeKey = Option<Vec<u8>>;
 
 /// Sealing keys, and the work that is left with them.
 #[derive(Default)]
-pub(super) struct Unsealing {
+pub(super) struct UnsealState {
     keys: SealingKeys,
     /// The public keys that members have not replaced.
-    pub(super) in_force: BTreeSet<[u8; 32]>,
+    pub(super) current_keys: BTreeSet<[u8; 32]>,
     /// Logs to look at.
-    due: BTreeMap<LogId, After>,
+    due: BTreeMap<LogId, ResumeKey>,
     /// The log that had the last turn; the next one has the next, so that a long one holds up no other.
     last: Option<LogId>,
     /// Logs whose wrap is in the store.
@@ -39,18 +39,18 @@ pub(super) struct Unsealing {
 
 /// What one commit changes of that.
 #[derive(Default)]
-pub(super) struct Unsealed {
+pub(super) struct UnsealUpdate {
     done: Option<LogId>,
-    due: BTreeMap<LogId, After>,
+    due: BTreeMap<LogId, ResumeKey>,
     saved: BTreeSet<LogId>,
 }
 
-impl Unsealing {
+impl UnsealState {
     pub(super) fn has_work(&self) -> bool {
         !self.due.is_empty()
     }
 
-    pub(super) fn after_commit(&mut self, unsealed: &Unsealed) {
+    pub(super) fn after_commit(&mut self, unsealed: &UnsealUpdate) {
         if let Some(log) = unsealed.done {
             self.due.remove(&log);
             self.last = Some(log);
@@ -65,56 +65,56 @@ impl Projector {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub fn use_keys(&mut self, keys: SealingKeys) -> Result<bool> {
-        if keys == self.unsealing.keys {
+    pub fn set_keys(&mut self, keys: SealingKeys) -> Result<bool> {
+        if keys == self.sealed_logs.keys {
             return Ok(false);
         }
         let snapshot = self.views.reader.snapshot()?;
         let reopened = self.views.origins.reopen(&snapshot, &keys)?;
         for (log, _) in self.views.origins.sealed() {
             if snapshot.index_with_prefix(&prefix(log), None, 1)?.last.is_some() {
-                self.unsealing.due.insert(log, None);
+                self.sealed_logs.due.insert(log, None);
             }
         }
         if !reopened.is_empty() {
-            self.backlog.extend(crate::pending::awaited(&snapshot)?);
+            self.backlog.extend(crate::pending::awaited_dependencies(&snapshot)?);
         }
-        self.unsealing.keys = keys;
-        self.unsealing.saved.extend(&reopened);
+        self.sealed_logs.keys = keys;
+        self.sealed_logs.saved.extend(&reopened);
         Ok(!reopened.is_empty())
     }
 
     /// The sealing keys in use.
     #[must_use]
     pub fn keys(&self) -> &SealingKeys {
-        &self.unsealing.keys
+        &self.sealed_logs.keys
     }
 
     /// Whether a log may have entries here that were not opened.
     #[must_use]
     pub fn has_closed_entries(&self, log: &LogId) -> bool {
-        self.unsealing.due.contains_key(log) || self.views.origins.get(log).is_some_and(|origin| origin.is_closed())
+        self.sealed_logs.due.contains_key(log) || self.views.origins.get(log).is_some_and(|origin| origin.is_closed())
     }
 
     /// Notes a sealed entry that cannot have its turn now, and says whether it is one.
-    pub(super) fn keeps_closed(&self, round: &mut Round<'_>, entry: &DecodedEntry, is_put_back: bool) -> Result<bool> {
+    pub(super) fn defer_if_closed(&self, round: &mut Round<'_>, entry: &DecodedEntry, is_repair: bool) -> Result<bool> {
         let (log, seq) = (entry.entry.header.log, entry.entry.header.seq);
         // Its author waits for the answer.
         if seq == Seq(0) && entry.origin.node == round.me {
-            self.find_key(round, entry);
+            self.try_unwrap_key(round, entry);
         }
         let key = closed_key(log, seq, entry.stored);
-        let never_had_turn = is_put_back
+        let was_never_applied = is_repair
             && match round.snapshot.index(&key) {
-                Err(ReadError::Damaged(_)) => true,
+                Err(ReadError::Corrupt(_)) => true,
                 row => row?.is_some(),
             };
-        if !entry.origin.is_closed() && !never_had_turn {
+        if !entry.origin.is_closed() && !was_never_applied {
             self.save_key(round, entry);
             return Ok(false);
         }
         round.out.commit.index.push((key, Some(Vec::new())));
-        if (seq == Seq(0) || never_had_turn) && !self.unsealing.keys.is_empty() {
+        if (seq == Seq(0) || was_never_applied) && !self.sealed_logs.keys.is_empty() {
             round.out.unsealed.due.insert(log, None);
         }
         Ok(true)
@@ -122,13 +122,13 @@ impl Projector {
 
     /// Looks for the key of the next log that is due, or gives entries of it their turn.
     pub(super) fn unseal_next(&mut self, round: &mut Round<'_>) -> Result<()> {
-        let Unsealing { due, last, .. } = &self.unsealing;
+        let UnsealState { due, last, .. } = &self.sealed_logs;
         let Some((&log, after)) = due.iter().find(|(log, _)| Some(**log) > *last).or(due.first_key_value()) else {
             return Ok(());
         };
-        let count = ENTRIES_MAX.min(self.crash_marker.part_entries_max());
+        let count = ENTRIES_MAX.min(self.crash_marker.chunk_entries_max());
         let page = round.snapshot.index_with_prefix(&prefix(log), after.as_deref(), count)?;
-        let (mut after, mut has_more) = (after.clone(), page.is_cut);
+        let (mut after, mut has_more) = (after.clone(), page.has_more);
         let is_closed = |projector: &Projector| projector.views.origins.key_of(&log).is_none();
         round.out.unsealed.done = Some(log);
         for (key, _) in page.rows {
@@ -143,11 +143,11 @@ impl Projector {
             after = Some(key.clone());
             let entry = match self.views.entry(&round.snapshot, stored, seq) {
                 Ok(entry) => entry,
-                Err(error) if error.is_of_the_disk() => return Err(error),
+                Err(error) if error.is_io() => return Err(error),
                 // Its log is due again when it is put back.
                 Err(_) => continue,
             };
-            if self.find_key(round, &entry) != Some(UnwrapError::NotOurs) {
+            if self.try_unwrap_key(round, &entry) != Some(UnwrapError::NoMatchingKey) {
                 round.out.commit.index.push((key, None));
             }
             if is_closed(self) {
@@ -156,9 +156,9 @@ impl Projector {
                 break;
             }
             self.save_key(round, &entry);
-            let held = self.begin_entry(round, &entry.origin, entry.hash);
+            let skip_reason = self.begin_entry(round, &entry.origin, entry.hash);
             round.entries.push(entry);
-            self.project_changes(round, held)?;
+            self.project_changes(round, skip_reason)?;
         }
         if has_more {
             round.out.unsealed.due.insert(log, after);
@@ -167,7 +167,7 @@ impl Projector {
     }
 
     /// Opens a closed log by its entry 0; says why it stays closed.
-    fn find_key(&self, round: &mut Round<'_>, entry: &DecodedEntry) -> Option<UnwrapError> {
+    fn try_unwrap_key(&self, round: &mut Round<'_>, entry: &DecodedEntry) -> Option<UnwrapError> {
         let (origin, log) = (&entry.origin, entry.entry.header.log);
         if !origin.is_closed() {
             return None;
@@ -176,12 +176,13 @@ impl Projector {
             Ok(Change::Open(open)) => open.sealing,
             _ => None,
         };
-        let names = (origin.descriptor.realm, log, origin.descriptor.audience);
-        let found = sealing.ok_or(UnwrapError::SealedOtherwise);
-        let found = found.and_then(|sealing| SealedLog::unwrap(&self.unsealing.keys, names, origin.member, &sealing));
-        let error = found.map(|key| origin.open_with(key)).err();
-        if error == Some(UnwrapError::SealedOtherwise) {
-            round.quarantine(entry, WHOLE_ENTRY, Reason::SealedOtherwise);
+        let context = (origin.descriptor.realm, log, origin.descriptor.audience);
+        let unwrapped = sealing.ok_or(UnwrapError::Inconsistent);
+        let unwrapped =
+            unwrapped.and_then(|sealing| SealedLog::unwrap(&self.sealed_logs.keys, context, origin.member, &sealing));
+        let error = unwrapped.map(|key| origin.set_key(key)).err();
+        if error == Some(UnwrapError::Inconsistent) {
+            round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch);
         }
         error
     }
@@ -190,10 +191,10 @@ impl Projector {
     fn save_key(&self, round: &mut Round<'_>, entry: &DecodedEntry) {
         let log = entry.entry.header.log;
         if entry.stored != log {
-            self.views.origins.note_sealed_stray(entry.stored, log);
+            self.views.origins.add_sealed_stray(entry.stored, log);
         }
-        if !self.unsealing.saved.contains(&log) && round.out.unsealed.saved.insert(log) {
-            let saved = entry.origin.key().and_then(|key| key.save(&self.unsealing.keys));
+        if !self.sealed_logs.saved.contains(&log) && round.out.unsealed.saved.insert(log) {
+            let saved = entry.origin.key().and_then(|key| key.save(&self.sealed_logs.keys));
             round.out.commit.index.extend(saved.map(|saved| (wrap_key(log), Some(saved))));
             // Entries may have come before entry 0.
             round.out.unsealed.due.insert(log, None);

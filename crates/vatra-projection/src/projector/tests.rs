@@ -1,4 +1,4 @@
-use vatra_model::change::{Create, Edit, Naming};
+use vatra_model::change::{Create, Edit, IdSource};
 use vatra_model::{ChangeId, Head, Op, SectionId, Value};
 use vatra_record::Record;
 use vatra_store::{MemoryDisk, PAGE_ROWS_MAX, Store};
@@ -15,111 +15,117 @@ mod parts;
 mod retraction;
 
 /// Lets a test see what a panic does.
-pub(super) fn provoke_panic(change: &Change) {
+pub(super) fn inject_panic(change: &Change) {
     let (Change::Create(Create { ops, .. }) | Change::Edit(Edit { ops, .. })) = change else { return };
-    let asked =
+    let is_trigger =
         |op: &Op| matches!(op, Op::Set { value: Value::Text(text), .. } if text == "panic in the projector, please");
-    assert!(!ops.iter().any(asked), "a test asked for a panic");
+    assert!(!ops.iter().any(is_trigger), "injected panic");
 }
 
 #[test]
-fn what_nobody_had_a_right_to_is_not_told() {
-    let mut desk = Desk::new();
+fn unauthorised_change_emits_no_event() {
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    assert_eq!(desk.publish(UA, Change::Create(alert)), [EventType::AlertCreated]);
-    let before = desk.alert(record);
+    assert_eq!(fixture.publish(UA, Change::Create(alert)), [EventType::AlertCreated]);
+    let before = fixture.alert(record);
     let forged = edit(record, SectionId::Core, Vec::new(), text("status", "cancelled"));
-    assert_eq!(desk.publish(LT, forged), [], "a cancellation by somebody else is no event");
-    assert_eq!(desk.alert(record), before);
-    assert_eq!((desk.history_len(record), desk.pending_count(record)), (1, 0));
+    assert_eq!(fixture.publish(LT, forged), [], "a cancellation by another member must not emit an event");
+    assert_eq!(fixture.alert(record), before);
+    assert_eq!((fixture.history_len(record), fixture.pending_count(record)), (1, 0));
 }
 
 #[test]
-fn an_answer_before_its_alert_is_told_after_it() {
-    let mut desk = Desk::new();
+fn early_response_is_emitted_after_its_alert() {
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    assert_eq!(desk.publish(LT, answer(record, "seen it coming")), []);
+    assert_eq!(fixture.publish(LT, response_edit(record, "seen it coming")), []);
     let forged = edit(record, SectionId::Core, Vec::new(), text("status", "cancelled"));
-    assert_eq!(desk.publish(LT, forged), []);
-    assert_eq!(desk.pending_count(record), 2);
-    assert_eq!(desk.publish(UA, Change::Create(alert)), [EventType::AlertCreated, EventType::AlertResponded]);
-    assert_eq!(desk.alert(record).responses.len(), 1);
-    assert_eq!((desk.history_len(record), desk.pending_count(record)), (2, 0));
+    assert_eq!(fixture.publish(LT, forged), []);
+    assert_eq!(fixture.pending_count(record), 2);
+    assert_eq!(fixture.publish(UA, Change::Create(alert)), [EventType::AlertCreated, EventType::AlertResponded]);
+    assert_eq!(fixture.alert(record).responses.len(), 1);
+    assert_eq!((fixture.history_len(record), fixture.pending_count(record)), (2, 0));
 }
 
 #[test]
-fn what_found_no_room_to_wait_is_brought_again() {
+fn pending_changes_beyond_record_limit_are_applied() {
     let count = vatra_model::limits::PENDING_CHANGES_MAX + 40;
-    let mut desk = Desk::new();
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    let early: Vec<_> = (0..count).map(|number| desk.entry(LT, &[answer(record, &format!("note {number}"))])).collect();
-    assert_eq!(desk.take(early.clone()).0, []);
-    let first = desk.entry(UA, &[Change::Create(alert)]);
-    assert_eq!(desk.take(vec![first.clone()]).0.len(), count + 1);
-    assert_eq!((desk.history_len(record), desk.pending_count(record)), (count + 1, 0));
+    let early: Vec<_> =
+        (0..count).map(|number| fixture.entry(LT, &[response_edit(record, &format!("note {number}"))])).collect();
+    assert_eq!(fixture.ingest(early.clone()).0, []);
+    let first = fixture.entry(UA, &[Change::Create(alert)]);
+    assert_eq!(fixture.ingest(vec![first.clone()]).0.len(), count + 1);
+    assert_eq!((fixture.history_len(record), fixture.pending_count(record)), (count + 1, 0));
 
     // Another node, which got the same in the other order, shows the same.
-    let mut other = Desk { heads: desk.heads.clone(), ..Desk::new() };
-    other.take([first].into_iter().chain(early).collect());
-    assert_eq!(other.alert(record), desk.alert(record));
-    assert_eq!(other.projector.state.digest, desk.projector.state.digest);
+    let mut other = ProjectorFixture { heads: fixture.heads.clone(), ..ProjectorFixture::new() };
+    other.ingest([first].into_iter().chain(early).collect());
+    assert_eq!(other.alert(record), fixture.alert(record));
+    assert_eq!(other.projector.state.digest, fixture.projector.state.digest);
 }
 
 #[test]
-fn a_change_that_panics_has_no_effect_and_harms_no_other() {
-    let mut desk = Desk::new();
+fn panicking_change_is_quarantined_without_affecting_others() {
+    let mut fixture = ProjectorFixture::new();
     let bad = Create { ops: vec![text("title", "panic in the projector, please")], ..create(2) };
     let changes = [create(1), bad, create(3)].map(Change::Create);
-    let entry = desk.entry(UA, &changes);
-    let (events, commits) = desk.take(vec![entry]);
+    let entry = fixture.entry(UA, &changes);
+    let (events, commits) = fixture.ingest(vec![entry]);
     let records: Vec<_> = events.iter().map(|(_, record)| *record).collect();
     assert_eq!(records, [1, 3].map(|number| record_id(member(UA), &create(number))));
-    assert_eq!((commits, desk.projector.metrics.panics.get()), (1, 1));
-    assert_eq!(desk.quarantined(), [(1, Reason::Panicked)]);
+    assert_eq!((commits, fixture.projector.metrics.panics.get()), (1, 1));
+    assert_eq!(fixture.quarantined(), [(1, Reason::Panicked)]);
 }
 
 #[test]
-fn a_damaged_document_is_made_anew() {
-    let mut desk = Desk::new();
+fn corrupt_document_is_rebuilt() {
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    desk.publish(UA, Change::Create(alert));
-    desk.publish(LT, answer(record, "first"));
+    fixture.publish(UA, Change::Create(alert));
+    fixture.publish(LT, response_edit(record, "first"));
     let unknown = edit(record, SectionId::Response(member(LT)), vec![ChangeId([7; 16])], text("note", "waits"));
-    desk.publish(LT, unknown);
-    let before = desk.alert(record);
-    let mut other_version = DocumentRow::write(None, &Record::new(record));
+    fixture.publish(LT, unknown);
+    let before = fixture.alert(record);
+    let mut other_version = DocumentRow::encode(None, &Record::new(record));
     other_version.truncate(33);
     other_version.push(99);
     for row in [DocumentRow::without_record(None), other_version, b"short".to_vec()] {
         let documents = vec![(record, row.clone())];
-        desk.store.commit(&Commit { documents, ..Commit::default() }).expect("memory has room");
-        assert_eq!(desk.alert(record), before, "row {row:?}");
-        let snapshot = desk.store.reader().snapshot().expect("memory");
-        let rebuilt = desk.projector.views.record(&snapshot, record).expect("readable").expect("known");
-        assert_eq!(rebuilt.waiting_count(), 1, "what waits is not lost");
+        fixture.store.commit(&Commit { documents, ..Commit::default() }).expect("commit should succeed");
+        assert_eq!(fixture.alert(record), before, "row {row:?}");
+        let snapshot = fixture.store.reader().snapshot().expect("in-memory store should not fail");
+        let rebuilt = fixture
+            .projector
+            .views
+            .record(&snapshot, record)
+            .expect("store should be readable")
+            .expect("record should exist");
+        assert_eq!(rebuilt.waiting_count(), 1, "the pending change must be preserved");
     }
-    assert_eq!(desk.publish(LT, answer(record, "second")), [EventType::AlertResponded]);
-    assert_eq!(desk.alert(record).responses.len(), 1);
+    assert_eq!(fixture.publish(LT, response_edit(record, "second")), [EventType::AlertResponded]);
+    assert_eq!(fixture.alert(record).responses.len(), 1);
 }
 
 #[test]
-fn a_batch_too_large_for_a_commit_is_stored_in_parts() {
+fn oversized_batch_is_split_into_chunks() {
     let entries_count = 5_000_u32.div_ceil(250);
-    let mut desk = Desk::new();
+    let mut fixture = ProjectorFixture::new();
     let entries: Vec<_> = (0..entries_count)
         .map(|entry| {
             let changes: Vec<_> = (0..250).map(|n| Change::Create(create(entry * 250 + n))).collect();
-            desk.entry(LT, &changes.into_iter().map(by_lt).collect::<Vec<_>>())
+            fixture.entry(LT, &changes.into_iter().map(by_lt).collect::<Vec<_>>())
         })
         .collect();
-    let (events, commits) = desk.take(entries);
+    let (events, commits) = fixture.ingest(entries);
     assert_eq!(events.len(), 5_000);
-    assert!(commits > 1, "one commit holds {} changes at most", vatra_store::COMMIT_CHANGES_MAX);
-    assert_eq!(desk.projector.state.alerts, 5_000);
+    assert!(commits > 1, "one commit holds at most {} changes", vatra_store::COMMIT_CHANGES_MAX);
+    assert_eq!(fixture.projector.state.alerts, 5_000);
 }
 
 fn by_lt(change: Change) -> Change {
@@ -130,73 +136,74 @@ fn by_lt(change: Change) -> Change {
 }
 
 #[test]
-fn a_record_that_cannot_be_read_keeps_no_log_away() {
-    let mut desk = Desk::new();
+fn unreadable_record_does_not_block_log() {
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    let entry = desk.entry(UA, &[Change::Create(alert)]);
-    desk.take(vec![entry.clone()]);
-    desk.damage_first_of_ua();
-    let entries = vec![desk.entry(LT, &[answer(record, "lost?")]), desk.entry(UA, &[Change::Create(create(2))])];
-    let (events, _) = desk.take(entries);
+    let entry = fixture.entry(UA, &[Change::Create(alert)]);
+    fixture.ingest(vec![entry.clone()]);
+    fixture.corrupt_first_ua_entry();
+    let entries =
+        vec![fixture.entry(LT, &[response_edit(record, "lost?")]), fixture.entry(UA, &[Change::Create(create(2))])];
+    let (events, _) = fixture.ingest(entries);
     assert_eq!(events, [(EventType::AlertCreated, record_id(member(UA), &create(2)))]);
-    assert_eq!(desk.pending_count(record), 1);
+    assert_eq!(fixture.pending_count(record), 1);
 
     // The entry is fetched again: it is told to nobody a second time, and what waited for it has its turn.
-    let (told, _) = desk.take_with(vec![entry.clone()], BTreeSet::from([entry.hash()]));
-    assert_eq!(told, []);
-    assert_eq!(desk.process_backlog(), 1);
-    assert_eq!(desk.pending_count(record), 0);
-    assert!(desk.projector.backlog.is_empty());
-    assert_eq!((desk.history_len(record), desk.alert(record).responses.len()), (2, 1));
-    assert_eq!(desk.publish(LT, answer(record, "again")), [EventType::AlertResponded]);
+    let (emitted, _) = fixture.ingest_with_repairs(vec![entry.clone()], BTreeSet::from([entry.hash()]));
+    assert_eq!(emitted, []);
+    assert_eq!(fixture.process_backlog(), 1);
+    assert_eq!(fixture.pending_count(record), 0);
+    assert!(fixture.projector.backlog.is_empty());
+    assert_eq!((fixture.history_len(record), fixture.alert(record).responses.len()), (2, 1));
+    assert_eq!(fixture.publish(LT, response_edit(record, "again")), [EventType::AlertResponded]);
 }
 
 #[test]
-fn another_entry_in_the_place_of_a_damaged_one_has_its_effects() {
+fn different_entry_replacing_corrupt_one_is_applied() {
     let disk = MemoryDisk::new();
-    let mut desk = Desk::on(Store::open_memory(&disk).expect("memory"));
-    let entry = desk.entry(UA, &[Change::Create(create(1))]);
-    desk.take(vec![entry]);
+    let mut fixture = ProjectorFixture::on(Store::open_memory(&disk).expect("in-memory store should not fail"));
+    let entry = fixture.entry(UA, &[Change::Create(create(1))]);
+    fixture.ingest(vec![entry]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
     // Its writer contradicts itself, and nobody holds the first any more.
-    let other = Desk::new().entry(UA, &[Change::Create(create(8))]);
-    let (told, _) = desk.take(vec![other]);
-    assert_eq!(told, [(EventType::AlertCreated, record_id(member(UA), &create(8)))]);
+    let other = ProjectorFixture::new().entry(UA, &[Change::Create(create(8))]);
+    let (emitted, _) = fixture.ingest(vec![other]);
+    assert_eq!(emitted, [(EventType::AlertCreated, record_id(member(UA), &create(8)))]);
 }
 
 #[test]
-fn what_is_put_off_beside_its_repair_has_its_turn() {
-    let mut desk = Desk::new();
+fn change_deferred_in_same_commit_as_repair_is_applied() {
+    let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    let entry = desk.entry(UA, &[Change::Create(alert)]);
-    desk.take(vec![entry.clone()]);
-    desk.damage_first_of_ua();
-    for order in [true, false] {
-        let answer = desk.entry(LT, &[answer(record, "in the same commit")]);
-        let entries = if order { vec![entry.clone(), answer] } else { vec![answer, entry.clone()] };
-        let (told, _) = desk.take_with(entries, BTreeSet::from([entry.hash()]));
-        let later = if told.is_empty() { desk.process_backlog() } else { 0 };
-        assert_eq!(told.len() + later, 1, "mended first: {order}");
-        assert_eq!(desk.pending_count(record), 0);
-        desk.damage_first_of_ua();
+    let entry = fixture.entry(UA, &[Change::Create(alert)]);
+    fixture.ingest(vec![entry.clone()]);
+    fixture.corrupt_first_ua_entry();
+    for is_repair_first in [true, false] {
+        let response = fixture.entry(LT, &[response_edit(record, "in the same commit")]);
+        let entries = if is_repair_first { vec![entry.clone(), response] } else { vec![response, entry.clone()] };
+        let (emitted, _) = fixture.ingest_with_repairs(entries, BTreeSet::from([entry.hash()]));
+        let later = if emitted.is_empty() { fixture.process_backlog() } else { 0 };
+        assert_eq!(emitted.len() + later, 1, "repaired first: {is_repair_first}");
+        assert_eq!(fixture.pending_count(record), 0);
+        fixture.corrupt_first_ua_entry();
     }
 }
 
 #[test]
-fn an_entry_whose_row_is_damaged_is_not_told_twice() {
+fn restored_corrupt_entry_emits_no_duplicate_events() {
     let disk = MemoryDisk::new();
-    let mut desk = Desk::on(Store::open_memory(&disk).expect("memory"));
-    let entry = desk.entry(UA, &[Change::Create(create(1)), Change::Create(create(2))]);
-    desk.take(vec![entry.clone()]);
+    let mut fixture = ProjectorFixture::on(Store::open_memory(&disk).expect("in-memory store should not fail"));
+    let entry = fixture.entry(UA, &[Change::Create(create(1)), Change::Create(create(2))]);
+    fixture.ingest(vec![entry.clone()]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
     // It was past the height that the log's row tells, so that the core takes it for one that is missing.
-    let (told, _) = desk.take(vec![entry]);
-    assert_eq!(told, []);
-    let reader = desk.store.reader();
-    assert!(reader.entry(log_of(UA), Seq(0)).expect("whole again").is_some());
-    assert_eq!(reader.counts().expect("memory").changes, 2);
+    let (emitted, _) = fixture.ingest(vec![entry]);
+    assert_eq!(emitted, []);
+    let reader = fixture.store.reader();
+    assert!(reader.entry(log_of(UA), Seq(0)).expect("entry should be repaired").is_some());
+    assert_eq!(reader.counts().expect("in-memory store should not fail").changes, 2);
 }

@@ -34,15 +34,15 @@ impl AppliedRetraction {
     pub fn of(snapshot: &Snapshot, record: RecordId) -> Result<AppliedRetraction, ReadError> {
         match snapshot.index(&[RETRACT_PREFIX, &record.0].concat()) {
             Ok(Some(row)) if !row.is_empty() => {
-                Ok(AppliedRetraction(codec::decode(&row, "a record's row").unwrap_or_default()))
+                Ok(AppliedRetraction(codec::decode(&row, "a retraction row").unwrap_or_default()))
             }
-            Ok(_) | Err(ReadError::Damaged(_)) => Ok(AppliedRetraction::default()),
+            Ok(_) | Err(ReadError::Corrupt(_)) => Ok(AppliedRetraction::default()),
             Err(error) => Err(error),
         }
     }
 
     /// Whether it covers an entry's changes.
-    pub fn has(&self, decoded: &DecodedEntry) -> bool {
+    pub fn covers(&self, decoded: &DecodedEntry) -> bool {
         let header = &decoded.entry.header;
         let is_past = |(log, end): &(LogId, LogEnd)| *log == header.log && !end.covers(header.seq, decoded.hash);
         self.0.iter().any(is_past)
@@ -52,48 +52,51 @@ impl AppliedRetraction {
 impl Views {
     /// An edited record and what it adds to the digest. One whose document row is of another version, left out or
     /// damaged is made anew from its changes.
-    pub fn edited(&self, snapshot: &Snapshot, record: RecordId) -> Result<(Option<[u8; 32]>, Record)> {
+    pub fn load_edited(&self, snapshot: &Snapshot, record: RecordId) -> Result<(Option<[u8; 32]>, Record)> {
         let problem = match snapshot.document(record) {
-            Ok(Some(row)) => match DocumentRow::read(&self.origins.open_document(&row)?.context(NO_KEY)?) {
-                Ok(DocumentRow { item, record: Ok(loaded) }) => return Ok((item, loaded)),
-                Ok(DocumentRow { item, record: Err(_) }) => return Ok((item, self.rebuild(snapshot, record)?)),
+            Ok(Some(row)) => match DocumentRow::decode(&self.origins.open_document(&row)?.context(NO_KEY)?) {
+                Ok(DocumentRow { digest_item: item, record: Ok(loaded) }) => return Ok((item, loaded)),
+                Ok(DocumentRow { digest_item: item, record: Err(_) }) => {
+                    return Ok((item, self.rebuild(snapshot, record)?));
+                }
                 Err(error) => error,
             },
-            Ok(None) => ProjectionError::damaged("its document row is gone"),
-            Err(ReadError::Damaged(damage)) => ProjectionError::damaged(damage.to_string()),
+            Ok(None) => ProjectionError::corrupt("document row is missing"),
+            Err(ReadError::Corrupt(corruption)) => ProjectionError::corrupt(corruption.to_string()),
             Err(error) => return Err(error.into()),
         };
-        tracing::warn!(%record, error = format!("{problem:#}"), "a record is made anew from its changes");
+        tracing::warn!(%record, error = format!("{problem:#}"), "rebuilding record from its changes");
         let rebuilt = self.rebuild(snapshot, record)?;
-        let left = self.not_taken_back(snapshot, record)?;
-        let counted = if left.is_empty() {
+        let unretracted = self.unretracted_changes(snapshot, record)?;
+        let counted = if unretracted.is_empty() {
             rebuilt.view()
         } else {
-            let counts =
-                |place: &ChangeLocation, decoded: &DecodedEntry| !self.is_past_end(decoded) || left.contains(place);
-            self.rebuild_with(snapshot, record, counts)?.view()
+            let is_included = |location: &ChangeLocation, decoded: &DecodedEntry| {
+                !self.is_past_end(decoded) || unretracted.contains(location)
+            };
+            self.rebuild_with(snapshot, record, is_included)?.view()
         };
         Ok((counted.map(|view| view.digest_item()), rebuilt))
     }
 
     /// Changes of a record that lie past the ends of their logs and are not taken back yet: the digest counts them.
-    fn not_taken_back(&self, snapshot: &Snapshot, record: RecordId) -> Result<BTreeSet<ChangeLocation>> {
-        let mut open = BTreeSet::new();
-        if !self.origins.any_ended() {
-            return Ok(open);
+    fn unretracted_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<BTreeSet<ChangeLocation>> {
+        let mut unretracted = BTreeSet::new();
+        if !self.origins.has_revocations() {
+            return Ok(unretracted);
         }
         // Those of which only the telling is left are counted no more.
-        let taken = AppliedRetraction::of(snapshot, record)?;
+        let applied = AppliedRetraction::of(snapshot, record)?;
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-            let place = ChangeLocation::of(&row);
+            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let location = ChangeLocation::of(&row);
             if event_type(row.kind).is_some_and(EventType::is_retraction) {
-                open.remove(&place);
-            } else if self.is_without_effect(snapshot, &row)? && !taken.has(&*self.entry(snapshot, row.log, row.seq)?) {
-                open.insert(place);
+                unretracted.remove(&location);
+            } else if self.is_revoked(snapshot, &row)? && !applied.covers(&*self.entry(snapshot, row.log, row.seq)?) {
+                unretracted.insert(location);
             }
         }
-        Ok(open)
+        Ok(unretracted)
     }
 
     /// The record from all its changes that have an effect: those in the stream and those that wait.
@@ -105,20 +108,20 @@ impl Views {
         &self,
         snapshot: &Snapshot,
         record: RecordId,
-        counts: impl Fn(&ChangeLocation, &DecodedEntry) -> bool,
+        is_included: impl Fn(&ChangeLocation, &DecodedEntry) -> bool,
     ) -> Result<Record> {
-        let mut places: Vec<ChangeLocation> = Vec::new();
+        let mut locations: Vec<ChangeLocation> = Vec::new();
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("position {position} is gone"))?;
-            places.push(ChangeLocation::of(&row));
+            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            locations.push(ChangeLocation::of(&row));
         }
-        places.extend(pending::places(snapshot, record)?);
-        let mut changes = Vec::with_capacity(places.len());
-        for place in places {
-            let decoded = self.entry(snapshot, place.log, place.seq)?;
-            if counts(&place, &decoded) {
-                let change = decoded.change(place.index)?;
-                changes.push((decoded, place.index, change));
+        locations.extend(pending::locations(snapshot, record)?);
+        let mut changes = Vec::with_capacity(locations.len());
+        for location in locations {
+            let decoded = self.entry(snapshot, location.log, location.seq)?;
+            if is_included(&location, &decoded) {
+                let change = decoded.change(location.index)?;
+                changes.push((decoded, location.index, change));
             }
         }
         Ok(Record::from_changes(
@@ -131,7 +134,7 @@ impl Views {
 /// A record's document row: what it adds to the digest, then the record.
 pub struct DocumentRow {
     /// What it adds to the digest; `None` if it is not shown.
-    pub item: Option<[u8; 32]>,
+    pub digest_item: Option<[u8; 32]>,
     /// The record, unless it is of another version or left out.
     pub record: Result<Record, LoadError>,
 }
@@ -141,7 +144,7 @@ const DOCUMENT_HEAD_BYTES: usize = 33;
 
 impl DocumentRow {
     /// The bytes of a row.
-    pub fn write(item: Option<[u8; 32]>, record: &Record) -> Vec<u8> {
+    pub fn encode(item: Option<[u8; 32]>, record: &Record) -> Vec<u8> {
         [&DocumentRow::without_record(item)[..], &record.save()].concat()
     }
 
@@ -156,9 +159,9 @@ impl DocumentRow {
     }
 
     /// A row from its bytes.
-    pub fn read(bytes: &[u8]) -> Result<DocumentRow> {
-        let (head, saved) = bytes.split_first_chunk::<DOCUMENT_HEAD_BYTES>().context("a document row is cut short")?;
-        let [shown, item @ ..] = *head;
-        Ok(DocumentRow { item: (shown == 1).then_some(item), record: Record::load(saved) })
+    pub fn decode(bytes: &[u8]) -> Result<DocumentRow> {
+        let (head, saved) = bytes.split_first_chunk::<DOCUMENT_HEAD_BYTES>().context("document row is truncated")?;
+        let [visible, item @ ..] = *head;
+        Ok(DocumentRow { digest_item: (visible == 1).then_some(item), record: Record::load(saved) })
     }
 }

@@ -28,13 +28,13 @@ pub struct ListItem {
     /// Who may read it; `None` for the federation.
     pub audience: Option<Audience>,
     /// The answers to an alert.
-    pub answers: BTreeMap<MemberCode, Answer>,
+    pub responses: BTreeMap<MemberCode, ResponseStatus>,
     /// The entries that it is made of, answers left out.
     pub sources: Vec<SourceEntry>,
 }
 
 /// What of a member's answer tells how far an alert has come there.
-pub struct Answer {
+pub struct ResponseStatus {
     /// Somebody there has seen the alert.
     pub is_seen: bool,
     /// Somebody there has acknowledged it.
@@ -60,16 +60,16 @@ pub struct SourceEntry {
 /// Items with the position of their record's last change. What makes room is drawn at random: if the oldest went first, a
 /// reader that goes through a list longer than there is room for would find none of its items kept.
 #[derive(Default)]
-pub(super) struct KeptItems {
+pub(super) struct ItemCache {
     items: HashMap<RecordId, (Position, Arc<ListItem>)>,
     records: Vec<RecordId>,
     bytes: usize,
-    drawn: u64,
+    rng_state: u64,
     /// Where logs were forked when the items were made: a fork marks records that did not change.
     forks: Arc<BTreeMap<LogId, u64>>,
 }
 
-impl KeptItems {
+impl ItemCache {
     fn find(
         &mut self,
         forks: &Arc<BTreeMap<LogId, u64>>,
@@ -77,12 +77,12 @@ impl KeptItems {
         latest: Position,
     ) -> Option<Arc<ListItem>> {
         if !Arc::ptr_eq(&self.forks, forks) {
-            *self = KeptItems { forks: Arc::clone(forks), ..KeptItems::default() };
+            *self = ItemCache { forks: Arc::clone(forks), ..ItemCache::default() };
         }
-        self.items.get(record).filter(|(kept_at, _)| *kept_at == latest).map(|(_, item)| Arc::clone(item))
+        self.items.get(record).filter(|(cached_at, _)| *cached_at == latest).map(|(_, item)| Arc::clone(item))
     }
 
-    fn keep(&mut self, latest: Position, item: &Arc<ListItem>) {
+    fn insert(&mut self, latest: Position, item: &Arc<ListItem>) {
         self.bytes += item.bytes();
         match self.items.insert(item.record, (latest, Arc::clone(item))) {
             Some((_, before)) => self.bytes -= before.bytes(),
@@ -90,10 +90,11 @@ impl KeptItems {
         }
         while self.bytes > BYTES_MAX && !self.records.is_empty() {
             // Any sequence that wanders over all places does.
-            self.drawn = self.drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let place = usize::try_from(self.drawn >> 33).unwrap_or(0) % self.records.len();
-            let gone = self.records.swap_remove(place);
-            self.bytes -= self.items.remove(&gone).map_or(0, |(_, item)| item.bytes());
+            self.rng_state =
+                self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let slot = usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.records.len();
+            let evicted = self.records.swap_remove(slot);
+            self.bytes -= self.items.remove(&evicted).map_or(0, |(_, item)| item.bytes());
         }
     }
 }
@@ -101,22 +102,27 @@ impl KeptItems {
 impl ListItem {
     /// What it takes, about.
     fn bytes(&self) -> usize {
-        self.json.len() + self.sources.len() * size_of::<SourceEntry>() + self.answers.len() * size_of::<Answer>()
+        self.json.len()
+            + self.sources.len() * size_of::<SourceEntry>()
+            + self.responses.len() * size_of::<ResponseStatus>()
     }
 
     /// Its summary and its JSON as they are at a moment.
     #[must_use]
     pub fn at(&self, now: WallMs) -> (Summary, Arc<[u8]>) {
-        let summary = expiry::at(self.summary, self.expires, Expiry::last_at(now));
-        let json =
-            if summary.is_expired { expiry::marked(self.json.to_vec(), &summary) } else { Arc::clone(&self.json) };
+        let summary = expiry::apply_watermark(self.summary, self.expires, Expiry::last_at(now));
+        let json = if summary.is_expired {
+            expiry::with_expired_flag(self.json.to_vec(), &summary)
+        } else {
+            Arc::clone(&self.json)
+        };
         (summary, json)
     }
 }
 
-impl From<&ResponseView> for Answer {
-    fn from(response: &ResponseView) -> Answer {
-        Answer {
+impl From<&ResponseView> for ResponseStatus {
+    fn from(response: &ResponseView) -> ResponseStatus {
+        ResponseStatus {
             is_seen: response.seen_at.is_some(),
             is_acknowledged: response.acknowledged.is_some(),
             is_outdated: response.outdated,
@@ -134,25 +140,25 @@ impl Views {
         if let Some(item) = lock(&self.items).find(&forks, &record, latest) {
             return Ok(Some(item));
         }
-        let Some(item) = self.present(snapshot, record)?.map(Arc::new) else { return Ok(None) };
-        lock(&self.items).keep(latest, &item);
+        let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else { return Ok(None) };
+        lock(&self.items).insert(latest, &item);
         Ok(Some(item))
     }
 
     /// Records have changed without a place in the stream: lists make all items anew.
-    pub fn forget_items(&self) {
-        *lock(&self.items) = KeptItems::default();
+    pub fn clear_item_cache(&self) {
+        *lock(&self.items) = ItemCache::default();
     }
 
     /// A record as it is given at this moment; `None` if it is not shown.
-    pub fn present(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<ListItem>> {
-        let Some(view) = self.shown(snapshot, record)? else { return Ok(None) };
+    pub fn current_item(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<ListItem>> {
+        let Some(view) = self.user_view(snapshot, record)? else { return Ok(None) };
         let mut json = view.canonical_bytes();
         if let Some(received_at) = received_at(snapshot, record)? {
             json = with_field(json, "received_at", &received_at);
         }
-        let (answers, sources) = match &view {
-            View::Alert(alert) => (answers(&alert.responses), self.source_entries(snapshot, record)?),
+        let (statuses, sources) = match &view {
+            View::Alert(alert) => (response_statuses(&alert.responses), self.source_entries(snapshot, record)?),
             _ => (BTreeMap::new(), Vec::new()),
         };
         let (summary, expires) = (view.summary(), Expiry::of(&view));
@@ -163,7 +169,7 @@ impl Views {
             json: json.into(),
             version: view.version_tag(),
             audience: view.audience().cloned(),
-            answers,
+            responses: statuses,
             sources,
         }))
     }
@@ -173,8 +179,8 @@ impl Views {
         let mut entries = Vec::new();
         for position in all_positions(snapshot, record)? {
             let Some(row) = snapshot.stream_row(position)? else { continue };
-            let is_answer = event_type(row.kind) == Some(EventType::AlertResponded);
-            if is_answer || self.is_without_effect(snapshot, &row)? {
+            let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
+            if is_response || self.is_revoked(snapshot, &row)? {
                 continue;
             }
             entries.push(match self.origins.get(&row.log) {
@@ -191,7 +197,7 @@ impl Views {
 }
 
 /// Answers to an alert, as far as they tell how far it has come.
-pub fn answers(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, Answer> {
+pub fn response_statuses(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, ResponseStatus> {
     responses.iter().map(|(member, response)| (*member, response.into())).collect()
 }
 

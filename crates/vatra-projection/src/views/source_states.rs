@@ -31,7 +31,7 @@ impl Views {
         }
         for position in positions {
             let Some(row) = snapshot.stream_row(position)? else { continue };
-            if event_type(row.kind).is_some_and(EventType::is_retraction) || self.is_without_effect(snapshot, &row)? {
+            if event_type(row.kind).is_some_and(EventType::is_retraction) || self.is_revoked(snapshot, &row)? {
                 continue;
             }
             let decoded = self.entry(snapshot, row.log, row.seq)?;
@@ -46,7 +46,7 @@ impl Views {
             };
             changes.push((decoded.entry.header.hlc, ops));
         }
-        changes.sort_by_key(|(stamp, _)| *stamp);
+        changes.sort_by_key(|(hlc, _)| *hlc);
         Ok(changes.into_iter().flat_map(|(_, ops)| ops).collect())
     }
 }

@@ -11,23 +11,27 @@ use vatra_model::view::{AlertView, Scalar};
 use vatra_model::{Class, MemberCode, RecordId};
 
 use crate::effect::FieldKey;
-use crate::project::merger::{Reader, RemoveWins, language, line, long, shown, structured, time, word};
-use crate::project::response::Answer;
-use crate::project::{Cell, Head};
+use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, language, line, long_text, structured, time};
+use crate::project::response::ProjectedResponse;
+use crate::project::{Cell, ViewHeader};
 
 /// The view of an alert.
-pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>], responses: BTreeMap<MemberCode, Answer>) -> AlertView {
-    let mut view = blank(&head);
-    let mut reader = Reader::default();
+pub(super) fn view(
+    header: ViewHeader<'_>,
+    cells: &[Cell<'_>],
+    responses: BTreeMap<MemberCode, ProjectedResponse>,
+) -> AlertView {
+    let mut view = default_view(&header);
+    let mut merger = Merger::default();
     let mut class = None;
-    for group in cells.chunk_by(|a, b| a.place == b.place) {
+    for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
-            [cell, ..] if cell.place.element.is_some() => read_element(&mut view, &mut reader, group),
-            [cell, ..] if cell.place.name == "class" => {
+            [cell, ..] if cell.field.element.is_some() => read_element(&mut view, &mut merger, group),
+            [cell, ..] if cell.field.name == "class" => {
                 let lane = |text: &str| text.parse::<Class>().ok();
-                class = reader.highest(group, word(lane), shown, |class| std::cmp::Reverse(*class));
+                class = merger.highest(group, enum_value(lane), as_text, |class| std::cmp::Reverse(*class));
             }
-            _ => read_register(&mut view, &mut reader, group),
+            _ => read_register(&mut view, &mut merger, group),
         }
     }
     if view.exercise.is_some() {
@@ -38,35 +42,35 @@ pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>], responses: BTreeMap<Membe
     view.indicators_total = view.indicators.len() as u64 + in_parts.sum::<u64>();
     view.timeline.sort_by_key(|entry| entry.at);
     view.class = class.unwrap_or(view.severity.class());
-    if !head.core.standing.claims.is_empty() {
-        let claims = head.core.standing.claims.iter().map(shown).collect();
-        reader.conflict(FieldKey { name: "status", element: None }, claims);
+    if !header.core.merged_status.claims.is_empty() {
+        let claims = header.core.merged_status.claims.iter().map(as_text).collect();
+        merger.record_conflict(FieldKey { name: "status", element: None }, claims);
     }
-    view.conflicts = reader.conflicts;
+    view.conflicts = merger.conflicts;
     view.newer_than_node =
-        reader.is_newer || head.core.facts.is_newer || responses.values().any(|answer| answer.is_newer);
-    view.responses = responses.into_iter().map(|(member, answer)| (member, answer.view)).collect();
+        merger.is_newer || header.core.section.is_newer || responses.values().any(|projected| projected.is_newer);
+    view.responses = responses.into_iter().map(|(member, projected)| (member, projected.view)).collect();
     for response in view.responses.values_mut() {
         response.outdated = response.answered.as_ref().is_some_and(|answered| answered.severity < view.severity);
     }
-    view.version = head.core.facts.heads;
+    view.version = header.core.section.heads;
     view
 }
 
 /// The view before its cells are read. What must be there and is not shows as what does least harm.
-fn blank(head: &Head<'_>) -> AlertView {
+fn default_view(header: &ViewHeader<'_>) -> AlertView {
     AlertView {
-        id: head.id,
-        code: head.id.code(),
+        id: header.id,
+        code: header.id.code(),
         serial: None,
-        owner: head.identity.owner,
-        writers: head.identity.writers.clone(),
-        audience: head.identity.audience.clone(),
-        external_id: head.external_id(),
-        exercise: head.identity.audience.as_ref().and_then(|audience| audience.exercise().cloned()),
+        owner: header.identity.owner,
+        writers: header.identity.writers.clone(),
+        audience: header.identity.audience.clone(),
+        external_id: header.external_id(),
+        exercise: header.identity.audience.as_ref().and_then(|audience| audience.exercise().cloned()),
         kind: AlertKind::Advisory,
-        status: head.core.standing.status,
-        cancel_disputed: head.core.standing.disputed,
+        status: header.core.merged_status.status,
+        cancel_disputed: header.core.merged_status.disputed,
         class: Class::Routine,
         title: String::new(),
         body: None,
@@ -97,8 +101,8 @@ fn blank(head: &Head<'_>) -> AlertView {
         related: Vec::new(),
         actions: Vec::new(),
         source_states: Vec::new(),
-        issued_at: head.issued_at,
-        modified_at: head.modified_at,
+        issued_at: header.issued_at,
+        modified_at: header.modified_at,
         version: Vec::new(),
         conflicts: BTreeMap::new(),
         responses: BTreeMap::new(),
@@ -107,82 +111,82 @@ fn blank(head: &Head<'_>) -> AlertView {
     }
 }
 
-fn read_register(view: &mut AlertView, reader: &mut Reader, group: &[Cell<'_>]) {
+fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
-    match cell.place.name {
+    match cell.field.name {
         "kind" => {
-            let kind = reader.oldest(group, word(AlertKind::find), shown);
-            reader.is_newer |= kind.is_none();
+            let kind = merger.oldest(group, enum_value(AlertKind::find), as_text);
+            merger.is_newer |= kind.is_none();
             view.kind = kind.unwrap_or(view.kind);
         }
-        "serial" => view.serial = reader.newest(group, line, shown),
-        "title" => view.title = reader.newest(group, line, shown).unwrap_or_default(),
-        "body" => view.body = reader.newest(group, long::<BODY_BYTES_MAX>, shown),
-        "instruction" => view.instruction = reader.newest(group, long::<BODY_BYTES_MAX>, shown),
-        "lang" => view.lang = reader.newest(group, language, shown),
+        "serial" => view.serial = merger.newest(group, line, as_text),
+        "title" => view.title = merger.newest(group, line, as_text).unwrap_or_default(),
+        "body" => view.body = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
+        "instruction" => view.instruction = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
+        "lang" => view.lang = merger.newest(group, language, as_text),
         "severity" => {
-            let severity = reader.highest(group, word(Severity::find), shown, |severity| *severity);
+            let severity = merger.highest(group, enum_value(Severity::find), as_text, |severity| *severity);
             view.severity = severity.unwrap_or(view.severity);
         }
-        "urgency" => view.urgency = reader.newest(group, word(Urgency::find), shown),
-        "certainty" => view.certainty = reader.newest(group, word(Certainty::find), shown),
+        "urgency" => view.urgency = merger.newest(group, enum_value(Urgency::find), as_text),
+        "certainty" => view.certainty = merger.newest(group, enum_value(Certainty::find), as_text),
         "confidence" => {
             let show = |percent: &u8| Scalar::Int(i64::from(*percent));
-            view.confidence = reader.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
+            view.confidence = merger.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
         }
-        "tlp" => view.tlp = reader.highest(group, word(Tlp::find), shown, |tlp| *tlp).unwrap_or(view.tlp),
-        "effective" => view.effective = reader.newest(group, time, shown),
-        "onset" => view.onset = reader.newest(group, time, shown),
-        "expires" => view.expires = reader.highest(group, time, shown, |at| *at),
+        "tlp" => view.tlp = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| *tlp).unwrap_or(view.tlp),
+        "effective" => view.effective = merger.newest(group, time, as_text),
+        "onset" => view.onset = merger.newest(group, time, as_text),
+        "expires" => view.expires = merger.highest(group, time, as_text, |at| *at),
         // Where the alert stands is known from the graph; here only whether this version knows the words.
-        "status" => reader.is_newer |= !group.iter().all(|cell| is_status(cell.value)),
+        "status" => merger.is_newer |= !group.iter().all(|cell| is_status(cell.value)),
         "issued_at" | "modified_at" => {}
-        _ => reader.is_newer = true,
+        _ => merger.is_newer = true,
     }
 }
 
-fn read_element(view: &mut AlertView, reader: &mut Reader, group: &[Cell<'_>]) {
-    let Some(FieldKey { name, element: Some(key) }) = group.first().map(|cell| cell.place) else { return };
+fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
+    let Some(FieldKey { name, element: Some(key) }) = group.first().map(|cell| cell.field) else { return };
     let id = |key: &str| key.parse::<RecordId>().ok();
     match name {
-        "sectors" => view.sectors.extend(reader.word_key(group, Sector::find)),
-        "countries" => view.countries.extend(owned(reader.key(group, |key| check::country("", key).is_ok()))),
+        "sectors" => view.sectors.extend(merger.parsed_key(group, Sector::find)),
+        "countries" => view.countries.extend(owned(merger.key(group, |key| check::country("", key).is_ok()))),
         "classification" => {
-            view.classification.extend(owned(reader.key(group, |key| check::classification("", key).is_ok())));
+            view.classification.extend(owned(merger.key(group, |key| check::classification("", key).is_ok())));
         }
-        "handling" => view.handling.extend(reader.word_key(group, Handling::find)),
-        "references" => view.references.extend(reader.keyed(group, RemoveWins::No)),
-        "vulnerabilities" => view.vulnerabilities.extend(owned(reader.key(group, |key| check::id("", key).is_ok()))),
-        "indicators" => view.indicators.extend(reader.keyed(group, RemoveWins::No)),
-        "attachments" => view.attachments.extend(reader.keyed(group, RemoveWins::No)),
-        "timeline" => view.timeline.extend(reader.keyed(group, RemoveWins::No)),
+        "handling" => view.handling.extend(merger.parsed_key(group, Handling::find)),
+        "references" => view.references.extend(merger.keyed(group, RemoveWins::No)),
+        "vulnerabilities" => view.vulnerabilities.extend(owned(merger.key(group, |key| check::id("", key).is_ok()))),
+        "indicators" => view.indicators.extend(merger.keyed(group, RemoveWins::No)),
+        "attachments" => view.attachments.extend(merger.keyed(group, RemoveWins::No)),
+        "timeline" => view.timeline.extend(merger.keyed(group, RemoveWins::No)),
         "parts" => match key.parse::<MemberCode>() {
             Ok(owner) if view.writers.contains(&owner) => {
-                view.parts.insert(owner, counts(reader, group));
+                view.parts.insert(owner, merge_part_counts(merger, group));
             }
-            _ => reader.is_newer = true,
+            _ => merger.is_newer = true,
         },
-        "supersedes" => view.supersedes.extend(reader.word_key(group, id)),
-        "related" => view.related.extend(reader.word_key(group, id)),
-        "actions" => view.actions.extend(reader.word_key(group, Action::find)),
-        "source_states" => view.source_states.extend(reader.keyed(group, RemoveWins::No)),
+        "supersedes" => view.supersedes.extend(merger.parsed_key(group, id)),
+        "related" => view.related.extend(merger.parsed_key(group, id)),
+        "actions" => view.actions.extend(merger.parsed_key(group, Action::find)),
+        "source_states" => view.source_states.extend(merger.keyed(group, RemoveWins::No)),
         "translations" => {
             let show = |translation: &Translation| Scalar::Text(write_element(translation));
-            match reader.element(group, RemoveWins::No, structured::<Translation>, show) {
+            match merger.element(group, RemoveWins::No, structured::<Translation>, show) {
                 Some(translation) if check::language("", key).is_ok() => {
                     view.translations.insert(key.to_owned(), translation);
                 }
-                Some(_) => reader.is_newer = true,
+                Some(_) => merger.is_newer = true,
                 None => {}
             }
         }
-        _ => reader.is_newer = true,
+        _ => merger.is_newer = true,
     }
 }
 
 /// How many indicators each part of one member holds. Where two wrote at the same time, the higher number counts, so that
 /// no part is left out that one of them uses: numbers of parts are no matter for people to settle.
-fn counts(reader: &mut Reader, group: &[Cell<'_>]) -> Vec<u32> {
+fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<u32> {
     let mut joined: Vec<u32> = Vec::new();
     for cell in group {
         let read = match cell.value {
@@ -193,11 +197,11 @@ fn counts(reader: &mut Reader, group: &[Cell<'_>]) -> Vec<u32> {
             counts.len() <= PARTS_MAX && counts.iter().all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
         };
         let Some(counts) = read.filter(is_bounded) else {
-            reader.is_newer = true;
+            merger.is_newer = true;
             continue;
         };
         joined.resize(joined.len().max(counts.len()), 0);
-        joined.iter_mut().zip(counts).for_each(|(known, count)| *known = (*known).max(count));
+        joined.iter_mut().zip(counts).for_each(|(merged, count)| *merged = (*merged).max(count));
     }
     joined
 }
@@ -206,7 +210,7 @@ fn owned(key: Option<&str>) -> Option<String> {
     key.map(str::to_owned)
 }
 
-fn percent(_: &mut Reader, value: &Value) -> Option<u8> {
+fn percent(_: &mut Merger, value: &Value) -> Option<u8> {
     match value {
         Value::Int(number @ 0..=CONFIDENCE_MAX) => u8::try_from(*number).ok(),
         _ => None,
@@ -216,7 +220,7 @@ fn percent(_: &mut Reader, value: &Value) -> Option<u8> {
 fn is_status(value: &Value) -> bool {
     match value {
         Value::Null => true,
-        Value::Text(word) => AlertStatus::find(word).is_some(),
+        Value::Text(text) => AlertStatus::find(text).is_some(),
         Value::Bool(_) | Value::Int(_) => false,
     }
 }

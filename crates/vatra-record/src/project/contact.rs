@@ -9,33 +9,33 @@ use vatra_model::schema::enums::{ContactRole, ContactStatus, Party, Tlp};
 use vatra_model::schema::{NOTE_BYTES_MAX, check};
 use vatra_model::view::{ContactView, Scalar};
 
-use crate::project::merger::{Reader, RemoveWins, line, long, shown, time, url, word};
-use crate::project::{Cell, Head};
+use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, time, url};
+use crate::project::{Cell, ViewHeader};
 
 /// The view of a contact.
-pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>]) -> ContactView {
-    let mut view = blank(&head);
-    let mut reader = Reader::default();
-    for group in cells.chunk_by(|a, b| a.place == b.place) {
+pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
+    let mut view = default_view(&header);
+    let mut merger = Merger::default();
+    for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
-            [cell, ..] if cell.place.element.is_some() => read_element(&mut view, &mut reader, group),
-            _ => read_register(&mut view, &mut reader, group),
+            [cell, ..] if cell.field.element.is_some() => read_element(&mut view, &mut merger, group),
+            _ => read_register(&mut view, &mut merger, group),
         }
     }
-    view.conflicts = reader.conflicts;
-    view.newer_than_node = reader.is_newer || head.core.facts.is_newer;
-    view.version = head.core.facts.heads;
+    view.conflicts = merger.conflicts;
+    view.newer_than_node = merger.is_newer || header.core.section.is_newer;
+    view.version = header.core.section.heads;
     view
 }
 
-fn blank(head: &Head<'_>) -> ContactView {
+fn default_view(header: &ViewHeader<'_>) -> ContactView {
     ContactView {
-        id: head.id,
-        code: head.id.code(),
-        owner: head.identity.owner,
-        writers: head.identity.writers.clone(),
-        audience: head.identity.audience.clone(),
-        external_id: head.external_id(),
+        id: header.id,
+        code: header.id.code(),
+        owner: header.identity.owner,
+        writers: header.identity.writers.clone(),
+        audience: header.identity.audience.clone(),
+        external_id: header.external_id(),
         status: ContactStatus::Active,
         party: None,
         name: String::new(),
@@ -64,8 +64,8 @@ fn blank(head: &Head<'_>) -> ContactView {
         rfc2350: None,
         security_txt: None,
         note: None,
-        issued_at: head.issued_at,
-        modified_at: head.modified_at,
+        issued_at: header.issued_at,
+        modified_at: header.modified_at,
         version: Vec::new(),
         conflicts: BTreeMap::new(),
         newer_than_node: false,
@@ -73,61 +73,61 @@ fn blank(head: &Head<'_>) -> ContactView {
     }
 }
 
-fn read_register(view: &mut ContactView, reader: &mut Reader, group: &[Cell<'_>]) {
+fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
-    let tlp = word(Tlp::find);
-    match cell.place.name {
+    let tlp = enum_value(Tlp::find);
+    match cell.field.name {
         "status" => {
-            let status = reader.highest(group, word(ContactStatus::find), shown, |status| *status);
+            let status = merger.highest(group, enum_value(ContactStatus::find), as_text, |status| *status);
             view.status = status.unwrap_or(view.status);
         }
-        "party" => view.party = reader.newest(group, word(Party::find), shown),
-        "name" => view.name = reader.newest(group, line, shown).unwrap_or_default(),
-        "role" => view.role = reader.newest(group, word(ContactRole::find), shown),
-        "agency" => view.agency = reader.newest(group, line, shown),
-        "team" => view.team = reader.newest(group, line, shown),
-        "team_type" => view.team_type = reader.newest(group, line, shown),
-        "ti_status" => view.ti_status = reader.newest(group, line, shown),
-        "constituency" => view.constituency = reader.newest(group, long::<NOTE_BYTES_MAX>, shown),
-        "hours" => view.hours = reader.newest(group, hours, |hours| Scalar::Text(write_element(hours))),
-        "tz" => view.tz = reader.newest(group, line, shown),
-        "holidays" => view.holidays = reader.newest(group, long::<NOTE_BYTES_MAX>, shown),
+        "party" => view.party = merger.newest(group, enum_value(Party::find), as_text),
+        "name" => view.name = merger.newest(group, line, as_text).unwrap_or_default(),
+        "role" => view.role = merger.newest(group, enum_value(ContactRole::find), as_text),
+        "agency" => view.agency = merger.newest(group, line, as_text),
+        "team" => view.team = merger.newest(group, line, as_text),
+        "team_type" => view.team_type = merger.newest(group, line, as_text),
+        "ti_status" => view.ti_status = merger.newest(group, line, as_text),
+        "constituency" => view.constituency = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
+        "hours" => view.hours = merger.newest(group, hours, |hours| Scalar::Text(write_element(hours))),
+        "tz" => view.tz = merger.newest(group, line, as_text),
+        "holidays" => view.holidays = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "tlp" => {
-            let found = reader.highest(group, &tlp, shown, |tlp| *tlp);
+            let found = merger.highest(group, &tlp, as_text, |tlp| *tlp);
             // A label that cannot be read is AMBER+STRICT.
             let unreadable = group.iter().all(|cell| *cell.value != Value::Null);
             view.tlp = found.unwrap_or(if unreadable { Tlp::AmberStrict } else { view.tlp });
         }
         "tlp_clearance" => {
-            view.tlp_clearance = reader.highest(group, &tlp, shown, |tlp| std::cmp::Reverse(*tlp));
+            view.tlp_clearance = merger.highest(group, &tlp, as_text, |tlp| std::cmp::Reverse(*tlp));
         }
-        "valid_from" => view.valid_from = reader.newest(group, time, shown),
-        "valid_until" => view.valid_until = reader.highest(group, time, shown, |at| *at),
-        "last_verified" => view.last_verified = reader.highest(group, time, shown, |at| *at),
-        "rfc2350" => view.rfc2350 = reader.newest(group, url, shown),
-        "security_txt" => view.security_txt = reader.newest(group, url, shown),
-        "note" => view.note = reader.newest(group, long::<NOTE_BYTES_MAX>, shown),
+        "valid_from" => view.valid_from = merger.newest(group, time, as_text),
+        "valid_until" => view.valid_until = merger.highest(group, time, as_text, |at| *at),
+        "last_verified" => view.last_verified = merger.highest(group, time, as_text, |at| *at),
+        "rfc2350" => view.rfc2350 = merger.newest(group, url, as_text),
+        "security_txt" => view.security_txt = merger.newest(group, url, as_text),
+        "note" => view.note = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "issued_at" | "modified_at" => {}
-        _ => reader.is_newer = true,
+        _ => merger.is_newer = true,
     }
 }
 
-fn read_element(view: &mut ContactView, reader: &mut Reader, group: &[Cell<'_>]) {
+fn read_element(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     let key = |key: Option<&str>| key.map(str::to_owned);
-    match cell.place.name {
-        "languages" => view.languages.extend(key(reader.key(group, |key| check::language("", key).is_ok()))),
-        "phones" => view.phones.extend(reader.keyed(group, RemoveWins::Yes)),
-        "emails" => view.emails.extend(reader.keyed(group, RemoveWins::Yes)),
-        "chat" => view.chat.extend(reader.keyed(group, RemoveWins::Yes)),
-        "keys" => view.keys.extend(reader.keyed(group, RemoveWins::Yes)),
-        "shifts" => view.shifts.extend(reader.keyed(group, RemoveWins::No)),
-        "groups" => view.groups.extend(key(reader.key(group, |key| check::line("", key).is_ok()))),
-        _ => reader.is_newer = true,
+    match cell.field.name {
+        "languages" => view.languages.extend(key(merger.key(group, |key| check::language("", key).is_ok()))),
+        "phones" => view.phones.extend(merger.keyed(group, RemoveWins::Yes)),
+        "emails" => view.emails.extend(merger.keyed(group, RemoveWins::Yes)),
+        "chat" => view.chat.extend(merger.keyed(group, RemoveWins::Yes)),
+        "keys" => view.keys.extend(merger.keyed(group, RemoveWins::Yes)),
+        "shifts" => view.shifts.extend(merger.keyed(group, RemoveWins::No)),
+        "groups" => view.groups.extend(key(merger.key(group, |key| check::line("", key).is_ok()))),
+        _ => merger.is_newer = true,
     }
 }
 
-fn hours(_: &mut Reader, value: &Value) -> Option<WeekHours> {
+fn hours(_: &mut Merger, value: &Value) -> Option<WeekHours> {
     let Value::Text(json) = value else { return None };
     serde_json::from_str::<WeekHours>(json).ok().filter(|hours| hours.check().is_ok())
 }

@@ -5,38 +5,38 @@ use std::collections::BTreeMap;
 use vatra_model::part::PartName;
 use vatra_model::view::PartView;
 
-use crate::project::merger::{Reader, RemoveWins};
-use crate::project::{Cell, Head};
+use crate::project::merger::{Merger, RemoveWins};
+use crate::project::{Cell, ViewHeader};
 
 /// The view of a part; `None` if its create does not say of which alert, which nobody takes.
-pub(super) fn view(head: Head<'_>, cells: &[Cell<'_>]) -> Option<PartView> {
-    let name = PartName::of(&head.identity.naming)?;
+pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartView> {
+    let name = PartName::from_id_source(&header.identity.id_source)?;
     let mut view = PartView {
-        id: head.id,
+        id: header.id,
         alert: name.alert,
         number: name.number,
-        owner: head.identity.owner,
-        writers: head.identity.writers.clone(),
-        audience: head.identity.audience.clone(),
+        owner: header.identity.owner,
+        writers: header.identity.writers.clone(),
+        audience: header.identity.audience.clone(),
         indicators: Vec::new(),
-        modified_at: head.modified_at,
-        version: head.core.facts.heads,
+        modified_at: header.modified_at,
+        version: header.core.section.heads,
         conflicts: BTreeMap::new(),
-        newer_than_node: head.core.facts.is_newer,
+        newer_than_node: header.core.section.is_newer,
         forked: false,
     };
-    let mut reader = Reader::default();
-    for group in cells.chunk_by(|a, b| a.place == b.place) {
-        match group.first().map(|cell| cell.place) {
-            Some(place) if place.name == "indicators" && place.element.is_some() => {
-                view.indicators.extend(reader.keyed(group, RemoveWins::No));
+    let mut merger = Merger::default();
+    for group in cells.chunk_by(|a, b| a.field == b.field) {
+        match group.first().map(|cell| cell.field) {
+            Some(field) if field.name == "indicators" && field.element.is_some() => {
+                view.indicators.extend(merger.keyed(group, RemoveWins::No));
             }
             // What is about the changes themselves.
-            Some(place) if matches!(place.name, "issued_at" | "modified_at" | "source_states") => {}
-            _ => reader.is_newer = true,
+            Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}
+            _ => merger.is_newer = true,
         }
     }
-    view.conflicts = reader.conflicts;
-    view.newer_than_node |= reader.is_newer;
+    view.conflicts = merger.conflicts;
+    view.newer_than_node |= merger.is_newer;
     Some(view)
 }

@@ -1,25 +1,25 @@
 use vatra_model::change::{Op, Value};
-use vatra_model::schema::Table;
+use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, NodeKey, RecordId, SectionId};
 
-use super::{Body, Section};
-use crate::effect::Moment;
-use crate::record::{Applied, QuarantineReason};
+use super::{Section, SectionChange};
+use crate::effect::ChangeKind;
+use crate::record::{ApplyOutcome, QuarantineReason};
 
-const ALERT: Option<Table> = Some(Table::Alert);
+const ALERT: Option<SectionSchema> = Some(SectionSchema::Alert);
 
 fn id(number: u8) -> ChangeId {
     ChangeId([number; 16])
 }
 
-fn title(text: &str, deps: &[u8]) -> Body {
-    Body {
-        author: "UA".parse().expect("a code"),
+fn title(text: &str, deps: &[u8]) -> SectionChange {
+    SectionChange {
+        author: "UA".parse().expect("valid member code"),
         origin: NodeKey([1; 32]),
         hlc: Hlc(1),
         deps: deps.iter().map(|number| id(*number)).collect(),
         ops: vec![Op::Set { field: "title".into(), value: Value::Text(text.into()) }],
-        moment: Moment::Later,
+        kind: ChangeKind::Edit,
     }
 }
 
@@ -28,21 +28,21 @@ fn titles(section: &Section) -> Vec<Value> {
 }
 
 #[test]
-fn a_panic_quarantines_its_change_and_nothing_else() {
+fn panic_quarantines_only_offending_change() {
     let mut section = Section::new(RecordId([0; 16]), SectionId::Core);
-    assert_eq!(section.add(ALERT, id(1), title("one", &[])), Applied::Applied);
+    assert_eq!(section.add(ALERT, id(1), title("one", &[])), ApplyOutcome::Applied);
     // What rests on the bad change waits for it, and rests on what was before it once it is there.
-    assert_eq!(section.add(ALERT, id(3), title("three", &[2])), Applied::Waiting);
+    assert_eq!(section.add(ALERT, id(3), title("three", &[2])), ApplyOutcome::Waiting);
     let verdict = section.add(ALERT, id(2), title("panic, please", &[1]));
-    assert_eq!(verdict, Applied::Quarantined(QuarantineReason::Underivable));
+    assert_eq!(verdict, ApplyOutcome::Quarantined(QuarantineReason::Underivable));
     assert_eq!(titles(&section), [Value::Text("three".into())]);
     assert_eq!(section.deps_for_edit(), [id(3)]);
-    assert_eq!(section.add(ALERT, id(4), title("aside", &[1])), Applied::Applied);
+    assert_eq!(section.add(ALERT, id(4), title("aside", &[1])), ApplyOutcome::Applied);
     assert_eq!(titles(&section).len(), 2);
 }
 
 #[test]
-fn quarantined_changes_do_not_change_what_others_derive() {
+fn quarantined_change_does_not_affect_derived_hashes() {
     let mut with = Section::new(RecordId([0; 16]), SectionId::Core);
     with.add(ALERT, id(1), title("one", &[]));
     with.add(ALERT, id(2), title("panic, please", &[1]));

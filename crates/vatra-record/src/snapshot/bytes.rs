@@ -1,6 +1,6 @@
 //! Little-endian numbers, counted texts and blobs.
 
-use crate::snapshot::{LoadError, damaged};
+use crate::snapshot::{LoadError, corrupt};
 
 #[derive(Default)]
 pub(super) struct Writer(Vec<u8>);
@@ -19,7 +19,7 @@ impl Writer {
     }
 
     pub(super) fn count(&mut self, count: usize) {
-        let count = u32::try_from(count).expect("the parts of a record are bounded far below 2^32");
+        let count = u32::try_from(count).expect("record limits keep all counts far below 2^32");
         self.raw(&count.to_le_bytes());
     }
 
@@ -45,13 +45,13 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], LoadError> {
-        let (head, rest) = self.0.split_at_checked(len).ok_or(damaged("the length"))?;
+        let (head, rest) = self.0.split_at_checked(len).ok_or(corrupt("unexpected end of data"))?;
         self.0 = rest;
         Ok(head)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], LoadError> {
-        self.take(N)?.try_into().map_err(|_| damaged("the length"))
+        self.take(N)?.try_into().map_err(|_| corrupt("unexpected end of data"))
     }
 
     pub(super) fn u8(&mut self) -> Result<u8, LoadError> {
@@ -64,7 +64,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn count(&mut self) -> Result<usize, LoadError> {
         let count = u32::from_le_bytes(self.array()?);
-        usize::try_from(count).map_err(|_| damaged("a count"))
+        usize::try_from(count).map_err(|_| corrupt("invalid count"))
     }
 
     pub(super) fn blob(&mut self) -> Result<&'a [u8], LoadError> {
@@ -73,10 +73,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn text(&mut self) -> Result<&'a str, LoadError> {
-        std::str::from_utf8(self.blob()?).map_err(|_| damaged("a text"))
+        std::str::from_utf8(self.blob()?).map_err(|_| corrupt("invalid UTF-8"))
     }
 
     pub(super) fn end(&self) -> Result<(), LoadError> {
-        if self.0.is_empty() { Ok(()) } else { Err(damaged("trailing bytes")) }
+        if self.0.is_empty() { Ok(()) } else { Err(corrupt("trailing bytes")) }
     }
 }

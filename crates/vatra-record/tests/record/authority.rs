@@ -1,80 +1,80 @@
 //! Who may write what, and what waits for what.
 
-use vatra_model::change::{Change, Create, Edit, Naming, RecordKind};
+use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
 use vatra_model::part::{PartName, part_id};
 use vatra_model::{ChangeId, RecordId, SectionId};
-use vatra_record::{Applied, Record, RefuseReason};
+use vatra_record::{ApplyOutcome, Record, RejectReason};
 
 use crate::support::*;
 
 #[test]
-fn only_writers_edit_the_core_and_only_members_themselves_answer() {
-    let foreign_answer = |author: &str| {
+fn core_requires_writer_and_response_requires_its_member() {
+    let pl_response_by = |author: &str| {
         edit_in(joint_record(), SectionId::Response(member("PL")), 9, author, 1, &[], vec![set("note", "x")])
     };
     let table = [
-        (edit(2, "UA", 1, &[1], vec![set("title", "a")]), Applied::Applied),
-        (edit(3, "LT", 1, &[1], vec![set("title", "a")]), Applied::Applied),
-        (edit(4, "PL", 1, &[1], vec![set("title", "a")]), Applied::Refused(RefuseReason::NotWriter)),
-        (edit(5, "PL", 1, &[7], vec![set("title", "a")]), Applied::Refused(RefuseReason::NotWriter)),
-        (foreign_answer("PL"), Applied::Applied),
-        (foreign_answer("UA"), Applied::Refused(RefuseReason::NotOwnResponse)),
-        (edit_of(RecordId([0; 16]), 6, "UA", 1, &[1], vec![]), Applied::Refused(RefuseReason::OtherRecord)),
+        (edit(2, "UA", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Applied),
+        (edit(3, "LT", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Applied),
+        (edit(4, "PL", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Rejected(RejectReason::NotWriter)),
+        (edit(5, "PL", 1, &[7], vec![set("title", "a")]), ApplyOutcome::Rejected(RejectReason::NotWriter)),
+        (pl_response_by("PL"), ApplyOutcome::Applied),
+        (pl_response_by("UA"), ApplyOutcome::Rejected(RejectReason::NotOwnResponse)),
+        (edit_of(RecordId([0; 16]), 6, "UA", 1, &[1], vec![]), ApplyOutcome::Rejected(RejectReason::OtherRecord)),
     ];
-    for (made, verdict) in table {
+    for (signed, verdict) in table {
         let mut record = built(&[create(1, 0, alert_ops())]);
-        assert_eq!(record.apply(made.authored()), verdict, "{made:?}");
+        assert_eq!(record.apply(signed.authored()), verdict, "{signed:?}");
     }
 }
 
 #[test]
-fn a_create_by_somebody_else_makes_another_record() {
+fn create_by_other_author_is_rejected() {
     let mut stolen = create(1, 0, alert_ops());
     stolen.author = member("PL");
     let mut record = Record::new(joint_record());
-    assert_eq!(record.apply(stolen.authored()), Applied::Refused(RefuseReason::OtherRecord));
+    assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
     // LT is a writer, but the id commits to the owner too.
     stolen.author = member("LT");
-    assert_eq!(record.apply(stolen.authored()), Applied::Refused(RefuseReason::OtherRecord));
+    assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
     let unwritable = Create { writers: vec![member("LT")], ..joint_create(alert_ops()) };
     let id = vatra_model::record_id(member("UA"), &unwritable);
-    let made = Made { change: Change::Create(unwritable), ..create(1, 0, Vec::new()) };
-    assert_eq!(Record::new(id).apply(made.authored()), Applied::Refused(RefuseReason::NotWriter));
+    let signed = TestChange { change: Change::Create(unwritable), ..create(1, 0, Vec::new()) };
+    assert_eq!(Record::new(id).apply(signed.authored()), ApplyOutcome::Rejected(RejectReason::NotWriter));
 }
 
 #[test]
-fn contacts_have_no_answers() {
+fn contact_rejects_responses() {
     let (record, first) = contact_create(1, vec![set("name", "Duty")]);
     let mut contact = built_of(record, &[first]);
     let section = SectionId::Response(member("PL"));
-    let made = edit_in(record, section, 2, "PL", 1, &[], vec![set("note", "x")]);
-    assert_eq!(contact.apply(made.authored()), Applied::Refused(RefuseReason::NoSuchSection));
+    let signed = edit_in(record, section, 2, "PL", 1, &[], vec![set("note", "x")]);
+    assert_eq!(contact.apply(signed.authored()), ApplyOutcome::Rejected(RejectReason::NoSuchSection));
 }
 
 #[test]
-fn edits_wait_for_the_create_and_are_judged_when_it_comes() {
+fn edits_wait_for_create_and_are_then_authorised() {
     let mut record = Record::new(joint_record());
     let good = edit(2, "LT", 1, &[1], vec![set("title", "Waited")]);
     let bad = edit(3, "PL", 2, &[1], vec![set("title", "Stolen")]);
-    let note = answer(4, "PL", 3, &[], vec![set("note", "Here")]);
-    for made in [&good, &bad, &note] {
-        assert_eq!(record.apply(made.authored()), Applied::Waiting);
-        assert_eq!(record.apply(made.authored()), Applied::Duplicate);
+    let note = respond(4, "PL", 3, &[], vec![set("note", "Here")]);
+    for signed in [&good, &bad, &note] {
+        assert_eq!(record.apply(signed.authored()), ApplyOutcome::Waiting);
+        assert_eq!(record.apply(signed.authored()), ApplyOutcome::Duplicate);
     }
     assert_eq!((record.view(), record.missing(), record.waiting_count()), (None, vec![id(1)], 3));
-    assert_eq!(record.apply(create(1, 0, alert_ops()).authored()), Applied::Applied);
+    assert_eq!(record.apply(create(1, 0, alert_ops()).authored()), ApplyOutcome::Applied);
     let view = alert(&record);
     assert_eq!(view.title, "Waited");
     assert_eq!(view.responses[&member("PL")].note.as_deref(), Some("Here"));
     assert_eq!((record.missing(), record.waiting_count(), record.change_count()), (vec![], 0, 3));
-    assert_eq!(record.apply(bad.authored()), Applied::Refused(RefuseReason::NotWriter));
+    assert_eq!(record.apply(bad.authored()), ApplyOutcome::Rejected(RejectReason::NotWriter));
 }
 
 #[test]
-fn what_waits_is_bounded_and_comes_in_when_brought_again() {
+fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
     let mut record = built(&[create(1, 0, alert_ops())]);
-    let chain: Vec<Made> = (0..=PENDING_CHANGES_MAX)
+    let chain: Vec<TestChange> = (0..=PENDING_CHANGES_MAX)
         .map(|n| {
             let number = |n: usize| ChangeId([2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (n >> 8) as u8, n as u8]);
             let deps = vec![if n == 0 { id(2) } else { number(n - 1) }];
@@ -85,32 +85,32 @@ fn what_waits_is_bounded_and_comes_in_when_brought_again() {
                 ops: vec![set("title", "x")],
                 audience: None,
             };
-            Made { id: number(n), change: Change::Edit(edit), ..edit_like() }
+            TestChange { id: number(n), change: Change::Edit(edit), ..edit_template() }
         })
         .collect();
-    for made in &chain[..PENDING_CHANGES_MAX] {
-        assert_eq!(record.apply(made.authored()), Applied::Waiting);
+    for signed in &chain[..PENDING_CHANGES_MAX] {
+        assert_eq!(record.apply(signed.authored()), ApplyOutcome::Waiting);
     }
     let last = &chain[PENDING_CHANGES_MAX];
-    assert_eq!(record.apply(last.authored()), Applied::Overflow);
+    assert_eq!(record.apply(last.authored()), ApplyOutcome::Overflow);
     assert_eq!(record.missing(), [id(2)]);
-    assert_eq!(record.apply(edit(2, "UA", 1, &[1], vec![]).authored()), Applied::Applied);
-    assert_eq!(record.apply(last.authored()), Applied::Applied);
+    assert_eq!(record.apply(edit(2, "UA", 1, &[1], vec![]).authored()), ApplyOutcome::Applied);
+    assert_eq!(record.apply(last.authored()), ApplyOutcome::Applied);
     assert_eq!((record.heads(SectionId::Core), record.waiting_count()), (vec![last.id], 0));
     // From changes in the worst order, all are found.
-    let mut all: Vec<Made> = chain.into_iter().rev().collect();
+    let mut all: Vec<TestChange> = chain.into_iter().rev().collect();
     all.push(edit(2, "UA", 1, &[1], vec![]));
     all.push(create(1, 0, alert_ops()));
-    let rebuilt = Record::from_changes(joint_record(), all.iter().map(Made::authored));
+    let rebuilt = Record::from_changes(joint_record(), all.iter().map(TestChange::authored));
     assert_eq!(rebuilt.view(), record.view());
 }
 
-fn edit_like() -> Made {
+fn edit_template() -> TestChange {
     edit(0, "UA", 5, &[], vec![])
 }
 
 #[test]
-fn an_edit_made_now_rests_on_the_newest_heads_only() {
+fn new_edit_depends_on_newest_heads_up_to_limit() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     for number in 2..40 {
         record.apply(edit(number, "UA", u64::from(number), &[1], vec![set("title", "x")]).authored());
@@ -123,30 +123,30 @@ fn an_edit_made_now_rests_on_the_newest_heads_only() {
 }
 
 #[test]
-fn changes_with_too_many_parts_are_refused() {
+fn oversized_and_unknown_changes_are_rejected() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     let many_ops = edit(2, "UA", 1, &[1], vec![set("title", "x"); CHANGE_OPS_MAX + 1]);
-    assert_eq!(record.apply(many_ops.authored()), Applied::Refused(RefuseReason::TooMany));
+    assert_eq!(record.apply(many_ops.authored()), ApplyOutcome::Rejected(RejectReason::TooMany));
     let deps: Vec<u8> = (1..=17).collect();
     let many_deps = edit(2, "UA", 1, &deps, vec![]);
-    assert_eq!(record.apply(many_deps.authored()), Applied::Refused(RefuseReason::TooMany));
-    let unknown = Made { change: Change::Unknown { kind: 99 }, ..edit_like() };
-    assert_eq!(record.apply(unknown.authored()), Applied::Refused(RefuseReason::NoRecordChange));
+    assert_eq!(record.apply(many_deps.authored()), ApplyOutcome::Rejected(RejectReason::TooMany));
+    let unknown = TestChange { change: Change::Unknown { kind: 99 }, ..edit_template() };
+    assert_eq!(record.apply(unknown.authored()), ApplyOutcome::Rejected(RejectReason::NotRecordChange));
 }
 
 #[test]
-fn a_part_says_of_which_alert_it_is() {
-    let part = |naming| Create { kind: RecordKind::Part, naming, ..joint_create(Vec::new()) };
-    let made = |create: Create| Made { change: Change::Create(create), ..create_like() };
-    let named = part(PartName { alert: joint_record(), number: 1 }.naming());
+fn part_must_identify_its_alert() {
+    let part = |id_source| Create { kind: RecordKind::Part, id_source, ..joint_create(Vec::new()) };
+    let signed = |create: Create| TestChange { change: Change::Create(create), ..create_template() };
+    let named = part(PartName { alert: joint_record(), number: 1 }.id_source());
     let id = part_id(PartName { alert: joint_record(), number: 1 }, &named.writers, member("UA"), None);
-    let record = built_of(id, &[made(named)]);
-    assert_eq!(record.held_part().map(|part| part.view.alert), Some(joint_record()));
-    let stray = part(Naming::External("vatra-test:1".into()));
-    let id = vatra_model::record_id(member("UA"), &stray);
-    assert_eq!(Record::new(id).apply(made(stray).authored()), Applied::Refused(RefuseReason::NoAlert));
+    let record = built_of(id, &[signed(named)]);
+    assert_eq!(record.stored_part().map(|part| part.view.alert), Some(joint_record()));
+    let orphan = part(IdSource::External("vatra-test:1".into()));
+    let id = vatra_model::record_id(member("UA"), &orphan);
+    assert_eq!(Record::new(id).apply(signed(orphan).authored()), ApplyOutcome::Rejected(RejectReason::NoAlert));
 }
 
-fn create_like() -> Made {
+fn create_template() -> TestChange {
     create(1, 0, Vec::new())
 }

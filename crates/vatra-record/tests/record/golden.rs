@@ -11,13 +11,13 @@ use vatra_record::{Record, view_of_create};
 use crate::support::*;
 
 /// Compares with a kept file; a difference is printed as text and as hexadecimal.
-fn check(kept: &[u8], found: &[u8]) {
-    let shown = |bytes: &[u8]| format!("{}\n{}", String::from_utf8_lossy(bytes), hex::encode(bytes));
-    assert!(kept == found, "kept:\n{}\nfound:\n{}", shown(kept), shown(found));
+fn check(expected: &[u8], actual: &[u8]) {
+    let dump = |bytes: &[u8]| format!("{}\n{}", String::from_utf8_lossy(bytes), hex::encode(bytes));
+    assert!(expected == actual, "expected:\n{}\nactual:\n{}", dump(expected), dump(actual));
 }
 
 #[test]
-fn the_view_of_a_full_alert() {
+fn full_alert_matches_golden_files() {
     let draft = AlertDraft::from_json(include_bytes!("../golden/full-draft.json")).expect("valid");
     let create = draft.into_create(member("UA"), [7; 16]).expect("fits");
     let record = record_id(member("UA"), &create);
@@ -29,12 +29,12 @@ fn the_view_of_a_full_alert() {
 }
 
 #[test]
-fn the_view_of_an_alert_with_conflicts_and_answers() {
-    let made = [
+fn alert_with_conflicts_and_response_matches_golden_files() {
+    let changes = [
         create(1, 0, alert_ops()),
         edit(2, "UA", 10, &[1], vec![set("title", "Mine"), set("severity", "extreme"), set("status", "cancelled")]),
         edit(3, "LT", 20, &[1], vec![set("title", "Theirs"), set_int("confidence", 40), add("countries", "LT")]),
-        answer(
+        respond(
             4,
             "PL",
             30,
@@ -45,9 +45,9 @@ fn the_view_of_an_alert_with_conflicts_and_answers() {
             ],
         ),
     ];
-    let record = Record::from_changes(joint_record(), made.iter().map(Made::authored));
+    let record = Record::from_changes(joint_record(), changes.iter().map(TestChange::authored));
     check(include_bytes!("../golden/conflicts.view.json"), &record.view().expect("an alert").canonical_bytes());
-    check(include_bytes!("../golden/conflicts.edit.cbor"), &made[2].change.encode());
+    check(include_bytes!("../golden/conflicts.edit.cbor"), &changes[2].change.encode());
     let hashes: Vec<String> =
         record.derived_hashes().iter().map(|(id, hash)| format!("{id} {}\n", hex::encode(hash))).collect();
     check(include_bytes!("../golden/conflicts.derived.txt"), hashes.concat().as_bytes());
@@ -55,7 +55,7 @@ fn the_view_of_an_alert_with_conflicts_and_answers() {
 }
 
 #[test]
-fn changes_decode_to_what_was_encoded() {
+fn golden_edit_round_trips() {
     let bytes = include_bytes!("../golden/conflicts.edit.cbor");
     let change = Change::decode(bytes).expect("decodes");
     assert_eq!(change.encode(), bytes);

@@ -5,7 +5,7 @@ use vatra_model::change::{Change, Edit, Op, Value};
 use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
-use vatra_record::{Applied, LoadError, QuarantineReason, Record};
+use vatra_record::{ApplyOutcome, LoadError, QuarantineReason, Record};
 
 use crate::support::*;
 use crate::unedited::any_op;
@@ -17,58 +17,61 @@ fn link(n: usize) -> ChangeId {
     ChangeId(bytes)
 }
 
-fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> Made {
+fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
     let change = Change::Edit(Edit { record: joint_record(), section: SectionId::Core, deps, ops, audience: None });
-    Made { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
+    TestChange { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
 }
 
 #[test]
-fn a_full_section_takes_no_more_bytes_but_can_be_cancelled() {
+fn section_at_size_limit_can_still_be_cancelled() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     let text = "x".repeat(60_000);
     let mut tip = id(1);
     let mut verdicts = Vec::new();
     for n in 0..SECTION_BYTES_MAX / 60_000 + 2 {
-        let made = chained(n, vec![tip], vec![set("body", &text)]);
-        verdicts.push(record.apply(made.authored()));
-        tip = made.id;
+        let signed = chained(n, vec![tip], vec![set("body", &text)]);
+        verdicts.push(record.apply(signed.authored()));
+        tip = signed.id;
     }
-    assert_eq!(verdicts.iter().filter(|verdict| **verdict == Applied::Applied).count(), SECTION_BYTES_MAX / 60_000);
-    assert_eq!(verdicts.last(), Some(&Applied::Quarantined(QuarantineReason::SectionFull)));
+    assert_eq!(
+        verdicts.iter().filter(|verdict| **verdict == ApplyOutcome::Applied).count(),
+        SECTION_BYTES_MAX / 60_000
+    );
+    assert_eq!(verdicts.last(), Some(&ApplyOutcome::Quarantined(QuarantineReason::SectionFull)));
     let cancel = chained(100, vec![tip], vec![set("status", "cancelled")]);
-    assert_eq!(record.apply(cancel.authored()), Applied::Applied);
+    assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
     assert_eq!(alert(&record).status, AlertStatus::Cancelled);
     // The verdict comes from the past alone: a replica that gets it backwards finds the same.
     let quarantined: Vec<bool> = record.history().iter().map(|item| item.quarantined.is_some()).collect();
-    assert_eq!(quarantined.iter().filter(|yes| **yes).count(), 2);
+    assert_eq!(quarantined.iter().filter(|is_quarantined| **is_quarantined).count(), 2);
 }
 
 #[test]
-fn a_section_of_the_most_changes_still_takes_an_ending() {
+fn section_at_change_limit_can_still_be_cancelled() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     let mut tip = id(1);
     // Empty edits are the cheapest way to fill a section.
     for n in 0..SECTION_CHANGES_MAX - 1 {
-        let made = chained(n, vec![tip], vec![]);
-        assert_eq!(record.apply(made.authored()), Applied::Applied);
-        tip = made.id;
+        let signed = chained(n, vec![tip], vec![]);
+        assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied);
+        tip = signed.id;
     }
     let more = chained(SECTION_CHANGES_MAX, vec![tip], vec![set("title", "One more")]);
-    assert_eq!(record.apply(more.authored()), Applied::Quarantined(QuarantineReason::SectionFull));
+    assert_eq!(record.apply(more.authored()), ApplyOutcome::Quarantined(QuarantineReason::SectionFull));
     let cancel = chained(SECTION_CHANGES_MAX + 1, vec![more.id], vec![set("status", "cancelled")]);
-    assert_eq!(record.apply(cancel.authored()), Applied::Applied);
+    assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
     let view = alert(&record);
     assert_eq!((view.status, view.title.as_str()), (AlertStatus::Cancelled, "Grid control down"));
     assert_eq!(view.version, [cancel.id]);
     // A change that did not rest on all of them has room: its past is small.
     let aside = chained(SECTION_CHANGES_MAX + 2, vec![id(1)], vec![set("title", "Aside")]);
-    assert_eq!(record.apply(aside.authored()), Applied::Applied);
-    let loaded = Record::load(&record.save()).expect("loads what it saved");
+    assert_eq!(record.apply(aside.authored()), ApplyOutcome::Applied);
+    let loaded = Record::load(&record.save()).expect("valid snapshot");
     assert_eq!(loaded.view(), record.view());
 }
 
 #[test]
-fn the_largest_changes_are_taken() {
+fn largest_changes_are_applied() {
     let ops: Vec<Op> = (0..CHANGE_OPS_MAX).map(|n| add_json("indicators", &format!("{n}"), "[[[[")).collect();
     let text = "ї".repeat(CHANGE_BYTES_MAX / 2 - 100);
     let view = alert_of(&[
@@ -81,7 +84,7 @@ fn the_largest_changes_are_taken() {
 }
 
 #[test]
-fn an_alert_without_a_readable_label_is_restricted() {
+fn unreadable_tlp_defaults_to_amber_strict() {
     let view = alert_of(&[create(1, 0, vec![set("kind", "party"), set("tlp", "purple"), set_int("severity", 7)])]);
     assert_eq!((view.tlp, view.kind, view.severity), (Tlp::AmberStrict, AlertKind::Advisory, Severity::Unknown));
     assert!(view.newer_than_node);
@@ -89,7 +92,7 @@ fn an_alert_without_a_readable_label_is_restricted() {
 }
 
 #[test]
-fn what_is_newer_is_kept_out_of_the_values_and_shown() {
+fn unknown_ops_and_fields_only_set_newer_flag() {
     for op in [Op::Unknown { code: 9 }, set("mood", "good"), add("moods", "good"), remove("moods", "good")] {
         let plain = alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![])]);
         let mut newer = alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![op])]);
@@ -100,18 +103,18 @@ fn what_is_newer_is_kept_out_of_the_values_and_shown() {
 }
 
 #[test]
-fn a_change_that_rests_on_itself_or_another_section_waits() {
-    let mut record = built(&[create(1, 0, alert_ops()), answer(2, "PL", 1, &[], vec![set("note", "x")])]);
-    assert_eq!(record.apply(edit(3, "UA", 1, &[3], vec![]).authored()), Applied::Waiting);
-    assert_eq!(record.apply(edit(4, "UA", 1, &[2], vec![]).authored()), Applied::Waiting);
+fn dependency_on_self_or_other_section_stays_buffered() {
+    let mut record = built(&[create(1, 0, alert_ops()), respond(2, "PL", 1, &[], vec![set("note", "x")])]);
+    assert_eq!(record.apply(edit(3, "UA", 1, &[3], vec![]).authored()), ApplyOutcome::Waiting);
+    assert_eq!(record.apply(edit(4, "UA", 1, &[2], vec![]).authored()), ApplyOutcome::Waiting);
     assert_eq!(record.missing(), [id(2)]);
 }
 
 #[test]
-fn damaged_saves_are_refused() {
+fn truncated_or_other_version_snapshot_is_rejected() {
     let record = built(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("title", "a")])]);
     let saved = record.save();
-    assert_eq!(Record::load(&[]).err(), Some(LoadError::Damaged { what: "the length" }));
+    assert_eq!(Record::load(&[]).err(), Some(LoadError::Corrupt { what: "unexpected end of data" }));
     let mut other = saved.clone();
     other[0] = 99;
     assert_eq!(Record::load(&other).err(), Some(LoadError::OtherVersion { found: 99 }));
@@ -124,7 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_ops_are_taken_and_views_agree(
+    fn arbitrary_ops_apply_and_converge(
         first in proptest::collection::vec(any_op(), 0..12),
         mine in proptest::collection::vec(any_op(), 0..12),
         theirs in proptest::collection::vec(any_op(), 0..12),
@@ -134,18 +137,18 @@ proptest! {
             create(1, 0, first),
             edit(2, "UA", 1, &[1], mine),
             edit(3, "LT", 1, &[1], theirs),
-            answer(4, "PL", 1, &[], reply),
+            respond(4, "PL", 1, &[], reply),
             edit(5, "UA", 1, &[2, 3], vec![set("title", "end")]),
         ]);
         prop_assert_eq!(view.title, "end");
     }
 
     #[test]
-    fn any_flipped_byte_of_a_save_is_survived(place in any::<proptest::sample::Index>(), bit in 0_u8..8) {
-        let made = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("title", "a")])];
-        let mut saved = built(&made).save();
-        let place = place.index(saved.len());
-        saved[place] ^= 1 << bit;
+    fn corrupt_snapshot_never_panics(offset in any::<proptest::sample::Index>(), bit in 0_u8..8) {
+        let changes = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("title", "a")])];
+        let mut saved = built(&changes).save();
+        let offset = offset.index(saved.len());
+        saved[offset] ^= 1 << bit;
         if let Ok(mut record) = Record::load(&saved) {
             let _ = record.view();
             record.apply(edit(3, "UA", 2, &[2], vec![Op::Set { field: "title".into(), value: Value::Null }]).authored());

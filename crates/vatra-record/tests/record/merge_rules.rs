@@ -6,7 +6,7 @@ use vatra_model::view::{Scalar, View};
 use vatra_model::{Class, Op, WallMs};
 
 /// An alert that two desks edit without having seen each other.
-fn split(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_model::view::AlertView {
+fn concurrent(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_model::view::AlertView {
     alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 10, &[1], mine), edit(3, "LT", 20, &[1], theirs)])
 }
 
@@ -15,8 +15,8 @@ fn texts(values: &[&str]) -> Vec<Scalar> {
 }
 
 #[test]
-fn the_newest_text_is_shown_and_both_are_listed() {
-    let view = split(vec![set("title", "Mine")], vec![set("title", "Theirs")]);
+fn concurrent_text_uses_last_writer_and_lists_conflict() {
+    let view = concurrent(vec![set("title", "Mine")], vec![set("title", "Theirs")]);
     assert_eq!(view.title, "Theirs");
     assert_eq!(view.conflicts["title"], texts(&["Theirs", "Mine"]));
     let settled = alert_of(&[
@@ -29,59 +29,59 @@ fn the_newest_text_is_shown_and_both_are_listed() {
 }
 
 #[test]
-fn equal_concurrent_values_are_no_conflict() {
-    let view = split(vec![set("title", "Same")], vec![set("title", "Same")]);
+fn equal_concurrent_values_do_not_conflict() {
+    let view = concurrent(vec![set("title", "Same")], vec![set("title", "Same")]);
     assert_eq!((view.title.as_str(), view.conflicts.len()), ("Same", 0));
 }
 
 #[test]
-fn fields_merge_one_by_one() {
-    let view = split(vec![set("title", "New")], vec![set("body", "Text")]);
+fn concurrent_edits_of_different_fields_both_apply() {
+    let view = concurrent(vec![set("title", "New")], vec![set("body", "Text")]);
     assert_eq!((view.title.as_str(), view.body.as_deref(), view.conflicts.len()), ("New", Some("Text"), 0));
 }
 
 #[test]
-fn the_safe_value_wins() {
-    let view = split(vec![set("severity", "extreme")], vec![set("severity", "minor")]);
+fn ordered_fields_merge_to_safest_value() {
+    let view = concurrent(vec![set("severity", "extreme")], vec![set("severity", "minor")]);
     assert_eq!((view.severity, view.class), (Severity::Extreme, Class::Flash));
     assert_eq!(view.conflicts["severity"], texts(&["minor", "extreme"]));
-    let view = split(vec![set("tlp", "amber+strict")], vec![set("tlp", "clear")]);
+    let view = concurrent(vec![set("tlp", "amber+strict")], vec![set("tlp", "clear")]);
     assert_eq!(view.tlp, Tlp::AmberStrict);
-    let view = split(vec![set_int("confidence", 20)], vec![set_int("confidence", 90)]);
+    let view = concurrent(vec![set_int("confidence", 20)], vec![set_int("confidence", 90)]);
     assert_eq!(view.confidence, Some(20));
     assert_eq!(view.conflicts["confidence"], [Scalar::Int(90), Scalar::Int(20)]);
-    let view = split(vec![set_int("expires", 2000)], vec![set_int("expires", 1000)]);
+    let view = concurrent(vec![set_int("expires", 2000)], vec![set_int("expires", 1000)]);
     assert_eq!(view.expires, Some(WallMs(2000)));
-    let view = split(vec![set_int("expires", 2000)], vec![clear("expires")]);
+    let view = concurrent(vec![set_int("expires", 2000)], vec![clear("expires")]);
     assert_eq!(view.expires, Some(WallMs(2000)));
-    let view = split(vec![set("class", "routine")], vec![set("class", "priority")]);
+    let view = concurrent(vec![set("class", "routine")], vec![set("class", "priority")]);
     assert_eq!(view.class, Class::Priority);
 }
 
 #[test]
-fn affirming_a_value_counts_against_a_concurrent_change() {
-    let view = split(vec![set("severity", "severe")], vec![set("severity", "minor")]);
+fn reasserted_value_competes_with_concurrent_change() {
+    let view = concurrent(vec![set("severity", "severe")], vec![set("severity", "minor")]);
     assert_eq!(view.severity, Severity::Severe);
-    let view = split(vec![add("sectors", "energy")], vec![remove("sectors", "energy"), add("sectors", "water")]);
+    let view = concurrent(vec![add("sectors", "energy")], vec![remove("sectors", "energy"), add("sectors", "water")]);
     assert_eq!(view.sectors, [Sector::Energy, Sector::Water]);
 }
 
 #[test]
-fn added_elements_survive_a_concurrent_removal() {
+fn add_wins_over_concurrent_remove() {
     let before = vec![create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![remove("sectors", "energy")])];
     assert_eq!(alert_of(&before).sectors, []);
-    let view = split(vec![remove("sectors", "energy")], vec![add("sectors", "energy")]);
+    let view = concurrent(vec![remove("sectors", "energy")], vec![add("sectors", "energy")]);
     assert_eq!(view.sectors, [Sector::Energy]);
 }
 
 #[test]
-fn a_removed_phone_number_stays_removed() {
+fn phone_removal_wins_over_concurrent_add() {
     let phone =
         |comment: &str| add_json("phones", "+38044", &format!(r#"{{"number":"+380 44","comment":"{comment}"}}"#));
     let (record, first) = contact_create(1, vec![set("name", "Duty"), phone("old")]);
     let gone = edit_of(record, 2, "UA", 1, &[1], vec![remove("phones", "+38044")]);
     let touched = edit_of(record, 3, "UA", 2, &[1], vec![phone("new")]);
-    let phones = |changes: &[Made]| match built_of(record, changes).view() {
+    let phones = |changes: &[TestChange]| match built_of(record, changes).view() {
         Some(View::Contact(contact)) => contact.phones.len(),
         other => panic!("not a contact: {other:?}"),
     };
@@ -94,7 +94,7 @@ fn a_removed_phone_number_stays_removed() {
 }
 
 #[test]
-fn leaving_wins_over_edits() {
+fn left_status_wins_over_concurrent_active() {
     let (record, first) = contact_create(1, vec![set("name", "Duty")]);
     let left = edit_of(record, 2, "UA", 1, &[1], vec![set("status", "left")]);
     let busy = edit_of(record, 3, "UA", 2, &[1], vec![set("status", "active"), set("role", "head")]);
@@ -105,7 +105,7 @@ fn leaving_wins_over_edits() {
 }
 
 #[test]
-fn a_timeline_only_grows_and_is_sorted_by_time() {
+fn timeline_is_grow_only_and_sorted_by_time() {
     let entry = |at: &str, key: &str| add_json("timeline", key, &format!(r#"{{"at":"{at}","text":"x"}}"#));
     let json = |at: u64| {
         use vatra_model::schema::alert_elements::{Keyed, TimelineEntry, write_element};
@@ -123,7 +123,7 @@ fn a_timeline_only_grows_and_is_sorted_by_time() {
 }
 
 #[test]
-fn the_kind_is_fixed_by_the_first_create() {
+fn kind_is_fixed_by_earliest_create() {
     let mut ops = alert_ops();
     ops[0] = set("kind", "outage");
     let view = alert_of(&[
@@ -136,13 +136,13 @@ fn the_kind_is_fixed_by_the_first_create() {
     assert_eq!(view.issued_at, hlc(0).wall());
 }
 
-fn status_of(changes: &[Made]) -> (AlertStatus, bool) {
+fn status_of(changes: &[TestChange]) -> (AlertStatus, bool) {
     let view = alert_of(changes);
     (view.status, view.cancel_disputed)
 }
 
 #[test]
-fn a_cancel_that_has_seen_everything_is_final() {
+fn cancel_without_concurrent_changes_takes_effect() {
     let cancelled = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("status", "cancelled")])];
     assert_eq!(status_of(&cancelled), (AlertStatus::Cancelled, false));
     let [first, cancel] = cancelled;
@@ -151,14 +151,14 @@ fn a_cancel_that_has_seen_everything_is_final() {
 }
 
 #[test]
-fn a_cancel_concurrent_with_an_update_is_disputed_until_somebody_decides() {
+fn cancel_concurrent_with_update_is_disputed_until_resolved() {
     let disputed = vec![
         create(1, 0, alert_ops()),
         edit(2, "UA", 1, &[1], vec![set("status", "cancelled")]),
         edit(3, "LT", 2, &[1], vec![set("severity", "extreme")]),
     ];
     assert_eq!(status_of(&disputed), (AlertStatus::Active, true));
-    let with = |more: Made| [disputed.clone(), vec![more]].concat();
+    let with = |more: TestChange| [disputed.clone(), vec![more]].concat();
     // An edit of something else settles nothing.
     let other = with(edit(4, "LT", 3, &[2, 3], vec![set("title", "Both seen")]));
     assert_eq!(status_of(&other), (AlertStatus::Active, true));
@@ -170,7 +170,7 @@ fn a_cancel_concurrent_with_an_update_is_disputed_until_somebody_decides() {
 }
 
 #[test]
-fn two_endings_dispute_each_other_not() {
+fn concurrent_terminal_statuses_are_not_disputed() {
     let both = |second: &str| {
         status_of(&[
             create(1, 0, alert_ops()),
@@ -191,27 +191,27 @@ fn two_endings_dispute_each_other_not() {
 }
 
 #[test]
-fn answers_do_not_dispute_a_cancel() {
+fn responses_do_not_dispute_cancel() {
     let changes = [
         create(1, 0, alert_ops()),
         edit(2, "UA", 1, &[1], vec![set("status", "cancelled")]),
-        answer(3, "PL", 2, &[], vec![set("assessment", "affected")]),
+        respond(3, "PL", 2, &[], vec![set("assessment", "affected")]),
     ];
     assert_eq!(status_of(&changes), (AlertStatus::Cancelled, false));
 }
 
 #[test]
-fn the_latest_acknowledgement_is_shown() {
+fn latest_acknowledgement_wins() {
     let ack = |by: &str, second: u32| {
         set("acknowledged", &format!(r#"{{"by":"{by}","at":"2026-11-24T02:30:{second:02}.000Z"}}"#))
     };
     let view = alert_of(&[
         create(1, 0, alert_ops()),
-        answer(2, "PL", 2, &[], vec![ack("first", 10), set_int("seen_at", 500)]),
-        answer(3, "PL", 1, &[], vec![ack("second", 20), set_int("seen_at", 400)]),
+        respond(2, "PL", 2, &[], vec![ack("first", 10), set_int("seen_at", 500)]),
+        respond(3, "PL", 1, &[], vec![ack("second", 20), set_int("seen_at", 400)]),
     ]);
-    let answer = &view.responses[&member("PL")];
-    assert_eq!(answer.acknowledged.as_ref().map(|ack| ack.by.as_str()), Some("second"));
-    assert_eq!(answer.seen_at, Some(WallMs(500)));
-    assert_eq!(answer.version, [id(2), id(3)]);
+    let merged = &view.responses[&member("PL")];
+    assert_eq!(merged.acknowledged.as_ref().map(|ack| ack.by.as_str()), Some("second"));
+    assert_eq!(merged.seen_at, Some(WallMs(500)));
+    assert_eq!(merged.version, [id(2), id(3)]);
 }

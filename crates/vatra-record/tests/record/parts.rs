@@ -10,25 +10,28 @@ use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
 use vatra_model::{RecordId, SectionId};
-use vatra_record::{Applied, Record};
+use vatra_record::{ApplyOutcome, Record};
 
 use crate::support::*;
 
 /// What one node holds.
 #[derive(Clone, Default)]
-struct Desk {
+struct TestNode {
     records: BTreeMap<RecordId, Record>,
 }
 
-impl Desk {
-    fn take(&mut self, made: &Made) {
-        let id = match &made.change {
-            Change::Create(create) => record_id(made.author, create),
+impl TestNode {
+    fn apply(&mut self, signed: &TestChange) {
+        let id = match &signed.change {
+            Change::Create(create) => record_id(signed.author, create),
             Change::Edit(edit) => edit.record,
             other => panic!("{other:?}"),
         };
-        let verdict = self.records.entry(id).or_insert_with(|| Record::new(id)).apply(made.authored());
-        assert!(matches!(verdict, Applied::Applied | Applied::Waiting | Applied::Duplicate), "{verdict:?}");
+        let verdict = self.records.entry(id).or_insert_with(|| Record::new(id)).apply(signed.authored());
+        assert!(
+            matches!(verdict, ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate),
+            "{verdict:?}"
+        );
     }
 
     fn alert(&self, id: RecordId) -> vatra_model::view::AlertView {
@@ -38,19 +41,19 @@ impl Desk {
     /// All indicators of an alert as a reader sees them: those of the core, then those of its parts.
     fn indicators(&self, id: RecordId) -> Vec<Indicator> {
         let alert = self.alert(id);
-        let parts = alert.named_parts().into_iter().filter_map(|part| self.records.get(&part.id)?.held_part());
+        let parts = alert.active_parts().into_iter().filter_map(|part| self.records.get(&part.id)?.stored_part());
         let mut seen = BTreeSet::new();
         let all = alert.indicators.into_iter().chain(parts.flat_map(|part| part.view.indicators));
         all.filter(|indicator| seen.insert(indicator.iid.clone())).collect()
     }
 
     /// What a node of a member writes for a patch; numbers and stamps of the changes begin at `from`.
-    fn patch(&self, author: &str, id: RecordId, patch: SetPatch<Indicator>, from: u64) -> Vec<Made> {
+    fn patch(&self, author: &str, id: RecordId, patch: SetPatch<Indicator>, from: u64) -> Vec<TestChange> {
         let alert = self.alert(id);
-        let named = alert.named_parts().into_iter();
-        let held: Vec<_> = named.filter_map(|part| self.records.get(&part.id)?.held_part()).collect();
+        let named = alert.active_parts().into_iter();
+        let stored: Vec<_> = named.filter_map(|part| self.records.get(&part.id)?.stored_part()).collect();
         let patch = AlertPatch { indicators: patch, ..AlertPatch::default() };
-        let changes = patch.into_changes(member(author), &alert, &held).expect("a good patch");
+        let changes = patch.into_changes(member(author), &alert, &stored).expect("valid patch");
         let edit = |ops| {
             Change::Edit(Edit {
                 record: id,
@@ -61,15 +64,15 @@ impl Desk {
             })
         };
         let changes = changes.core.into_iter().map(edit).chain(changes.parts);
-        changes.zip(from..).map(|(change, number)| made(author, number, change)).collect()
+        changes.zip(from..).map(|(change, number)| signed_change(author, number, change)).collect()
     }
 }
 
-fn made(author: &str, number: u64, change: Change) -> Made {
+fn signed_change(author: &str, number: u64, change: Change) -> TestChange {
     assert!(change.encode().len() <= CHANGE_BYTES_MAX);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&number.to_be_bytes());
-    Made { id: vatra_model::ChangeId(bytes), author: member(author), hlc: hlc(number), change }
+    TestChange { id: vatra_model::ChangeId(bytes), author: member(author), hlc: hlc(number), change }
 }
 
 fn indicator(number: usize, version: usize) -> Indicator {
@@ -91,133 +94,135 @@ fn draft(count: usize) -> AlertDraft {
 }
 
 /// The changes of a new alert of UA with so many indicators, and its id.
-fn published(count: usize) -> (RecordId, Vec<Made>) {
-    let creates = draft(count).into_creates(member("UA"), [7; 16]).expect("it has parts");
+fn published(count: usize) -> (RecordId, Vec<TestChange>) {
+    let creates = draft(count).into_creates(member("UA"), [7; 16]).expect("valid draft");
     let id = record_id(member("UA"), &creates.alert);
     let all = std::iter::once(creates.alert).chain(creates.parts).map(Change::Create);
-    (id, all.zip(1..).map(|(change, number)| made("UA", number, change)).collect())
+    (id, all.zip(1..).map(|(change, number)| signed_change("UA", number, change)).collect())
 }
 
 #[test]
-fn five_thousand_indicators_arrive_complete_and_in_order() {
+fn large_indicator_list_arrives_complete_and_in_order() {
     let (id, mut changes) = published(5000);
-    let mut desk = Desk::default();
+    let mut node = TestNode::default();
     // The parts come first, the last of them before the others.
     changes.reverse();
-    changes.iter().for_each(|made| desk.take(made));
-    let alert = desk.alert(id);
+    changes.iter().for_each(|change| node.apply(change));
+    let alert = node.alert(id);
     assert_eq!((alert.indicators.len(), alert.indicators_total), (INDICATORS_FIRST, 5000));
     assert_eq!(changes.len(), 1 + (5000 - INDICATORS_FIRST).div_ceil(INDICATORS_MAX));
-    assert_eq!(desk.indicators(id), draft(5000).indicators);
+    assert_eq!(node.indicators(id), draft(5000).indicators);
 }
 
 #[test]
-fn a_few_changes_of_a_long_list_are_a_few_edits() {
+fn small_patch_of_large_list_produces_small_edits() {
     let (id, changes) = published(5000);
-    let mut desk = Desk::default();
-    changes.iter().for_each(|made| desk.take(made));
+    let mut node = TestNode::default();
+    changes.iter().for_each(|signed| node.apply(signed));
     let same = SetPatch::Exactly(draft(5000).indicators);
-    assert!(desk.patch("UA", id, same, 100).is_empty(), "nothing has changed");
+    assert!(node.patch("UA", id, same, 100).is_empty(), "nothing has changed");
 
-    let mut wished = draft(5000).indicators;
-    wished[4000] = indicator(4000, 1);
-    wished.remove(4001);
-    wished.push(indicator(6000, 0));
-    let edits = desk.patch("UA", id, SetPatch::Exactly(wished.clone()), 100);
-    let sizes: Vec<usize> = edits.iter().map(|made| made.change.encode().len()).collect();
+    let mut desired = draft(5000).indicators;
+    desired[4000] = indicator(4000, 1);
+    desired.remove(4001);
+    desired.push(indicator(6000, 0));
+    let edits = node.patch("UA", id, SetPatch::Exactly(desired.clone()), 100);
+    let sizes: Vec<usize> = edits.iter().map(|signed| signed.change.encode().len()).collect();
     assert!(sizes.len() == 2 && sizes.iter().sum::<usize>() < 1000, "{sizes:?}");
-    edits.iter().for_each(|made| desk.take(made));
-    assert_eq!(sorted(desk.indicators(id)), sorted(wished));
-    assert_eq!(desk.alert(id).indicators_total, 5000);
+    edits.iter().for_each(|signed| node.apply(signed));
+    assert_eq!(sorted(node.indicators(id)), sorted(desired));
+    assert_eq!(node.alert(id).indicators_total, 5000);
 }
 
 #[test]
-fn a_list_that_is_replaced_each_day_never_fills_up() {
+fn daily_replacement_retires_full_parts() {
     let (id, changes) = published(400);
-    let mut desk = Desk::default();
-    changes.iter().for_each(|made| desk.take(made));
+    let mut node = TestNode::default();
+    changes.iter().for_each(|change| node.apply(change));
     let long = "x".repeat(1500);
     for day in 1..=6 {
         let of_day = |number| Indicator { pattern: Some(long.clone()), ..indicator(number, day) };
-        let wished: Vec<Indicator> = (0..400).map(of_day).collect();
-        let edits = desk.patch("UA", id, SetPatch::Exactly(wished.clone()), 1000 * day as u64);
-        edits.iter().for_each(|made| desk.take(made));
-        assert_eq!(sorted(desk.indicators(id)), sorted(wished));
-        assert_eq!(desk.alert(id).indicators_total, 400);
+        let desired: Vec<Indicator> = (0..400).map(of_day).collect();
+        let edits = node.patch("UA", id, SetPatch::Exactly(desired.clone()), 1000 * day as u64);
+        edits.iter().for_each(|change| node.apply(change));
+        assert_eq!(sorted(node.indicators(id)), sorted(desired));
+        assert_eq!(node.alert(id).indicators_total, 400);
     }
-    let alert = desk.alert(id);
-    assert!(alert.named_parts().len() < alert.all_parts().len(), "full parts were left for new ones");
+    let alert = node.alert(id);
+    assert!(alert.active_parts().len() < alert.all_parts().len(), "full parts must be retired");
 }
 
 #[test]
-fn what_has_not_arrived_cannot_be_taken_out_by_name() {
+fn removing_indicator_from_missing_part_is_rejected() {
     let (id, changes) = published(600);
-    let mut desk = Desk::default();
-    desk.take(&changes[0]);
+    let mut node = TestNode::default();
+    node.apply(&changes[0]);
     let remove = |iid: &str| AlertPatch {
         indicators: SetPatch::Change { add: Vec::new(), remove: vec![iid.to_owned()] },
         ..AlertPatch::default()
     };
-    let error = remove("i00500").into_changes(member("UA"), &desk.alert(id), &[]).expect_err("it may be there");
+    let error = remove("i00500")
+        .into_changes(member("UA"), &node.alert(id), &[])
+        .expect_err("the indicator may be in a missing part");
     assert_eq!(error.field, "indicators.remove[0]");
     assert!(error.problem.contains("500 have not arrived"), "{error}");
-    assert!(remove("i00001").into_changes(member("UA"), &desk.alert(id), &[]).is_ok());
+    assert!(remove("i00001").into_changes(member("UA"), &node.alert(id), &[]).is_ok());
 }
 
 #[test]
-fn there_is_an_end_to_indicators() {
+fn total_indicator_limit_is_enforced() {
     let error = draft(INDICATORS_TOTAL_MAX + 1).check().expect_err("too many");
     assert_eq!(error.field, "indicators");
     let (id, changes) = published(INDICATORS_TOTAL_MAX);
-    let mut desk = Desk::default();
-    changes.iter().for_each(|made| desk.take(made));
+    let mut node = TestNode::default();
+    changes.iter().for_each(|change| node.apply(change));
     let one_more = SetPatch::Change { add: vec![indicator(90_000, 0)], remove: Vec::new() };
     let patch = AlertPatch { indicators: one_more, ..AlertPatch::default() };
-    let held: Vec<_> = desk.records.values().filter_map(Record::held_part).collect();
-    assert!(patch.into_changes(member("UA"), &desk.alert(id), &held).is_err_and(|error| error.field == "indicators"));
+    let stored: Vec<_> = node.records.values().filter_map(Record::stored_part).collect();
+    assert!(patch.into_changes(member("UA"), &node.alert(id), &stored).is_err_and(|error| error.field == "indicators"));
 }
 
 /// Two desks of UA and one of LT, which may write the alert too, work on it without hearing of each other.
-const DESKS: [&str; 3] = ["UA", "UA", "LT"];
+const NODES: [&str; 3] = ["UA", "UA", "LT"];
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_desks_do_apart_comes_together(
-        steps in proptest::collection::vec((0..DESKS.len(), 0_usize..400, 0_usize..400, 1_usize..300), 1..7),
+    fn concurrent_indicator_patches_converge(
+        steps in proptest::collection::vec((0..NODES.len(), 0_usize..400, 0_usize..400, 1_usize..300), 1..7),
         seed in any::<prop::sample::Index>(),
     ) {
         let (id, first) = published(400);
-        let mut desks = vec![Desk::default(); DESKS.len()];
-        desks.iter_mut().for_each(|desk| first.iter().for_each(|made| desk.take(made)));
+        let mut nodes = vec![TestNode::default(); NODES.len()];
+        nodes.iter_mut().for_each(|node| first.iter().for_each(|signed| node.apply(signed)));
         let (mut changes, mut added, mut removed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-        for (number, (desk, gone, changed, more)) in (1..).zip(steps) {
+        for (number, (node, gone, changed, more)) in (1..).zip(steps) {
             // Nobody changes or adds again what another takes out: what would come of that is told in `joins`.
             let (gone, changed) = (gone / 2 * 2, changed / 2 * 2 + 1);
-            let new = (0..more).map(|place| indicator(number * 1000 + place, 0));
+            let new = (0..more).map(|offset| indicator(number * 1000 + offset, 0));
             let add: Vec<Indicator> = new.chain([indicator(changed, number)]).collect();
             added.extend(add.iter().map(|indicator| indicator.iid.clone()));
             let remove = vec![indicator(gone, 0).iid];
             removed.extend(remove.iter().cloned());
             let patch = SetPatch::Change { add, remove };
-            let made = desks[desk].patch(DESKS[desk], id, patch, 1000 * number as u64);
-            made.iter().for_each(|made| desks[desk].take(made));
-            changes.extend(made);
+            let signed = nodes[node].patch(NODES[node], id, patch, 1000 * number as u64);
+            signed.iter().for_each(|signed| nodes[node].apply(signed));
+            changes.extend(signed);
         }
-        let turn = seed.index(changes.len().max(1));
-        changes.rotate_left(turn);
-        for (number, desk) in desks.iter_mut().enumerate() {
+        let rotation = seed.index(changes.len().max(1));
+        changes.rotate_left(rotation);
+        for (number, node) in nodes.iter_mut().enumerate() {
             if number == 1 {
                 changes.reverse();
             }
-            changes.iter().for_each(|made| desk.take(made));
+            changes.iter().for_each(|signed| node.apply(signed));
         }
-        let mut late = Desk::default();
-        changes.iter().chain(first.iter().rev()).for_each(|made| late.take(made));
-        let views = |desk: &Desk| -> Vec<_> { desk.records.values().map(|record| record.view().map(|view| view.canonical_bytes())).collect() };
-        for desk in &desks {
-            prop_assert_eq!(views(desk), views(&late));
+        let mut late = TestNode::default();
+        changes.iter().chain(first.iter().rev()).for_each(|signed| late.apply(signed));
+        let views = |node: &TestNode| -> Vec<_> { node.records.values().map(|record| record.view().map(|view| view.canonical_bytes())).collect() };
+        for node in &nodes {
+            prop_assert_eq!(views(node), views(&late));
         }
         let mut expected: BTreeSet<String> = draft(400).indicators.into_iter().map(|indicator| indicator.iid).collect();
         expected.extend(added);

@@ -4,20 +4,21 @@ use vatra_model::change::{Change, Op};
 use vatra_model::schema::enums::Severity;
 use vatra_model::{Hlc, WallMs};
 
-use crate::support::{add, alert, alert_ops, answer, built, clear, create, edit, member, remove, set};
+use crate::support::{add, alert, alert_ops, built, clear, create, edit, member, remove, respond, set};
 
 /// The first state of the source, with these values in place of others.
-fn said(more: Vec<Op>) -> Vec<Op> {
+fn source_ops(more: Vec<Op>) -> Vec<Op> {
     let mut ops = alert_ops();
     ops.extend(more);
     ops
 }
 
 #[test]
-fn what_only_the_source_changed_is_taken_over() {
-    let before = said(vec![set("body", "Patch."), add("countries", "UA"), add("countries", "LT")]);
+fn source_changes_apply_without_local_edits() {
+    let before = source_ops(vec![set("body", "Patch."), add("countries", "UA"), add("countries", "LT")]);
     let record = built(&[create(1, 0, before.clone())]);
-    let now = said(vec![set("severity", "extreme"), set("lang", "en"), add("countries", "UA"), add("countries", "PL")]);
+    let now =
+        source_ops(vec![set("severity", "extreme"), set("lang", "en"), add("countries", "UA"), add("countries", "PL")]);
     let changes = record.source_changes(&before, &now, false);
     let expected = [
         clear("body"),
@@ -32,22 +33,22 @@ fn what_only_the_source_changed_is_taken_over() {
 }
 
 #[test]
-fn what_people_changed_stays_and_is_named() {
-    let before = said(vec![set("body", "Patch."), add("countries", "LT")]);
+fn conflicting_local_edits_are_kept_and_reported() {
+    let before = source_ops(vec![set("body", "Patch."), add("countries", "LT")]);
     let by_hand = vec![set("title", "Our words"), set("severity", "extreme"), remove("countries", "LT")];
     let record = built(&[create(1, 0, before.clone()), edit(2, "UA", 1, &[1], by_hand)]);
     // The source does not know of it and changes the title as well, and the body.
-    let now = said(vec![set("title", "Their words"), set("body", "Disconnect."), add("countries", "LT")]);
+    let now = source_ops(vec![set("title", "Their words"), set("body", "Disconnect."), add("countries", "LT")]);
     let changes = record.source_changes(&before, &now, false);
     assert_eq!(changes.ops, [set("body", "Disconnect.")]);
     assert_eq!(changes.kept.into_iter().collect::<Vec<_>>(), ["title"]);
 }
 
 #[test]
-fn an_acknowledgement_of_a_minor_alert_is_outdated_once_it_is_extreme() {
+fn acknowledgement_is_outdated_after_severity_increase() {
     let answered = r#"{"severity":"minor","version":"0123456789abcdef"}"#;
     let ops = vec![set("acknowledged", r#"{"by":"desk","at":"2026-01-01T00:00:00Z"}"#), set("answered", answered)];
-    let minor = [create(1, 0, said(vec![set("severity", "minor")])), answer(2, "LT", 1, &[], ops)];
+    let minor = [create(1, 0, source_ops(vec![set("severity", "minor")])), respond(2, "LT", 1, &[], ops)];
     assert!(!alert(&built(&minor)).responses[&member("LT")].outdated);
     let mut raised = minor.to_vec();
     raised.push(edit(3, "UA", 2, &[1], vec![set("severity", "extreme")]));
@@ -58,21 +59,21 @@ fn an_acknowledgement_of_a_minor_alert_is_outdated_once_it_is_extreme() {
 }
 
 #[test]
-fn a_clock_that_was_set_right_shows_in_what_is_made_then() {
-    let (ahead, right) = (WallMs(1_900_000_000_000), WallMs(1_800_000_000_000));
-    let mut made = create(1, 0, alert_ops());
-    made.hlc = Hlc::new(ahead, 1);
-    assert_eq!(alert(&built(std::slice::from_ref(&made))).issued_at, ahead, "nothing else is known");
-    made.change.say_made_at(right);
-    let view = alert(&built(std::slice::from_ref(&made)));
-    assert_eq!((view.issued_at, view.modified_at.to_ms()), (right, right));
-    let Change::Create(new) = &made.change else { panic!("a create") };
-    let unedited = vatra_record::view_of_create(view.id, made.id, made.author, made.hlc, new).expect("an alert");
+fn explicit_time_overrides_hlc_that_is_ahead() {
+    let (ahead, corrected) = (WallMs(1_900_000_000_000), WallMs(1_800_000_000_000));
+    let mut signed = create(1, 0, alert_ops());
+    signed.hlc = Hlc::new(ahead, 1);
+    assert_eq!(alert(&built(std::slice::from_ref(&signed))).issued_at, ahead, "the HLC is the only available time");
+    signed.change.set_authored_at(corrected);
+    let view = alert(&built(std::slice::from_ref(&signed)));
+    assert_eq!((view.issued_at, view.modified_at.to_ms()), (corrected, corrected));
+    let Change::Create(new) = &signed.change else { panic!("expected a create") };
+    let unedited = vatra_record::view_of_create(view.id, signed.id, signed.author, signed.hlc, new).expect("an alert");
     assert_eq!(unedited.as_alert(), Some(&view));
 
     let mut later = edit(2, "UA", 0, &[1], vec![set("title", "Later")]);
     later.hlc = Hlc::new(ahead, 2);
-    later.change.say_made_at(WallMs(right.0 + 5));
-    let view = alert(&built(&[made, later]));
-    assert_eq!((view.issued_at, view.modified_at.to_ms()), (right, WallMs(right.0 + 5)));
+    later.change.set_authored_at(WallMs(corrected.0 + 5));
+    let view = alert(&built(&[signed, later]));
+    assert_eq!((view.issued_at, view.modified_at.to_ms()), (corrected, WallMs(corrected.0 + 5)));
 }

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Change, Create, Edit, Naming, Op, RecordKind, Value, record_id};
+use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Value, record_id};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
-use vatra_record::{Applied, AuthoredChange, Record};
+use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 
 /// A change that somebody made.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
+pub(crate) struct TestChange {
     pub(crate) id: ChangeId,
     pub(crate) author: MemberCode,
     pub(crate) hlc: Hlc,
     pub(crate) change: Change,
 }
 
-impl Made {
+impl TestChange {
     pub(crate) fn authored(&self) -> AuthoredChange<'_> {
         let origin = NodeKey([self.author.padded()[0]; 32]);
         AuthoredChange { id: self.id, author: self.author, origin, hlc: self.hlc, change: &self.change }
@@ -64,7 +64,7 @@ pub(crate) fn joint_create(ops: Vec<Op>) -> Create {
     Create {
         kind: RecordKind::Alert,
         writers: vec![member("LT"), member("UA")],
-        naming: Naming::External("vatra-test:1".into()),
+        id_source: IdSource::External("vatra-test:1".into()),
         ops,
         audience: None,
     }
@@ -84,32 +84,32 @@ pub(crate) fn joint_record() -> RecordId {
     record_id(member("UA"), &joint_create(Vec::new()))
 }
 
-pub(crate) fn create(number: u8, at: u64, ops: Vec<Op>) -> Made {
-    Made { id: id(number), author: member("UA"), hlc: hlc(at), change: Change::Create(joint_create(ops)) }
+pub(crate) fn create(number: u8, at: u64, ops: Vec<Op>) -> TestChange {
+    TestChange { id: id(number), author: member("UA"), hlc: hlc(at), change: Change::Create(joint_create(ops)) }
 }
 
 /// A contact of UA.
-pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, Made) {
+pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, TestChange) {
     let create = Create {
         kind: RecordKind::Contact,
         writers: vec![member("UA")],
-        naming: Naming::Nonce([9; 16]),
+        id_source: IdSource::Nonce([9; 16]),
         ops,
         audience: None,
     };
     let record = record_id(member("UA"), &create);
-    (record, Made { id: id(number), author: member("UA"), hlc: hlc(0), change: Change::Create(create) })
+    (record, TestChange { id: id(number), author: member("UA"), hlc: hlc(0), change: Change::Create(create) })
 }
 
-pub(crate) fn edit_of(record: RecordId, number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> Made {
+pub(crate) fn edit_of(record: RecordId, number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> TestChange {
     edit_in(record, SectionId::Core, number, author, at, deps, ops)
 }
 
-pub(crate) fn edit(number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> Made {
+pub(crate) fn edit(number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> TestChange {
     edit_of(joint_record(), number, author, at, deps, ops)
 }
 
-pub(crate) fn answer(number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> Made {
+pub(crate) fn respond(number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> TestChange {
     let section = SectionId::Response(member(author));
     edit_in(joint_record(), section, number, author, at, deps, ops)
 }
@@ -122,21 +122,21 @@ pub(crate) fn edit_in(
     at: u64,
     deps: &[u8],
     ops: Vec<Op>,
-) -> Made {
+) -> TestChange {
     let deps: BTreeSet<ChangeId> = deps.iter().map(|number| id(*number)).collect();
     let edit = Edit { record, section, deps: deps.into_iter().collect(), ops, audience: None };
-    Made { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
+    TestChange { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
 }
 
 /// The joint record with these changes, all of which must be applied.
-pub(crate) fn built(changes: &[Made]) -> Record {
+pub(crate) fn built(changes: &[TestChange]) -> Record {
     built_of(joint_record(), changes)
 }
 
-pub(crate) fn built_of(record: RecordId, changes: &[Made]) -> Record {
+pub(crate) fn built_of(record: RecordId, changes: &[TestChange]) -> Record {
     let mut built = Record::new(record);
-    for made in changes {
-        assert_eq!(built.apply(made.authored()), Applied::Applied, "{made:?}");
+    for change in changes {
+        assert_eq!(built.apply(change.authored()), ApplyOutcome::Applied, "{change:?}");
     }
     built
 }
@@ -149,10 +149,10 @@ pub(crate) fn alert(record: &Record) -> AlertView {
 }
 
 /// The view of changes in the order given and in the opposite one, which must be equal.
-pub(crate) fn alert_of(changes: &[Made]) -> AlertView {
+pub(crate) fn alert_of(changes: &[TestChange]) -> AlertView {
     let mut backwards = Record::new(joint_record());
-    for made in changes.iter().rev() {
-        backwards.apply(made.authored());
+    for change in changes.iter().rev() {
+        backwards.apply(change.authored());
     }
     let view = alert(&built(changes));
     assert_eq!(view, alert(&backwards));

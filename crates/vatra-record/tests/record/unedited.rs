@@ -1,7 +1,7 @@
 //! The short way for records with one create shows what the long way shows.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Create, Naming, Op, RecordKind, Value, record_id};
+use vatra_model::change::{Change, Create, IdSource, Op, RecordKind, Value, record_id};
 use vatra_model::draft::{AlertDraft, ContactDraft};
 use vatra_model::part::PartName;
 use vatra_model::view::View;
@@ -9,21 +9,21 @@ use vatra_record::{Record, view_of_create};
 
 use crate::support::*;
 
-fn both(create: &Create) -> (Option<View>, Option<View>) {
+fn both_views(create: &Create) -> (Option<View>, Option<View>) {
     let record = record_id(member("UA"), create);
-    let made = Made { id: id(5), author: member("UA"), hlc: hlc(7), change: Change::Create(create.clone()) };
-    let short = view_of_create(record, made.id, made.author, made.hlc, create);
-    (short, Record::from_changes(record, [made.authored()]).view())
+    let signed = TestChange { id: id(5), author: member("UA"), hlc: hlc(7), change: Change::Create(create.clone()) };
+    let fast = view_of_create(record, signed.id, signed.author, signed.hlc, create);
+    (fast, Record::from_changes(record, [signed.authored()]).view())
 }
 
 #[test]
-fn an_alert_with_everything_is_shown_the_same_and_as_it_was_sent() {
+fn full_alert_matches_draft_on_both_paths() {
     let json = include_str!("../golden/full-draft.json");
     let draft = AlertDraft::from_json(json.as_bytes()).expect("valid");
     let create = draft.clone().into_create(member("UA"), [7; 16]).expect("fits");
-    let (short, long) = both(&create);
-    assert_eq!(short, long);
-    let Some(View::Alert(view)) = short else { panic!("not an alert") };
+    let (fast, full) = both_views(&create);
+    assert_eq!(fast, full);
+    let Some(View::Alert(view)) = fast else { panic!("not an alert") };
     assert!(!view.newer_than_node && view.conflicts.is_empty());
     assert_eq!((view.title, view.body, view.expires), (draft.title, draft.body, draft.expires));
     assert_eq!(view.translations, draft.translations);
@@ -34,13 +34,13 @@ fn an_alert_with_everything_is_shown_the_same_and_as_it_was_sent() {
 }
 
 #[test]
-fn a_contact_with_everything_is_shown_the_same_and_as_it_was_sent() {
+fn full_contact_matches_draft_on_both_paths() {
     let json = include_str!("../golden/full-contact.json");
     let draft = ContactDraft::from_json(json.as_bytes()).expect("valid");
     let create = draft.clone().into_create(member("UA"), [7; 16]).expect("fits");
-    let (short, long) = both(&create);
-    assert_eq!(short, long);
-    let Some(View::Contact(view)) = short else { panic!("not a contact") };
+    let (fast, full) = both_views(&create);
+    assert_eq!(fast, full);
+    let Some(View::Contact(view)) = fast else { panic!("not a contact") };
     assert!(!view.newer_than_node && view.conflicts.is_empty());
     assert_eq!((view.name, view.role, view.hours), (draft.name, draft.role, draft.hours));
     assert_eq!((view.phones, view.emails, view.keys), (draft.phones, draft.emails, draft.keys));
@@ -55,19 +55,20 @@ fn any_value() -> impl Strategy<Value = Value> {
         (0_i64..200).prop_map(Value::Int),
         "[a-z{}:\"\n]{0,12}".prop_map(Value::Text),
         prop_oneof![Just("severe"), Just("green"), Just("threat"), Just("cancelled"), Just("priority"), Just("left")]
-            .prop_map(|word| Value::Text(word.into())),
+            .prop_map(|text| Value::Text(text.into())),
         Just(Value::Text(r#"{"url":"https://a"}"#.into())),
         Just(Value::Text(r#"{"number":"+38044","mood":1}"#.into())),
     ]
 }
 
 fn any_name() -> impl Strategy<Value = String> {
-    use vatra_model::schema::Table;
-    let known: Vec<String> = [Table::Alert, Table::Contact, Table::Response, Table::Part]
-        .iter()
-        .flat_map(|table| table.rules())
-        .map(|(name, _)| (*name).to_owned())
-        .collect();
+    use vatra_model::schema::SectionSchema;
+    let known: Vec<String> =
+        [SectionSchema::Alert, SectionSchema::Contact, SectionSchema::Response, SectionSchema::Part]
+            .iter()
+            .flat_map(|schema| schema.rules())
+            .map(|(name, _)| (*name).to_owned())
+            .collect();
     prop_oneof![8 => proptest::sample::select(known), 1 => "[a-z/\u{0}]{0,6}"]
 }
 
@@ -93,17 +94,17 @@ pub(crate) fn any_op() -> impl Strategy<Value = Op> {
 
 proptest! {
     #[test]
-    fn any_create_is_shown_the_same(
+    fn arbitrary_create_has_same_view_on_both_paths(
         kind in prop_oneof![Just(RecordKind::Alert), Just(RecordKind::Contact), Just(RecordKind::Part)],
         ops in proptest::collection::vec(any_op(), 0..20),
     ) {
-        let naming = match kind {
-            RecordKind::Part => PartName { alert: joint_record(), number: 1 }.naming(),
-            RecordKind::Alert | RecordKind::Contact => Naming::Nonce([3; 16]),
+        let id_source = match kind {
+            RecordKind::Part => PartName { alert: joint_record(), number: 1 }.id_source(),
+            RecordKind::Alert | RecordKind::Contact => IdSource::Nonce([3; 16]),
         };
-        let create = Create { kind, writers: vec![member("UA")], naming, ops, audience: None };
-        let (short, long) = both(&create);
-        prop_assert!(short.is_some());
-        prop_assert_eq!(short.map(|view| view.canonical_bytes()), long.map(|view| view.canonical_bytes()));
+        let create = Create { kind, writers: vec![member("UA")], id_source, ops, audience: None };
+        let (fast, full) = both_views(&create);
+        prop_assert!(fast.is_some());
+        prop_assert_eq!(fast.map(|view| view.canonical_bytes()), full.map(|view| view.canonical_bytes()));
     }
 }

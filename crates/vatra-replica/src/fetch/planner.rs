@@ -11,7 +11,7 @@ use vatra_model::wire::{Want, WantClasses};
 use vatra_model::{LogId, MemberCode, MonoMs, NodeKey};
 
 use super::ranges::{newest, without};
-use super::urgent::UrgentAnswers;
+use super::urgent::UrgentCoverage;
 use super::{Fetch, Fetcher};
 use crate::input::{Effect, Now};
 use crate::log::LogState;
@@ -23,7 +23,7 @@ const URGENT_WANTS_PER_PEER: usize = 3;
 /// Requests given out by one planning, over all peers.
 const WANTS_PER_PLAN: usize = 64;
 /// Held entries in a row that are worth being left out of a sweep.
-const HELD_RUN_MIN: u64 = 32;
+const STORED_RUN_MIN: u64 = 32;
 /// How long a push is waited on at most while pushes of the log keep coming, in milliseconds.
 const PUSHES_WAIT_MS_MAX: u64 = 10_000;
 /// Gaps of one log that a planning looks at.
@@ -36,13 +36,13 @@ pub(crate) struct FetchState {
     fetch_below: u64,
     /// A height that becomes ripe after a while.
     grace: Option<GracePeriod>,
-    pub(crate) urgent: UrgentAnswers,
+    pub(crate) urgent: UrgentCoverage,
     /// Ranges of which the urgent entries were asked for and the rest was not.
     sweeps: Vec<(u64, u64)>,
     /// Ranges below this were put into `sweeps` before.
     swept_to: u64,
     /// When something of this log was asked for last: the longest waiting comes first.
-    served: MonoMs,
+    last_requested: MonoMs,
 }
 
 /// An announced height that pushes may still bring.
@@ -60,7 +60,7 @@ impl FetchState {
         let from = from.max(self.swept_to);
         if from < to {
             match state {
-                Some(state) => self.sweeps.extend(worth_sweeping(state.gaps(from, to))),
+                Some(state) => self.sweeps.extend(coalesce_gaps(state.gaps(from, to))),
                 None => self.sweeps.push((from, to)),
             }
             self.swept_to = to;
@@ -68,24 +68,24 @@ impl FetchState {
     }
 
     /// The next part to sweep: above what is held, below what the peer holds; the newest, or the oldest.
-    fn next_sweep(&self, held: u64, top: u64, most: u64, oldest: bool) -> Option<(u64, u64)> {
-        let clipped = self.sweeps.iter().map(|(from, to)| ((*from).max(held), (*to).min(top)));
+    fn next_sweep(&self, height: u64, top: u64, max_entries: u64, oldest: bool) -> Option<(u64, u64)> {
+        let clipped = self.sweeps.iter().map(|(from, to)| ((*from).max(height), (*to).min(top)));
         let open = clipped.filter(|(from, to)| from < to);
         if oldest {
             let (from, to) = open.min()?;
-            Some((from, to.min(from.saturating_add(most))))
+            Some((from, to.min(from.saturating_add(max_entries))))
         } else {
-            newest(open.collect(), most)
+            newest(open.collect(), max_entries)
         }
     }
 
     /// A request was answered to its end by a node of a member, or will not be; what is left of it may be asked for
     /// again.
-    pub(super) fn answered(&mut self, asked: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
-        self.urgent.answered(asked, is_whole, by);
-        let answered = if is_whole { asked.want.to } else { asked.next.min(asked.want.to) };
-        if asked.want.classes == WantClasses::Rest && answered < asked.want.to {
-            self.sweeps.push((answered, asked.want.to));
+    pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
+        self.urgent.record_response(request, is_whole, by);
+        let served_to = if is_whole { request.want.to } else { request.next.min(request.want.to) };
+        if request.want.classes == WantClasses::Rest && served_to < request.want.to {
+            self.sweeps.push((served_to, request.want.to));
         }
     }
 
@@ -94,22 +94,22 @@ impl FetchState {
         self.urgent.len() + self.sweeps.len()
     }
 
-    pub(crate) fn forget_sweeps(&mut self) {
+    pub(crate) fn clear_sweeps(&mut self) {
         self.sweeps.clear();
     }
 
     /// What came was lost again.
-    pub(crate) fn forget_answers(&mut self) {
+    pub(crate) fn clear_responses(&mut self) {
         *self = FetchState {
             fetch_below: self.fetch_below,
             grace: self.grace,
-            served: self.served,
+            last_requested: self.last_requested,
             ..FetchState::default()
         };
     }
 
-    fn begin_swept(&mut self, taken: (u64, u64)) {
-        self.sweeps = without(std::mem::take(&mut self.sweeps), taken);
+    fn remove_sweep(&mut self, range: (u64, u64)) {
+        self.sweeps = without(std::mem::take(&mut self.sweeps), range);
     }
 }
 
@@ -155,10 +155,10 @@ impl Fetcher<'_> {
             return;
         }
         let wait = self.peers.push_wait_ms();
-        let mut again = Vec::new();
+        let mut expired = Vec::new();
         for (log, fetch) in &mut self.fetch.states {
             let Some(grace) = fetch.grace.filter(|grace| grace.due <= now.mono) else { continue };
-            if now.mono < grace.latest && grows(self.logs.get(log), now.mono, wait) {
+            if now.mono < grace.latest && is_growing(self.logs.get(log), now.mono, wait) {
                 fetch.grace = Some(GracePeriod { due: now.mono.plus(wait).min(grace.latest), ..grace });
                 continue;
             }
@@ -166,9 +166,9 @@ impl Fetcher<'_> {
             fetch.grace = None;
             self.fetch.is_plan_stale = true;
             self.fetch.changed.insert(*log);
-            again.push(*log);
+            expired.push(*log);
         }
-        for log in again {
+        for log in expired {
             let target = self.target(&log);
             if target > self.fetch.states[&log].fetch_below {
                 self.expect_push(now, log, target, wait);
@@ -183,10 +183,10 @@ impl Fetcher<'_> {
             self.peers.iter().flat_map(|(_, peer)| peer.heights.iter().map(|(log, _)| *log)).collect();
         for log in known {
             let target = self.target(&log);
-            if target <= held_height(self.logs.get(&log)) {
+            if target <= accepted_height(self.logs.get(&log)) {
                 continue;
             }
-            if grows(self.logs.get(&log), now.mono, wait) {
+            if is_growing(self.logs.get(&log), now.mono, wait) {
                 self.expect_push(now, log, target, wait);
             } else {
                 self.allow_fetch(log);
@@ -207,42 +207,42 @@ impl Fetcher<'_> {
         if !takes_writes {
             return;
         }
-        self.ask_for_unsaved(now, effects);
+        self.request_unsaved(now, effects);
         let mut left = WANTS_PER_PLAN;
         for urgent in [true, false] {
             // Once a peer takes no more, its claims are left out: however many it makes, looking at them takes little.
-            while left > 0 && self.ask_in_turns(now, urgent, &mut left, effects) {}
+            while left > 0 && self.request_round_robin(now, urgent, &mut left, effects) {}
         }
-        self.forget_complete();
+        self.remove_completed();
     }
 
     /// Asks for one range of each log in turn, so that one with a long backlog delays no other, until a peer takes no
     /// more requests or all had their turn; whether anything was asked for.
-    fn ask_in_turns(&mut self, now: Now, urgent: bool, left: &mut usize, effects: &mut Vec<Effect>) -> bool {
-        let mut asked = false;
-        for log in self.open_logs(urgent) {
+    fn request_round_robin(&mut self, now: Now, urgent: bool, left: &mut usize, effects: &mut Vec<Effect>) -> bool {
+        let mut is_sent = false;
+        for log in self.lagging_logs(urgent) {
             if *left == 0 {
                 break;
             }
-            if let Some(key) = self.ask_for(now, log, urgent, effects) {
-                (asked, *left) = (true, *left - 1);
-                if !self.peers.get(&key).is_some_and(|peer| takes_more(peer, urgent)) {
+            if let Some(key) = self.request_range(now, log, urgent, effects) {
+                (is_sent, *left) = (true, *left - 1);
+                if !self.peers.get(&key).is_some_and(|peer| has_free_slot(peer, urgent)) {
                     break;
                 }
             }
         }
-        asked
+        is_sent
     }
 
     /// Logs of which peers that take requests hold more, the longest waiting first.
-    fn open_logs(&self, urgent: bool) -> Vec<LogId> {
+    fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
         let mut open = BTreeSet::new();
-        for peer in self.peers.iter().map(|(_, peer)| peer).filter(|peer| takes_more(peer, urgent)) {
+        for peer in self.peers.iter().map(|(_, peer)| peer).filter(|peer| has_free_slot(peer, urgent)) {
             for (log, height) in peer.heights.iter() {
                 if let Some(fetch) = self.fetch.states.get(log)
-                    && fetch.fetch_below.min(*height) > held_height(self.logs.get(log))
+                    && fetch.fetch_below.min(*height) > accepted_height(self.logs.get(log))
                 {
-                    open.insert((fetch.served, *log));
+                    open.insert((fetch.last_requested, *log));
                 }
             }
         }
@@ -250,10 +250,10 @@ impl Fetcher<'_> {
     }
 
     /// Of logs that grew, or of which peers hold less than was said, nothing more may be left to ask for.
-    fn forget_complete(&mut self) {
+    fn remove_completed(&mut self) {
         for log in std::mem::take(&mut self.fetch.changed) {
             let Some(fetch) = self.fetch.states.get(&log).filter(|fetch| fetch.grace.is_none()) else { continue };
-            if fetch.fetch_below.min(self.target(&log)) <= held_height(self.logs.get(&log)) {
+            if fetch.fetch_below.min(self.target(&log)) <= accepted_height(self.logs.get(&log)) {
                 self.fetch.states.remove(&log);
             }
         }
@@ -263,10 +263,10 @@ impl Fetcher<'_> {
     ///
     /// Each peer is only considered for what it is known to hold, so that one that claims too much keeps nobody
     /// else from being asked.
-    fn ask_for(&mut self, now: Now, log: LogId, urgent: bool, effects: &mut Vec<Effect>) -> Option<NodeKey> {
-        let held = held_height(self.logs.get(&log));
+    fn request_range(&mut self, now: Now, log: LogId, urgent: bool, effects: &mut Vec<Effect>) -> Option<NodeKey> {
+        let height = accepted_height(self.logs.get(&log));
         let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
-        let is_free = |peer: &Peer| takes_more(peer, urgent) && peer.heights.of(&log) > held;
+        let is_free = |peer: &Peer| has_free_slot(peer, urgent) && peer.heights.of(&log) > height;
         let rank =
             |peer: &Peer| (peer.requests.stalls(), peer.path.cost(), peer.requests.iter().len(), peer.path.rtt_ms());
         let free = self.peers.iter().filter(|(_, peer)| is_free(peer));
@@ -274,17 +274,17 @@ impl Fetcher<'_> {
         free.sort_unstable_by_key(|(rank, key, _)| (*rank, *key));
         let found = free.into_iter().find_map(|(_, key, peer)| {
             let top = fetch_below.min(peer.heights.of(&log));
-            let part = if urgent { self.urgent_range(&log, top, &key) } else { self.free_range(&log, top, peer) };
+            let part = if urgent { self.urgent_range(&log, top, &key) } else { self.next_range(&log, top, peer) };
             part.map(|part| (key, part))
         });
         let (key, ((from, to), classes)) = found?;
         let budget = self.peers.get(&key)?.requests.budget();
         self.peers.request(now, key, Want { request: 0, log, from, to, classes, budget }, effects)?;
         let fetch = self.fetch.states.entry(log).or_default();
-        fetch.served = now.mono;
+        fetch.last_requested = now.mono;
         match classes {
             WantClasses::Priority | WantClasses::Urgent => fetch.begin_sweep((from, to), self.logs.get(&log)),
-            WantClasses::Rest => fetch.begin_swept((from, to)),
+            WantClasses::Rest => fetch.remove_sweep((from, to)),
             WantClasses::Flash | WantClasses::All => {}
         }
         Some(key)
@@ -292,57 +292,57 @@ impl Fetcher<'_> {
 
     /// Requests for a log that keep a peer from being asked for the same: those of peers that let no more requests go
     /// than it. One that claims much and gives nothing delays others by one time-out.
-    pub(crate) fn asked_before(&self, log: &LogId, peer: &Peer) -> Vec<Want> {
+    pub(crate) fn blocking_requests(&self, log: &LogId, peer: &Peer) -> Vec<Want> {
         let others = self.peers.iter().map(|(_, other)| &other.requests);
         let others = others.filter(|other| other.stalls() <= peer.requests.stalls());
-        others.flat_map(|other| other.iter()).map(|asked| asked.want).filter(|want| want.log == *log).collect()
+        others.flat_map(|other| other.iter()).map(|request| request.want).filter(|want| want.log == *log).collect()
     }
 
     /// The newest missing range below `top` that is not being asked for; the oldest while much is held beyond
     /// the gap, or will be. What is to be swept comes first, as it has holes where urgent entries came already.
-    fn free_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<((u64, u64), WantClasses)> {
-        let (state, most) = (self.logs.get(log), peer.requests.entries_per_request());
-        let asked = self.asked_before(log, peer);
-        let bulky = asked.iter().filter(|want| !want.classes.is_urgent());
-        let coming: u64 = bulky.map(|want| want.to.saturating_sub(want.from)).sum();
+    fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<((u64, u64), WantClasses)> {
+        let (state, max_entries) = (self.logs.get(log), peer.requests.entries_per_request());
+        let in_flight = self.blocking_requests(log, peer);
+        let non_urgent = in_flight.iter().filter(|want| !want.classes.is_urgent());
+        let coming: u64 = non_urgent.map(|want| want.to.saturating_sub(want.from)).sum();
         let ahead = state.map_or(0, LogState::ahead_count) as u64;
         let expected = ahead.saturating_add(coming);
-        let is_full = state.is_some_and(|state| ahead > 0 && self.logs.is_crowded_by(state.member()));
-        let crowded = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
-        let lowest = held_height(state);
-        if expected + most > AHEAD_ENTRIES_MAX as u64
-            && asked.iter().any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
+        let is_full = state.is_some_and(|state| ahead > 0 && self.logs.is_ahead_quota_reached(state.member()));
+        let oldest_first = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
+        let lowest = accepted_height(state);
+        if expected + max_entries > AHEAD_ENTRIES_MAX as u64
+            && in_flight.iter().any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
         {
             // The oldest missing entry is on its way; until it comes there is no room for more.
             return None;
         }
         let fetch = &self.fetch.states[log];
-        if let Some(sweep) = fetch.next_sweep(held_height(state), top, most, crowded) {
+        if let Some(sweep) = fetch.next_sweep(accepted_height(state), top, max_entries, oldest_first) {
             return Some((sweep, WantClasses::Rest));
         }
         let mut gaps = match state {
             None => vec![(0, top)],
-            Some(state) if crowded => state.gaps(0, top).take(GAPS_MAX).collect(),
+            Some(state) if oldest_first => state.gaps(0, top).take(GAPS_MAX).collect(),
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
-        let taken = asked.iter().map(|want| (want.from, want.to)).chain(fetch.sweeps.iter().copied());
-        for taken in taken {
-            gaps = without(gaps, taken);
+        let excluded = in_flight.iter().map(|want| (want.from, want.to)).chain(fetch.sweeps.iter().copied());
+        for excluded in excluded {
+            gaps = without(gaps, excluded);
         }
-        if crowded {
+        if oldest_first {
             let (from, to) = gaps.into_iter().filter(|(from, to)| from < to).min()?;
-            return Some(((from, to.min(from.saturating_add(most))), WantClasses::All));
+            return Some(((from, to.min(from.saturating_add(max_entries))), WantClasses::All));
         }
-        Some((newest(gaps, most)?, WantClasses::All))
+        Some((newest(gaps, max_entries)?, WantClasses::All))
     }
 }
 
 /// Missing ranges, with what is held between them where that is not worth being left out.
-fn worth_sweeping(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
+fn coalesce_gaps(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     let mut sweeps: Vec<(u64, u64)> = Vec::new();
     for (from, to) in gaps {
         match sweeps.last_mut() {
-            Some(last) if from - last.1 < HELD_RUN_MIN => last.1 = to,
+            Some(last) if from - last.1 < STORED_RUN_MIN => last.1 = to,
             _ => sweeps.push((from, to)),
         }
     }
@@ -350,17 +350,17 @@ fn worth_sweeping(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
 }
 
 /// Whether a peer may be asked for something more.
-fn takes_more(peer: &Peer, urgent: bool) -> bool {
-    let same = || peer.requests.iter().filter(|asked| asked.want.classes.is_urgent() == urgent).count();
-    let most = if urgent { URGENT_WANTS_PER_PEER } else { WANTS_PER_PEER };
-    peer.greeted && peer.requests.rests_until().is_none() && same() < most
+fn has_free_slot(peer: &Peer, urgent: bool) -> bool {
+    let same = || peer.requests.iter().filter(|request| request.want.classes.is_urgent() == urgent).count();
+    let limit = if urgent { URGENT_WANTS_PER_PEER } else { WANTS_PER_PEER };
+    peer.greeted && peer.requests.backoff_until().is_none() && same() < limit
 }
 
 /// Whether pushes have lately made the contiguous part of a log longer.
-pub(crate) fn grows(state: Option<&LogState>, now: MonoMs, within_ms: u64) -> bool {
-    state.is_some_and(|state| state.grows(now, within_ms))
+pub(crate) fn is_growing(state: Option<&LogState>, now: MonoMs, within_ms: u64) -> bool {
+    state.is_some_and(|state| state.is_growing(now, within_ms))
 }
 
-pub(crate) fn held_height(state: Option<&LogState>) -> u64 {
+pub(crate) fn accepted_height(state: Option<&LogState>) -> u64 {
     state.map_or(0, |state| state.accepted().height)
 }

@@ -3,7 +3,7 @@
 /// Answered ranges of one log that are remembered.
 const RANGES_MAX: usize = 64;
 /// The newest so many entries of a range are asked for before those below them.
-const PART_ENTRIES: u64 = 4096;
+const WINDOW_ENTRIES: u64 = 4096;
 
 /// Ranges in order that do not touch.
 #[derive(Clone, Debug, Default)]
@@ -30,12 +30,12 @@ impl Ranges {
 
 /// The first entries of the newest part of some ranges: within a part entries come in order, so that a height grows
 /// with it and others can be told.
-pub(crate) fn newest(mut ranges: Vec<(u64, u64)>, most: u64) -> Option<(u64, u64)> {
+pub(crate) fn newest(mut ranges: Vec<(u64, u64)>, max_entries: u64) -> Option<(u64, u64)> {
     ranges.retain(|(from, to)| from < to);
-    let part = ranges.iter().map(|(_, to)| *to).max()?.saturating_sub(PART_ENTRIES);
+    let part = ranges.iter().map(|(_, to)| *to).max()?.saturating_sub(WINDOW_ENTRIES);
     let (from, to) = ranges.into_iter().filter(|(_, to)| *to > part).min()?;
     let from = from.max(part);
-    Some((from, to.min(from.saturating_add(most))))
+    Some((from, to.min(from.saturating_add(max_entries))))
 }
 
 /// What another range leaves of some.
@@ -54,15 +54,15 @@ mod tests {
     use super::{Ranges, newest, subtract};
 
     #[test]
-    fn the_newest_part_comes_first_and_in_order() {
+    fn newest_window_is_requested_first_in_ascending_order() {
         assert_eq!(newest(vec![(0, 10_000)], 100), Some((5_904, 6_004)));
         assert_eq!(newest(vec![(0, 5_904), (6_004, 10_000)], 5_000), Some((6_004, 10_000)));
-        assert_eq!(newest(vec![(0, 10), (20, 30)], 100), Some((0, 10)), "what was cut short goes on first");
+        assert_eq!(newest(vec![(0, 10), (20, 30)], 100), Some((0, 10)), "a truncated response is resumed first");
         assert_eq!(newest(vec![(5, 5)], 100), None);
     }
 
     #[test]
-    fn answered_ranges_grow_together() {
+    fn adjacent_ranges_merge() {
         let mut ranges = Ranges::default();
         for range in [(10, 20), (30, 40), (5, 5), (20, 30), (50, 60)] {
             ranges.add(range);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_cut_out() {
+    fn subtract_removes_overlap() {
         assert_eq!(subtract((0, 10), (3, 5)), vec![(0, 3), (5, 10)]);
         assert_eq!(subtract((0, 10), (0, 10)), vec![]);
         assert_eq!(subtract((0, 10), (20, 30)), vec![(0, 10)]);

@@ -22,9 +22,9 @@ type Owner = (MemberCode, NodeKey);
 pub(super) type RejectedLogs = BTreeMap<LogId, Owner>;
 
 /// Whether a charter lets nothing be of a log: its member only observes, or its key is revoked and no entry of it valid.
-pub(crate) fn may_hold_nothing(charter: &Charter, log: &LogId, (member, key): Owner) -> bool {
+pub(crate) fn is_void_log(charter: &Charter, log: &LogId, (member, key): Owner) -> bool {
     charter.log_role(member) == MemberRole::Observer
-        || charter.end_of(member, &key, log).is_some_and(|end| end.place() == 0)
+        || charter.log_end(member, &key, log).is_some_and(|end| end.height() == 0)
 }
 
 impl Fetch {
@@ -53,9 +53,9 @@ impl Fetcher<'_> {
     /// A newer charter is in force: logs that it gives room, or the right to be, may be asked for again.
     pub(crate) fn readmit_logs(&mut self, me: Owner) {
         let charter = self.trust.charter();
-        let room = self.logs.room();
+        let usage = self.logs.quota_usage();
         let is_admitted =
-            |log: &LogId, owner: Owner| !may_hold_nothing(charter, log, owner) && room.check(owner, me).is_ok();
+            |log: &LogId, owner: Owner| !is_void_log(charter, log, owner) && usage.check(owner, me).is_ok();
         let admitted =
             self.fetch.rejected_logs.iter().filter(|(log, owner)| is_admitted(log, **owner)).map(|(log, _)| *log);
         for log in admitted.collect::<Vec<_>>() {
@@ -70,9 +70,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_are_remembered() {
+    fn rejected_log_cache_is_bounded() {
         let mut fetch = Fetch::default();
-        let owner = ("LT".parse().expect("a code"), NodeKey([1; 32]));
+        let owner = ("LT".parse().expect("valid member code"), NodeKey([1; 32]));
         let numbered = |number: u64| LogId([number.to_be_bytes(), [7; 8]].concat().try_into().expect("16 bytes"));
         for number in 0..REJECTED_MAX as u64 + 9 {
             fetch.reject_log(numbered(number), owner);

@@ -7,7 +7,7 @@ use vatra_model::wire::{Want, WantClasses};
 use vatra_model::{LogId, NodeKey};
 
 use super::Fetcher;
-use super::planner::held_height;
+use super::planner::accepted_height;
 use crate::input::Now;
 use crate::log::Logs;
 use crate::peer::OpenRequest;
@@ -19,15 +19,15 @@ impl Fetcher<'_> {
         for (_, peer) in self.peers.iter_mut() {
             let stalled = peer.drop_stalled(now.mono);
             // However many requests for a log are left open at once, they are one failure.
-            let unanswered = stalled.iter().filter(|request| !request.is_given);
+            let unanswered = stalled.iter().filter(|request| !request.has_delivered);
             let logs: BTreeMap<LogId, Want> = unanswered.map(|request| (request.want.log, request.want)).collect();
             for want in logs.values().filter(|want| self.logs.get(&want.log).is_some()) {
-                peer.heights.gave_nothing(want, false);
+                peer.heights.record_failure(want, false);
             }
             dropped.extend(stalled);
         }
         for request in &dropped {
-            self.forget_behind(&request.want.log);
+            self.clear_behind(&request.want.log);
         }
         self.release(&dropped);
     }
@@ -42,17 +42,17 @@ impl Fetcher<'_> {
     pub(super) fn release(&mut self, dropped: &[OpenRequest]) {
         for request in dropped {
             if let Some(state) = self.fetch.states.get_mut(&request.want.log) {
-                state.answered(request, false, None);
+                state.record_response(request, false, None);
             }
         }
     }
 
     /// An entry came that was asked for: the peer has some of what it tells of the log.
-    pub(crate) fn request_given(&mut self, now: Now, peer: &NodeKey, request: u32) {
+    pub(crate) fn record_delivery(&mut self, now: Now, peer: &NodeKey, request: u32) {
         let Some(peer) = self.peers.get_mut(peer) else { return };
-        if let Some(want) = peer.requests.given(request) {
-            peer.heights.gave(&want.log);
-            self.note_behind(now, want.log);
+        if let Some(want) = peer.requests.mark_delivered(request) {
+            peer.heights.record_delivery(&want.log);
+            self.mark_behind(now, want.log);
         }
     }
 
@@ -62,47 +62,47 @@ impl Fetcher<'_> {
         let Some(peer) = self.peers.get_mut(&key) else { return };
         let (want, log) = (request.want, request.want.log);
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
-            peer.requests.put_off(now.mono);
+            peer.requests.defer(now.mono);
         }
         // Entries that are refused here were there all the same.
         let is_of_use = request.received > 0 || request.bytes > 0 || more;
-        let repairs = self.fetch.repair.is_asked(key, want.request);
+        let repairs = self.fetch.repair.is_repair_request(key, want.request);
         // Most ranges hold no urgent entry, and for what was lost whoever might have it is asked.
         if !want.classes.is_urgent() && (is_of_use || !repairs) {
             peer.requests.count_empty(!is_of_use);
         }
-        peer.requests.rest_if_empty(now.mono);
+        peer.requests.back_off_if_empty(now.mono);
         if repairs {
             if !more {
-                self.fetch.repair.answered(key, want.request, |log| peer.heights.of(log));
+                self.fetch.repair.record_response(key, want.request, |log| peer.heights.of(log));
             }
             // Who has lost the same entry may hold all others.
-            self.fetch.repair.look_at(now.mono);
+            self.fetch.repair.schedule_poll(now.mono);
         } else {
-            self.learn_from_answer(&key, &request, more);
+            self.learn_from_response(&key, &request, more);
         }
-        self.forget_behind(&log);
+        self.clear_behind(&log);
         let member = self.trust.member(&key);
         if let Some(state) = self.fetch.states.get_mut(&log) {
-            state.answered(&request, !more, member);
+            state.record_response(&request, !more, member);
         }
         self.fetch.is_plan_stale = true;
     }
 
     /// What an answer tells of what its peer holds.
-    fn learn_from_answer(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
+    fn learn_from_response(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
         let (want, log) = (request.want, request.want.log);
         let Some(peer) = self.peers.get_mut(peer) else { return };
-        let is_held = is_held(self.logs, &want);
-        if !request.is_given && self.logs.get(&log).is_some() {
+        let is_complete = is_range_complete(self.logs, &want);
+        if !request.has_delivered && self.logs.get(&log).is_some() {
             let is_at_last = match want.classes {
                 WantClasses::All => !more,
                 // The range may be held, or hold nothing but urgent entries.
-                WantClasses::Rest => !more && !is_held,
+                WantClasses::Rest => !more && !is_complete,
                 WantClasses::Flash | WantClasses::Priority | WantClasses::Urgent => false,
             };
             if more || is_at_last {
-                peer.heights.gave_nothing(&want, is_at_last);
+                peer.heights.record_failure(&want, is_at_last);
             }
         }
         if request.received > 0 || more {
@@ -113,8 +113,8 @@ impl Fetcher<'_> {
             // nothing; otherwise what lies too far to be taken is forgotten and the rest halved, so that few requests
             // are wasted. What it does hold it says again.
             let left = self.logs.get(&log).map_or(0, |state| {
-                let held = held_height(Some(state));
-                held + (want.from.saturating_sub(held) / 2).min(AHEAD_ENTRIES_MAX as u64)
+                let height = accepted_height(Some(state));
+                height + (want.from.saturating_sub(height) / 2).min(AHEAD_ENTRIES_MAX as u64)
             });
             peer.heights.lower(&log, left);
             self.fetch.changed.insert(log);
@@ -122,16 +122,16 @@ impl Fetcher<'_> {
         // If the range is not held, it was not all urgent either: the peer claims too much, and gaps are asked for one by
         // one, which finds out what it holds.
         if want.classes == WantClasses::Rest
-            && !is_held
+            && !is_complete
             && let Some(state) = self.fetch.states.get_mut(&log)
         {
-            state.forget_sweeps();
+            state.clear_sweeps();
         }
     }
 }
 
 /// Whether all of a range is held.
-fn is_held(logs: &Logs, want: &Want) -> bool {
+fn is_range_complete(logs: &Logs, want: &Want) -> bool {
     match logs.get(&want.log) {
         Some(state) => state.gaps(want.from, want.to).next().is_none(),
         None => want.to <= want.from,

@@ -49,9 +49,9 @@ impl Forks {
     }
 
     /// The peers whose header at a place of a log is to be compared with ours.
-    pub(super) fn compared_with(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
-        let at_place = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;
-        bisections_of(&self.bisections, log).filter(at_place).map(|((_, peer), _)| *peer).collect()
+    pub(super) fn peers_awaiting_comparison(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
+        let is_at_seq = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;
+        bisections_of(&self.bisections, log).filter(is_at_seq).map(|((_, peer), _)| *peer).collect()
     }
 
     /// Gives up searches with a peer that is gone.
@@ -108,10 +108,13 @@ impl ForkExchange<'_> {
             return Ok(());
         };
         let Some(state) = self.logs.get(&log) else { return Ok(()) };
-        let refuse = |source| Reject::Entry { log, seq, source };
-        let checked = signed.check(&state.checked.public).map_err(refuse)?;
+        let reject = |source| Reject::Entry { log, seq, source };
+        let checked = signed.check(&state.checked.public).map_err(reject)?;
         if checked.log != log || checked.seq.0 != seq {
-            return Err(Reject::Malformed { what: "header", detail: format!("it is not the one of place {seq}") });
+            return Err(Reject::Malformed {
+                what: "header",
+                detail: format!("sequence number or log does not match the probe for entry {seq}"),
+            });
         }
         bisection.theirs = Some(signed);
         self.forks.lookups.insert((log, seq, 1, None));
@@ -147,10 +150,10 @@ impl ForkExchange<'_> {
         }
         match bisection.found {
             Some((ours, theirs)) if bisection.low >= bisection.high => {
-                let place = bisection.high;
+                let fork_seq = bisection.high;
                 self.forks.bisections.remove(&(log, peer));
                 let descriptor = self.logs.get(&log)?.checked.descriptor.clone();
-                return Some(CheckedFork { log, place, proof: ForkProof::new(descriptor, ours, theirs) });
+                return Some(CheckedFork { log, seq: fork_seq, proof: ForkProof::new(descriptor, ours, theirs) });
             }
             _ if bisection.low > bisection.high => drop(self.forks.bisections.remove(&(log, peer))),
             _ => self.probe((log, peer), effects),

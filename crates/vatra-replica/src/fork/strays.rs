@@ -15,11 +15,11 @@ use crate::log::{Fork, LogState, Logs};
 use crate::peer::Peers;
 
 /// New strays are collected for this long before peers are told, in milliseconds.
-const TELL_MS: u64 = 100;
+const ANNOUNCE_MS: u64 = 100;
 /// Time between two questions for the whole list of one log to one peer, and between two answers, in milliseconds.
 const LIST_EVERY_MS: u64 = 2_000;
 /// How often that time is doubled at most while lists bring nothing: about eight minutes.
-const DOUBLED_MAX: u32 = 8;
+const DOUBLINGS_MAX: u32 = 8;
 /// Time after which a peer that still has something else is shown the proof of a fork again, in milliseconds.
 const PROVE_EVERY_MS: u64 = 60_000;
 /// Requests for strays under way per peer.
@@ -31,10 +31,10 @@ type Stray = (u64, EntryHash);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StraySync {
     /// Strays that became durable and are not told yet; none, for a log of which only the new head is told.
-    news: BTreeMap<LogId, BTreeSet<Stray>>,
-    tell_at: Option<MonoMs>,
+    unannounced: BTreeMap<LogId, BTreeSet<Stray>>,
+    announce_at: Option<MonoMs>,
     /// Of logs that are forked here only, so that there are no more than those for each link.
-    with: BTreeMap<(NodeKey, LogId), PeerStrayState>,
+    peers: BTreeMap<(NodeKey, LogId), PeerStrayState>,
     wants: BTreeMap<u32, StrayWant>,
 }
 
@@ -45,9 +45,9 @@ struct PeerStrayState {
     /// The hash of the strays that it has.
     set: Option<EntryHash>,
     /// Its list is to be asked for at this time.
-    ask_at: Option<MonoMs>,
-    asked: Option<MonoMs>,
-    given: Option<MonoMs>,
+    request_at: Option<MonoMs>,
+    last_requested: Option<MonoMs>,
+    last_served: Option<MonoMs>,
     /// Ours and theirs when its list was asked for last, and how often they were the same then.
     tried: Option<(Option<EntryHash>, Option<EntryHash>)>,
     tries: u32,
@@ -64,8 +64,8 @@ struct StrayWant {
 }
 
 impl ForkExchange<'_> {
-    fn send_news(&mut self, effects: &mut Vec<Effect>) {
-        for (log, items) in std::mem::take(&mut self.forks.strays.news) {
+    fn send_announcements(&mut self, effects: &mut Vec<Effect>) {
+        for (log, items) in std::mem::take(&mut self.forks.strays.unannounced) {
             let items: Vec<Stray> = items.into_iter().collect();
             let lists = self.lists(&log, false, &items);
             for (peer, _) in self.peers.greeted() {
@@ -79,24 +79,24 @@ impl ForkExchange<'_> {
     fn lists(&self, log: &LogId, whole: bool, items: &[Stray]) -> Vec<StrayList> {
         let Some(state) = self.logs.get(log) else { return Vec::new() };
         let Some(fork) = state.fork.as_ref() else { return Vec::new() };
-        let (place, trunk, head) = (fork.place, state.whole_trunk(), fork.set().unwrap_or(EntryHash::ZERO));
+        let (fork_seq, trunk, head) = (fork.seq, state.complete_trunk_hash(), fork.set().unwrap_or(EntryHash::ZERO));
         let last = items.len().saturating_sub(1) / MESSAGE_STRAYS_MAX;
         let list = |number: usize| {
             let items = items.iter().skip(number * MESSAGE_STRAYS_MAX).take(MESSAGE_STRAYS_MAX).copied().collect();
-            StrayList { log: *log, place, trunk, head, whole: whole && number == last, items }
+            StrayList { log: *log, fork_point: fork_seq, trunk, head, complete: whole && number == last, items }
         };
         (0..=last).map(list).collect()
     }
 
     /// Tells a peer all strays of a log, if it asks, but not more often than their rate allows.
-    pub(crate) fn give_list(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
+    pub(crate) fn serve_list(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
         let fork = self.logs.get(&log).and_then(|state| state.fork.as_ref());
         let Some(fork) = fork.filter(|fork| fork.is_scanned) else { return };
-        let with_peer = self.forks.strays.with_peer(peer, log);
-        if with_peer.given.is_some_and(|given| now.mono.since(given) < LIST_EVERY_MS) {
+        let with_peer = self.forks.strays.peer_state(peer, log);
+        if with_peer.last_served.is_some_and(|served_at| now.mono.since(served_at) < LIST_EVERY_MS) {
             return;
         }
-        with_peer.given = Some(now.mono);
+        with_peer.last_served = Some(now.mono);
         let items: Vec<Stray> = fork.durable_strays().copied().collect();
         let messages = self.lists(&log, true, &items).into_iter().map(Message::StrayList);
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
@@ -111,12 +111,12 @@ impl ForkExchange<'_> {
         if !fork.is_saved {
             return;
         }
-        let (place, proof) = (fork.place, fork.proof.clone());
-        let with_peer = self.forks.strays.with_peer(peer, log);
+        let (fork_seq, proof) = (fork.seq, fork.proof.clone());
+        let with_peer = self.forks.strays.peer_state(peer, log);
         // It may have had no use for the proof when it came: no room for the log, or too much to look at.
-        let is_news = |(proved, at): (u64, MonoMs)| proved > place || now.mono.since(at) >= PROVE_EVERY_MS;
-        if with_peer.proved.is_none_or(is_news) {
-            with_peer.proved = Some((place, now.mono));
+        let is_due = |(proved, at): (u64, MonoMs)| proved > fork_seq || now.mono.since(at) >= PROVE_EVERY_MS;
+        if with_peer.proved.is_none_or(is_due) {
+            with_peer.proved = Some((fork_seq, now.mono));
             effects.push(Effect::Send { peer, message: Message::Fork(Box::new(proof)) });
         }
         with_peer.want_list(now.mono);
@@ -131,47 +131,47 @@ impl ForkExchange<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if list.items.len() > MESSAGE_STRAYS_MAX {
-            return Err(Reject::Full { what: "strays of a list", limit: MESSAGE_STRAYS_MAX });
+            return Err(Reject::Full { what: "strays in a list", limit: MESSAGE_STRAYS_MAX });
         }
         let log = list.log;
         let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else { return Ok(()) };
-        if !fork.is_scanned || fork.is_full() || list.place < fork.place {
+        if !fork.is_scanned || fork.is_full() || list.fork_point < fork.seq {
             // The peer sends the proof of what we do not know; what it holds is compared again after that.
             return Ok(());
         }
-        if list.place > fork.place {
+        if list.fork_point > fork.seq {
             self.compare_fork(now, peer, log, effects);
             return Ok(());
         }
-        let (ours, trunk) = (fork.set(), self.logs.get(&log).and_then(LogState::whole_trunk));
+        let (ours, trunk) = (fork.set(), self.logs.get(&log).and_then(LogState::complete_trunk_hash));
         // Who let requests go keeps nothing from being asked of those who did not.
-        let stalls = |peer: NodeKey| self.forks.strays.with.get(&(peer, log)).map_or(0, |with_peer| with_peer.stalls);
+        let stalls = |peer: NodeKey| self.forks.strays.peers.get(&(peer, log)).map_or(0, |with_peer| with_peer.stalls);
         let as_good = stalls(peer);
-        let asked = |stray: &Stray| {
+        let is_requested = |stray: &Stray| {
             let mut wants = self.forks.strays.wants.values().filter(|want| want.log == log);
             wants.any(|want| want.items.contains(stray) && stalls(want.peer) <= as_good)
         };
         let covers = |stray: &Stray| self.logs.get(&log).is_some_and(|state| state.covers(stray.0, stray.1));
-        let is_missing = |stray: &&Stray| stray.0 >= fork.place && !fork.holds(stray) && covers(stray);
+        let is_missing = |stray: &&Stray| stray.0 >= fork.seq && !fork.contains(stray) && covers(stray);
         let missing: Vec<Stray> = list.items.iter().filter(is_missing).copied().collect();
-        let free: Vec<Stray> = missing.iter().filter(|stray| !asked(stray)).copied().collect();
-        self.forks.strays.with_peer(peer, log).hears(list.head);
+        let free: Vec<Stray> = missing.iter().filter(|stray| !is_requested(stray)).copied().collect();
+        self.forks.strays.peer_state(peer, log).update_set(list.head);
         for items in free.chunks(WANT_STRAYS_MAX) {
             self.want_strays(now, peer, log, items, effects);
         }
         let trunks_differ = list.trunk.zip(trunk).is_some_and(|(theirs, ours)| theirs != ours);
-        if let Some(high) = list.place.checked_sub(1).filter(|_| trunks_differ) {
+        if let Some(high) = list.fork_point.checked_sub(1).filter(|_| trunks_differ) {
             self.bisect(now, peer, log, high, effects);
         }
         if ours == Some(list.head) || !missing.is_empty() {
             return Ok(());
         }
-        if list.whole {
+        if list.complete {
             // It lacks some of ours: it is told that there is something, and asks.
             let messages = self.lists(&log, false, &[]).into_iter().map(Message::StrayList);
             effects.extend(messages.map(|message| Effect::Send { peer, message }));
         } else {
-            self.forks.strays.with_peer(peer, log).want_list(now.mono);
+            self.forks.strays.peer_state(peer, log).want_list(now.mono);
         }
         Ok(())
     }
@@ -181,7 +181,7 @@ impl ForkExchange<'_> {
         if under_way >= WANTS_PER_PEER || !self.is_writable {
             return;
         }
-        let request = self.peers.number_request();
+        let request = self.peers.next_request_id();
         let want = StrayWant { peer, log, items: items.iter().copied().collect(), since: now.mono };
         self.forks.strays.wants.insert(request, want);
         effects.push(Effect::Send { peer, message: Message::WantStrays { request, log, items: items.to_vec() } });
@@ -196,11 +196,11 @@ impl ForkExchange<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if items.len() > WANT_STRAYS_MAX {
-            return Err(Reject::Full { what: "strays of a request", limit: WANT_STRAYS_MAX });
+            return Err(Reject::Full { what: "strays in a request", limit: WANT_STRAYS_MAX });
         }
         let fork = self.logs.get(&log).and_then(|state| state.fork.as_ref()).filter(|fork| fork.is_scanned);
-        let is_held = |item: &Stray| fork.is_some_and(|fork| fork.holds_durably(item));
-        let items = items.into_iter().filter(is_held).collect();
+        let is_stored = |item: &Stray| fork.is_some_and(|fork| fork.contains_durable(item));
+        let items = items.into_iter().filter(is_stored).collect();
         effects.push(Effect::ServeStrays { peer, request, log, items });
         Ok(())
     }
@@ -213,14 +213,14 @@ impl ForkExchange<'_> {
         let Some(want) = self.forks.strays.wants.remove(&request) else { return false };
         let Some(state) = self.logs.get(&want.log) else { return true };
         let Some(fork) = state.fork.as_ref() else { return true };
-        let source = |stray: &Stray| fork.holds(stray) || stray.0 < fork.place || !state.covers(stray.0, stray.1);
-        let source = want.items.iter().all(source);
-        let with_peer = self.forks.strays.with_peer(peer, want.log);
-        with_peer.stalls = if source { 0 } else { with_peer.stalls.saturating_add(1) };
+        let is_served = |stray: &Stray| fork.contains(stray) || stray.0 < fork.seq || !state.covers(stray.0, stray.1);
+        let is_served = want.items.iter().all(is_served);
+        let with_peer = self.forks.strays.peer_state(peer, want.log);
+        with_peer.stalls = if is_served { 0 } else { with_peer.stalls.saturating_add(1) };
         // Nothing may be missing now, or more than one request could name.
-        with_peer.want_list(now.mono.plus(TELL_MS));
-        if !source {
-            self.forks.strays.ask_others(now.mono, peer, want.log);
+        with_peer.want_list(now.mono.plus(ANNOUNCE_MS));
+        if !is_served {
+            self.forks.strays.request_from_others(now.mono, peer, want.log);
         }
         true
     }
@@ -236,14 +236,14 @@ impl ForkExchange<'_> {
         let Some(state) = self.logs.get(&log) else { return };
         let ours = state.durable();
         match &state.fork {
-            Some(fork) if state.told() == Some(Head { height, head }) => {
+            Some(fork) if state.advertised_head() == Some(Head { height, head }) => {
                 if let Some(set) = fork.set() {
-                    self.forks.strays.with_peer(peer, log).hears(set);
+                    self.forks.strays.peer_state(peer, log).update_set(set);
                 }
             }
             Some(fork) => {
                 // Below a gap the trunks may part as well, which strays do not show.
-                let is_whole = ours.height >= fork.place;
+                let is_whole = ours.height >= fork.seq;
                 self.compare_fork(now, peer, log, effects);
                 if height > 0 && height == ours.height && !is_whole {
                     self.bisect(now, peer, log, height - 1, effects);
@@ -257,29 +257,29 @@ impl ForkExchange<'_> {
     }
 
     pub(crate) fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.forks.strays.tell_at.is_some_and(|due| due <= now.mono) {
-            self.forks.strays.tell_at = None;
-            self.send_news(effects);
+        if self.forks.strays.announce_at.is_some_and(|due| due <= now.mono) {
+            self.forks.strays.announce_at = None;
+            self.send_announcements(effects);
         }
-        let is_over = |want: &StrayWant| now.mono.since(want.since) >= patience_ms(self.peers, &want.peer);
+        let is_over = |want: &StrayWant| now.mono.since(want.since) >= timeout_ms(self.peers, &want.peer);
         let over: Vec<u32> =
             self.forks.strays.wants.iter().filter(|(_, want)| is_over(want)).map(|(request, _)| *request).collect();
         for want in over.into_iter().filter_map(|request| self.forks.strays.wants.remove(&request)).collect::<Vec<_>>()
         {
-            let with_peer = self.forks.strays.with_peer(want.peer, want.log);
+            let with_peer = self.forks.strays.peer_state(want.peer, want.log);
             with_peer.stalls = with_peer.stalls.saturating_add(1);
             with_peer.want_list(now.mono);
-            self.forks.strays.ask_others(now.mono, want.peer, want.log);
+            self.forks.strays.request_from_others(now.mono, want.peer, want.log);
         }
-        for ((peer, log), with_peer) in &mut self.forks.strays.with {
-            if with_peer.ask_at.is_some_and(|due| due <= now.mono) {
-                with_peer.ask_at = None;
+        for ((peer, log), with_peer) in &mut self.forks.strays.peers {
+            if with_peer.request_at.is_some_and(|due| due <= now.mono) {
+                with_peer.request_at = None;
                 let ours = self.logs.get(log).and_then(|state| state.fork.as_ref());
                 let differs = |fork: &Fork| !fork.is_full() && (fork.set() != with_peer.set || with_peer.set.is_none());
                 if let Some(fork) = ours.filter(|fork| differs(fork)) {
                     let both = Some((fork.set(), with_peer.set));
                     with_peer.tries = if with_peer.tried == both { with_peer.tries.saturating_add(1) } else { 0 };
-                    (with_peer.asked, with_peer.tried) = (Some(now.mono), both);
+                    (with_peer.last_requested, with_peer.tried) = (Some(now.mono), both);
                     effects.push(Effect::Send { peer: *peer, message: Message::WantStrayList { log: *log } });
                 }
             }
@@ -289,20 +289,20 @@ impl ForkExchange<'_> {
 
 impl StraySync {
     /// A log's strays became more, or its fork place lower.
-    pub(crate) fn tell(&mut self, now: Now, log: LogId, stray: Option<Stray>) {
-        self.news.entry(log).or_default().extend(stray);
-        self.tell_at.get_or_insert(now.mono.plus(TELL_MS));
+    pub(crate) fn announce(&mut self, now: Now, log: LogId, stray: Option<Stray>) {
+        self.unannounced.entry(log).or_default().extend(stray);
+        self.announce_at.get_or_insert(now.mono.plus(ANNOUNCE_MS));
     }
 
     /// A peer's link is gone.
-    pub(crate) fn forget_peer(&mut self, peer: &NodeKey) {
-        self.with.retain(|(with, _), _| with != peer);
+    pub(crate) fn remove_peer(&mut self, peer: &NodeKey) {
+        self.peers.retain(|(with, _), _| with != peer);
         self.wants.retain(|_, want| want.peer != *peer);
     }
 
     /// Asks anew where a peer's strays differ from ours and nothing brings that to an end.
     pub(crate) fn compare(&mut self, now: Now, logs: &Logs) {
-        for ((_, log), with_peer) in &mut self.with {
+        for ((_, log), with_peer) in &mut self.peers {
             if with_peer.set != logs.stray_set(log) {
                 with_peer.want_list(now.mono);
             }
@@ -310,41 +310,41 @@ impl StraySync {
     }
 
     /// Writing works again: what could not be kept is asked for.
-    pub(crate) fn ask_again(&mut self) {
-        for with_peer in self.with.values_mut().filter(|with_peer| with_peer.tries > 0) {
+    pub(crate) fn reset_backoff(&mut self) {
+        for with_peer in self.peers.values_mut().filter(|with_peer| with_peer.tries > 0) {
             (with_peer.tried, with_peer.tries) = (None, 0);
-            with_peer.ask_at = with_peer.asked.map(|asked| asked.plus(LIST_EVERY_MS));
+            with_peer.request_at = with_peer.last_requested.map(|requested_at| requested_at.plus(LIST_EVERY_MS));
         }
     }
 
     /// When strays are to be spoken of next.
     pub(crate) fn deadline(&self, peers: &Peers) -> Option<MonoMs> {
-        let asks = self.with.values().filter_map(|with_peer| with_peer.ask_at);
-        let wants = self.wants.values().map(|want| want.since.plus(patience_ms(peers, &want.peer)));
-        asks.chain(wants).chain(self.tell_at).min()
+        let list_requests = self.peers.values().filter_map(|with_peer| with_peer.request_at);
+        let wants = self.wants.values().map(|want| want.since.plus(timeout_ms(peers, &want.peer)));
+        list_requests.chain(wants).chain(self.announce_at).min()
     }
 
     /// Whether a peer is known to hold the same strays of a log as we.
     pub(crate) fn are_shared(&self, peer: &NodeKey, log: &LogId, logs: &Logs) -> bool {
-        let (ours, theirs) = (logs.stray_set(log), self.with.get(&(*peer, *log)).and_then(|with_peer| with_peer.set));
+        let (ours, theirs) = (logs.stray_set(log), self.peers.get(&(*peer, *log)).and_then(|with_peer| with_peer.set));
         ours.is_some() && ours == theirs
     }
 
     /// What was said with a peer about a log that is forked here.
-    fn with_peer(&mut self, peer: NodeKey, log: LogId) -> &mut PeerStrayState {
-        self.with.entry((peer, log)).or_default()
+    fn peer_state(&mut self, peer: NodeKey, log: LogId) -> &mut PeerStrayState {
+        self.peers.entry((peer, log)).or_default()
     }
 
     /// A peer did not give what it had told of: others who spoke of the log are asked what they have.
-    fn ask_others(&mut self, now: MonoMs, peer: NodeKey, log: LogId) {
-        let others = self.with.iter_mut().filter(|((other, of), _)| *other != peer && *of == log);
+    fn request_from_others(&mut self, now: MonoMs, peer: NodeKey, log: LogId) {
+        let others = self.peers.iter_mut().filter(|((other, of), _)| *other != peer && *of == log);
         others.for_each(|(_, with_peer)| with_peer.want_list_again(now));
     }
 }
 
 impl PeerStrayState {
     /// It has these strays. What was tried with others tells nothing of them.
-    fn hears(&mut self, set: EntryHash) {
+    fn update_set(&mut self, set: EntryHash) {
         if self.set.replace(set) != Some(set) {
             (self.tried, self.tries) = (None, 0);
         }
@@ -352,9 +352,9 @@ impl PeerStrayState {
 
     /// The list is asked for soon, but not more often than its rate allows.
     fn want_list(&mut self, now: MonoMs) {
-        let wait = LIST_EVERY_MS << self.tries.min(DOUBLED_MAX);
-        let earliest = self.asked.map_or(now, |asked| asked.plus(wait).max(now));
-        self.ask_at = Some(self.ask_at.map_or(earliest, |due| due.min(earliest)));
+        let wait = LIST_EVERY_MS << self.tries.min(DOUBLINGS_MAX);
+        let earliest = self.last_requested.map_or(now, |requested_at| requested_at.plus(wait).max(now));
+        self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
     }
 
     /// The same, whatever came of it before: what it told is still to be had.
@@ -364,6 +364,6 @@ impl PeerStrayState {
     }
 }
 
-fn patience_ms(peers: &Peers, peer: &NodeKey) -> u64 {
-    peers.get(peer).map_or(0, |peer| peer.patience_ms())
+fn timeout_ms(peers: &Peers, peer: &NodeKey) -> u64 {
+    peers.get(peer).map_or(0, |peer| peer.timeout_ms())
 }

@@ -22,7 +22,7 @@ pub(crate) struct KnownBeacon {
     /// Newer than the beacon.
     pub(crate) pulse: Option<(Pulse, SignedPulse)>,
     pub(crate) heights: BTreeMap<LogId, u64>,
-    pub(crate) heard: MonoMs,
+    pub(crate) last_seen: MonoMs,
 }
 
 impl KnownBeacon {
@@ -86,20 +86,22 @@ impl Beacons {
         if too_long || beacon.addresses.len() > BEACON_ADDRESSES_MAX {
             return false;
         }
-        if !self.nodes.contains_key(&beacon.node) && !self.make_room(&beacon.node, direct, member) {
+        if !self.nodes.contains_key(&beacon.node) && !self.reserve_slot(&beacon.node, direct, member) {
             return false;
         }
         let known = self.nodes.get(&beacon.node);
-        let same_life = known.is_some_and(|known| known.beacon.incarnation == beacon.incarnation);
-        let news = match known {
+        let same_incarnation = known.is_some_and(|known| known.beacon.incarnation == beacon.incarnation);
+        let is_newer = match known {
             None => true,
-            Some(known) if same_life => (beacon.boot, beacon.counter) > (known.beacon.boot, known.beacon.counter),
+            Some(known) if same_incarnation => {
+                (beacon.boot, beacon.counter) > (known.beacon.boot, known.beacon.counter)
+            }
             Some(known) => {
                 let order = |beacon: &Beacon| (beacon.opened, beacon.incarnation);
                 direct || order(&beacon) > order(&known.beacon)
             }
         };
-        if !news {
+        if !is_newer {
             return false;
         }
         let heights = match known {
@@ -108,27 +110,27 @@ impl Beacons {
         };
         // A pulse along the tree may have overtaken the beacon, which is flooded.
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| pulse.boot == beacon.boot && pulse.counter > beacon.counter;
-        let pulse = known.filter(|_| same_life).and_then(|known| known.pulse.clone()).filter(overtook);
-        let (node, told) = (beacon.node, beacon.heights.clone());
-        let mut heard = KnownBeacon { beacon, signed, pulse: None, heights, heard: now };
-        heard.add_heights(&told);
+        let pulse = known.filter(|_| same_incarnation).and_then(|known| known.pulse.clone()).filter(overtook);
+        let (node, advertised) = (beacon.node, beacon.heights.clone());
+        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, last_seen: now };
+        latest.add_heights(&advertised);
         if let Some((pulse, _)) = &pulse {
-            heard.add_heights(&pulse.heights.clone());
+            latest.add_heights(&pulse.heights.clone());
         }
-        heard.pulse = pulse;
-        self.nodes.insert(node, heard);
+        latest.pulse = pulse;
+        self.nodes.insert(node, latest);
         true
     }
 
     /// Whether there is room for another node. For one at the other end of a link the one of its member that was not
     /// heard for longest goes.
-    fn make_room(&mut self, node: &NodeKey, direct: bool, member: impl Fn(&NodeKey) -> Option<MemberCode>) -> bool {
-        let whose = member(node);
-        let same = || self.nodes.iter().filter(|(other, _)| member(other) == whose);
+    fn reserve_slot(&mut self, node: &NodeKey, direct: bool, member: impl Fn(&NodeKey) -> Option<MemberCode>) -> bool {
+        let owner = member(node);
+        let same = || self.nodes.iter().filter(|(other, _)| member(other) == owner);
         if same().count() < NODES_PER_MEMBER_MAX && self.nodes.len() < NODES_MAX {
             return true;
         }
-        let oldest = same().min_by_key(|(key, heard)| (heard.heard, **key)).map(|(key, _)| *key);
+        let oldest = same().min_by_key(|(key, latest)| (latest.last_seen, **key)).map(|(key, _)| *key);
         match oldest.filter(|_| direct) {
             Some(oldest) => self.nodes.remove(&oldest).is_some(),
             None => false,
@@ -136,7 +138,7 @@ impl Beacons {
     }
 
     /// Whether a pulse would be news: it is newer than all that was heard of the same start of its node.
-    pub(crate) fn lacks(&self, pulse: &Pulse) -> bool {
+    pub(crate) fn is_new_pulse(&self, pulse: &Pulse) -> bool {
         self.nodes.get(&pulse.node).is_some_and(|known| {
             (known.beacon.incarnation, known.beacon.boot) == (pulse.incarnation, pulse.boot)
                 && pulse.counter > known.counter()
@@ -148,7 +150,7 @@ impl Beacons {
     pub(crate) fn accept_pulse(&mut self, pulse: Pulse, signed: SignedPulse, now: MonoMs) {
         let Some(known) = self.nodes.get_mut(&pulse.node) else { return };
         known.add_heights(&pulse.heights);
-        known.heard = now;
+        known.last_seen = now;
         known.pulse = Some((pulse, signed));
     }
 
@@ -167,7 +169,7 @@ impl Beacons {
 
     /// Nodes heard lately.
     pub(crate) fn live(&self, now: MonoMs) -> impl Iterator<Item = (&NodeKey, &KnownBeacon)> {
-        self.nodes.iter().filter(move |(_, heard)| now.since(heard.heard) < SILENT_MS)
+        self.nodes.iter().filter(move |(_, latest)| now.since(latest.last_seen) < SILENT_MS)
     }
 
     /// Forgets nodes that are no longer admitted.
@@ -214,12 +216,12 @@ mod tests {
     }
 
     fn heights(beacons: &Beacons) -> Vec<(u8, u64)> {
-        let heard = beacons.get(&secret().node_key()).expect("heard");
-        heard.heights.iter().map(|(log, height)| (log.0[0], *height)).collect()
+        let latest = beacons.get(&secret().node_key()).expect("beacon was accepted");
+        latest.heights.iter().map(|(log, height)| (log.0[0], *height)).collect()
     }
 
     #[test]
-    fn later_beacons_win_and_heights_add_up() {
+    fn newer_beacon_wins_and_heights_accumulate() {
         let mut beacons = Beacons::default();
         assert!(accept(&mut beacons, &beacon((10, 1), (1, 1), 1, true), true));
         assert!(accept(&mut beacons, &beacon((10, 1), (1, 3), 2, false), false));
@@ -227,12 +229,12 @@ mod tests {
         for stale in [beacon((10, 1), (1, 3), 9, true), beacon((10, 1), (1, 2), 9, true)] {
             assert!(!accept(&mut beacons, &stale, true));
         }
-        assert!(accept(&mut beacons, &beacon((10, 1), (2, 1), 3, true), false), "a restart begins to count anew");
-        assert_eq!(heights(&beacons), [(3, 1)], "a complete one replaces what was known");
+        assert!(accept(&mut beacons, &beacon((10, 1), (2, 1), 3, true), false), "the counter resets after a restart");
+        assert_eq!(heights(&beacons), [(3, 1)], "a complete beacon replaces all known heights");
     }
 
     #[test]
-    fn a_pulse_adds_to_its_beacon_whichever_comes_first() {
+    fn pulse_merges_with_beacon_in_either_order() {
         let pulse = |boot, counter, log| {
             let pulse = Pulse {
                 node: secret().node_key(),
@@ -249,38 +251,47 @@ mod tests {
         };
         let mut beacons = Beacons::default();
         let (early, signed) = pulse(1, 4, 2);
-        assert!(!beacons.lacks(&early), "nothing is known of its node");
+        assert!(!beacons.is_new_pulse(&early), "a pulse requires a beacon from its node");
         assert!(accept(&mut beacons, &beacon((10, 1), (1, 1), 1, true), true));
-        assert!(beacons.lacks(&early));
+        assert!(beacons.is_new_pulse(&early));
         beacons.accept_pulse(early.clone(), signed, MonoMs(9));
         assert_eq!(heights(&beacons), [(1, 1), (2, 4)]);
-        let heard = beacons.get(&secret().node_key()).expect("heard");
-        assert_eq!((heard.writable(), heard.frontier_hash(), heard.heard), (false, [1; 32], MonoMs(9)));
+        let latest = beacons.get(&secret().node_key()).expect("beacon was accepted");
+        assert_eq!((latest.writable(), latest.frontier_hash(), latest.last_seen), (false, [1; 32], MonoMs(9)));
         for stale in [pulse(1, 4, 9).0, pulse(1, 3, 9).0, pulse(2, 9, 9).0] {
-            assert!(!beacons.lacks(&stale), "{stale:?}");
+            assert!(!beacons.is_new_pulse(&stale), "{stale:?}");
         }
-        assert!(accept(&mut beacons, &beacon((10, 1), (1, 3), 3, true), true), "it was overtaken and brings its links");
+        assert!(
+            accept(&mut beacons, &beacon((10, 1), (1, 3), 3, true), true),
+            "a beacon overtaken by a pulse still updates the links"
+        );
         assert_eq!(heights(&beacons), [(2, 4), (3, 3)], "the pulse is newer than the complete beacon");
         assert!(accept(&mut beacons, &beacon((10, 1), (1, 5), 1, true), true));
         assert_eq!(heights(&beacons), [(1, 5)]);
-        assert!(beacons.get(&secret().node_key()).expect("heard").writable());
+        assert!(beacons.get(&secret().node_key()).expect("beacon was accepted").writable());
     }
 
     #[test]
-    fn the_younger_life_wins_unless_the_node_itself_says_otherwise() {
+    fn newer_incarnation_wins_unless_beacon_is_direct() {
         let mut beacons = Beacons::default();
         assert!(accept(&mut beacons, &beacon((10, 1), (5, 5), 1, true), false));
         assert!(accept(&mut beacons, &beacon((20, 2), (1, 1), 2, true), false));
-        assert!(!accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), false), "an old beacon still travels");
-        assert!(accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), true), "its clock may have gone back");
+        assert!(
+            !accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), false),
+            "a relayed beacon of an old incarnation is ignored"
+        );
+        assert!(
+            accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), true),
+            "a direct beacon wins, because the node's clock may have gone back"
+        );
     }
 
     #[test]
-    fn beacons_are_bounded() {
+    fn beacon_size_and_node_count_are_bounded() {
         let mut beacons = Beacons::default();
         let link = Neighbour { node: NodeKey([1; 32]), rtt_ms: 1, cost: 0 };
-        let crowded = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
-        assert!(!accept(&mut beacons, &crowded, true));
+        let oversized = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
+        assert!(!accept(&mut beacons, &oversized, true));
         let long = Beacon { heights: vec![(LogId([1; 16]), 1); LOGS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
         assert!(!accept(&mut beacons, &long, true));
         let of = |number: usize| {
@@ -295,8 +306,8 @@ mod tests {
         let lt = |node: &NodeKey| (node.0[0] >= 100).then_some(other);
         let theirs = of(100);
         let signed = SignedBeacon::sign(&theirs, &secret());
-        assert!(beacons.accept(theirs, signed, false, MonoMs(5), lt), "one member keeps no other out");
-        assert!(accept(&mut beacons, &of(90), true), "the node at the other end of a link finds room");
+        assert!(beacons.accept(theirs, signed, false, MonoMs(5), lt), "one member's nodes do not displace another's");
+        assert!(accept(&mut beacons, &of(90), true), "a direct peer evicts another node");
         assert_eq!(beacons.len(), NODES_PER_MEMBER_MAX + 1);
         beacons.retain(|node| node.0[0] != 90);
         assert_eq!(beacons.live(MonoMs(4 + SILENT_MS)).count(), beacons.iter().count());

@@ -9,17 +9,17 @@ use vatra_model::{LogId, NodeKey};
 
 use super::{Cost, Gossiper, KnownBeacon};
 use crate::input::{Effect, Event, Now, Reject};
-use crate::peer::{Peer, Shown};
+use crate::peer::{BeaconVersion, Peer};
 use crate::replica::Replica;
 use crate::trust::CheckedBeacon;
 
 /// Time for which others' beacons and pulses are collected before they are passed on, in milliseconds.
-const SHOW_MS: u64 = 50;
+const BEACON_HOLD_MS: u64 = 50;
 const PULSE_HOLD_MS: u64 = 200;
 /// The same for a peer that has just said hello: the links that others are making change what it needs.
 const INTRODUCE_MS: u64 = 500;
 /// Beacons of others passed on at once over a metered link.
-const SHOWN_METERED_MAX: usize = 8;
+const METERED_BEACONS_MAX: usize = 8;
 
 impl Gossiper<'_> {
     /// Tells a peer that has just said hello of our links, so that the map has the new one at once, and soon of
@@ -27,7 +27,7 @@ impl Gossiper<'_> {
     pub(crate) fn introduce(&mut self, now: Now, peer: NodeKey) {
         self.gossip.schedule.beacon_changed(now.mono);
         let nodes: Vec<NodeKey> = self.gossip.beacons.live(now.mono).map(|(node, _)| *node).collect();
-        self.peers.pass_on(now, &peer, INTRODUCE_MS, |peer| {
+        self.peers.queue_gossip(now, &peer, INTRODUCE_MS, |peer| {
             peer.outgoing.pulses.extend(&nodes);
             peer.outgoing.beacons.extend(nodes);
             true
@@ -35,27 +35,27 @@ impl Gossiper<'_> {
     }
 
     /// Passes on what was noted for a peer and it does not have.
-    pub(crate) fn show(&mut self, now: Now, peer: NodeKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_gossip(&mut self, now: Now, peer: NodeKey, effects: &mut Vec<Effect>) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         let metered = state.path.cost() == Cost::Metered;
-        let (mut nodes, pulses) = state.outgoing.take_shown(now.mono);
-        let mut left = if metered { SHOWN_METERED_MAX } else { usize::MAX };
+        let (mut nodes, pulses) = state.outgoing.take_gossip(now.mono);
+        let mut left = if metered { METERED_BEACONS_MAX } else { usize::MAX };
         // Ours makes the link two-way on the map.
         let ours = nodes.take(&self.identity.key());
         for node in ours.into_iter().chain(nodes) {
             if left == 0 {
-                self.peers.pass_on(now, &peer, 0, |peer| peer.outgoing.beacons.insert(node));
+                self.peers.queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(node));
             } else if let Some(signed) = self.unseen_beacon(now, peer, node, metered) {
                 left -= 1;
                 effects.push(Effect::Send { peer, message: Message::Beacon(signed) });
             }
         }
         let signed = |node: &NodeKey| match self.gossip.beacons.get(node) {
-            Some(heard) => heard.pulse.as_ref().map(|(_, signed)| signed.clone()),
+            Some(latest) => latest.pulse.as_ref().map(|(_, signed)| signed.clone()),
             None => self.gossip.schedule.pulse.clone().filter(|_| *node == self.identity.key()),
         };
         let pulses: Vec<SignedPulse> = pulses.iter().filter_map(signed).collect();
-        let messages = in_messages(pulses).into_iter().map(|pulses| Message::Pulses { pulses });
+        let messages = chunk_pulses(pulses).into_iter().map(|pulses| Message::Pulses { pulses });
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
     }
 
@@ -65,43 +65,43 @@ impl Gossiper<'_> {
         if node == self.identity.key() {
             return self.gossip.schedule.beacon.clone();
         }
-        let heard = self.gossip.beacons.get(&node).filter(|_| node != peer)?;
-        if heard.beacon.neighbours.iter().any(|link| link.node == peer) {
+        let latest = self.gossip.beacons.get(&node).filter(|_| node != peer)?;
+        if latest.beacon.neighbours.iter().any(|link| link.node == peer) {
             return None;
         }
-        let mark = shown(heard);
-        let memory = self.peers.memory.of(peer, now.mono);
-        let known = memory.shown(&node);
+        let mark = beacon_version(latest);
+        let cache = self.peers.cache.entry(peer, now.mono);
+        let known = cache.beacon_version(&node);
         if known.is_some_and(|known| known == mark || (metered && known.links == mark.links)) {
             return None;
         }
-        memory.show(node, mark, now.mono);
-        Some(heard.signed.clone())
+        cache.record_beacon(node, mark, now.mono);
+        Some(latest.signed.clone())
     }
 
     /// Takes a beacon of another node that a peer passed on, or of the peer itself; `false` if it is no news.
     fn accept_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) -> bool {
         let node = checked.beacon.node;
         let links = |beacon: &Beacon| (beacon.neighbours.clone(), beacon.addresses.clone());
-        let (had_links, was_at) = self.gossip.beacons.get(&node).map(|heard| links(&heard.beacon)).unzip();
+        let (had_links, was_at) = self.gossip.beacons.get(&node).map(|latest| links(&latest.beacon)).unzip();
         let trust = self.trust;
         let is_direct = node == peer;
         if !self.gossip.beacons.accept(checked.beacon, checked.signed, is_direct, now.mono, |node| trust.member(node)) {
             return false;
         }
-        let heard = self.gossip.beacons.get(&node).expect("just taken");
-        self.gossip.is_topology_fresh &= had_links.as_ref() == Some(&heard.beacon.neighbours);
-        if was_at.unwrap_or_default() != heard.beacon.addresses {
+        let latest = self.gossip.beacons.get(&node).expect("beacon was just stored");
+        self.gossip.is_topology_fresh &= had_links.as_ref() == Some(&latest.beacon.neighbours);
+        if was_at.unwrap_or_default() != latest.beacon.addresses {
             effects.push(Effect::TrustChanged);
         }
-        let ours = heard.beacon.neighbours.iter().find(|link| link.node == self.identity.key());
+        let ours = latest.beacon.neighbours.iter().find(|link| link.node == self.identity.key());
         if let Some(state) = self.peers.get_mut(&node).filter(|_| is_direct) {
             state.path.set_their_cost(ours.map(|link| Cost::from_u8(link.cost)));
         }
-        self.peers.memory.of(peer, now.mono).show(node, shown(heard), now.mono);
+        self.peers.cache.entry(peer, now.mono).record_beacon(node, beacon_version(latest), now.mono);
         let others: Vec<NodeKey> = self.peers.iter().map(|(key, _)| *key).collect();
         for other in others.into_iter().filter(|other| *other != peer && *other != node) {
-            self.peers.pass_on(now, &other, SHOW_MS, |peer| peer.outgoing.beacons.insert(node));
+            self.peers.queue_gossip(now, &other, BEACON_HOLD_MS, |peer| peer.outgoing.beacons.insert(node));
         }
         true
     }
@@ -111,15 +111,15 @@ impl Gossiper<'_> {
         let malformed = |detail: String| Reject::Malformed { what: "pulse", detail };
         let pulse = signed.pulse().map_err(|e| malformed(e.to_string()))?;
         let (node, me) = (pulse.node, self.identity.key());
-        if node == me || !self.gossip.beacons.lacks(&pulse) || !self.trust.check_pulse(&signed, &node)? {
+        if node == me || !self.gossip.beacons.is_new_pulse(&pulse) || !self.trust.check_pulse(&signed, &node)? {
             return Ok(None);
         }
-        let is_news = !pulse.heights.is_empty() || !pulse.writable;
+        let has_update = !pulse.heights.is_empty() || !pulse.writable;
         self.gossip.beacons.accept_pulse(pulse.clone(), signed, now.mono);
         for child in self.gossip.topology(me, self.peers).children(&node).iter().filter(|child| **child != peer) {
             // Over a metered link nobody is told that nothing happened.
-            let wants = |peer: &Peer| is_news || peer.path.cost() != Cost::Metered;
-            self.peers.pass_on(now, child, PULSE_HOLD_MS, |peer| wants(peer) && peer.outgoing.pulses.insert(node));
+            let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
+            self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| wants(peer) && peer.outgoing.pulses.insert(node));
         }
         Ok(Some(pulse))
     }
@@ -128,11 +128,11 @@ impl Gossiper<'_> {
 impl Replica {
     pub(crate) fn handle_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) {
         let Some(is_greeted) = self.peers.get(&peer).map(|peer| peer.greeted) else { return };
-        if let Err(reject) = self.peers.memory.allowance(peer, now.mono).admit_beacon(now.mono) {
+        if let Err(reject) = self.peers.cache.rate_limiter(peer, now.mono).admit_beacon(now.mono) {
             return effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
         }
         if let Some(certificate) = &checked.certificate
-            && self.trust.learn_from_itself(certificate) == Ok(true)
+            && self.trust.learn_from_node(certificate) == Ok(true)
         {
             effects.push(Effect::TrustChanged);
         }
@@ -145,10 +145,10 @@ impl Replica {
             self.compare_charter(peer, &checked.beacon, effects);
         }
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
-            let heights = self.gossip.beacons.get(&node).map(|heard| heard.heights.clone()).unwrap_or_default();
+            let heights = self.gossip.beacons.get(&node).map(|latest| latest.heights.clone()).unwrap_or_default();
             self.learn_heights(now, node, &heights.into_iter().collect::<Vec<_>>(), effects);
             if node == peer {
-                self.fetch.plan_again();
+                self.fetch.invalidate_plan();
             }
         }
     }
@@ -161,7 +161,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if pulses.len() > PULSES_MAX {
-            return Err(Reject::Full { what: "pulses of a message", limit: PULSES_MAX });
+            return Err(Reject::Full { what: "pulses in a message", limit: PULSES_MAX });
         }
         for signed in pulses {
             if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed)? {
@@ -174,17 +174,17 @@ impl Replica {
     /// A node said that it holds this. If it is a peer, it may be asked for it, whoever passed that on.
     fn learn_heights(&mut self, now: Now, node: NodeKey, heights: &[(LogId, u64)], effects: &mut Vec<Effect>) {
         if self.peers.is_greeted(&node) {
-            return self.learn_peers_heights(now, node, heights.iter().copied(), effects);
+            return self.learn_peer_heights(now, node, heights.iter().copied(), effects);
         }
-        self.fetcher().note_origin_ahead(now, &node, heights);
+        self.fetcher().record_origin_heights(now, &node, heights);
         for (log, height) in heights {
-            self.hear_of_own(*log, *height, effects);
+            self.check_own_height(*log, *height, effects);
         }
     }
 
     /// Where each node that was heard of can be reached, as it says itself.
     pub fn addresses(&self) -> impl Iterator<Item = (&NodeKey, &[SocketAddr])> {
-        self.gossip.beacons.iter().map(|(node, heard)| (node, heard.beacon.addresses.as_slice()))
+        self.gossip.beacons.iter().map(|(node, latest)| (node, latest.beacon.addresses.as_slice()))
     }
 
     /// Live links of the whole mesh, each once: its ends, the round trip in milliseconds and the cost.
@@ -201,7 +201,7 @@ impl Replica {
 }
 
 /// Pulses in groups that fit a message by number and bytes.
-fn in_messages(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
+fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
     let (mut groups, mut bytes) = (Vec::<Vec<SignedPulse>>::new(), 0);
     for pulse in pulses {
         bytes += pulse.body.len();
@@ -216,8 +216,8 @@ fn in_messages(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
     groups
 }
 
-fn shown(heard: &KnownBeacon) -> Shown {
-    Shown { boot: heard.beacon.boot, counter: heard.beacon.counter, links: heard.links_digest() }
+fn beacon_version(latest: &KnownBeacon) -> BeaconVersion {
+    BeaconVersion { boot: latest.beacon.boot, counter: latest.beacon.counter, links: latest.links_digest() }
 }
 
 #[cfg(test)]
@@ -227,10 +227,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pulses_fit_their_messages() {
+    fn pulse_chunks_respect_message_limits() {
         let pulse = |bytes: usize| SignedPulse { body: vec![7; bytes], signature: [0; 64] };
         for (bytes, count) in [(PULSE_BYTES_MAX, 300), (10, 1_000), (10, 0)] {
-            let groups = in_messages(vec![pulse(bytes); count]);
+            let groups = chunk_pulses(vec![pulse(bytes); count]);
             assert_eq!(groups.iter().map(Vec::len).sum::<usize>(), count);
             for group in groups {
                 assert!(!group.is_empty() && group.len() <= PULSES_MAX);

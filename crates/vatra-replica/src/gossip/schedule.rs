@@ -27,7 +27,7 @@ const REFRESH_METERED_MS: u64 = 600_000;
 /// Bytes a second that a node should hear of beacons when nothing changes.
 const REFRESH_BYTES_PER_S: u64 = 512;
 /// Time after which a changed round trip is told, in milliseconds.
-const ROUND_TRIP_NEWS_MS: u64 = 5_000;
+const RTT_UPDATE_MS: u64 = 5_000;
 /// Logs up to which every beacon is complete.
 const COMPLETE_LOGS: usize = 64;
 
@@ -36,7 +36,7 @@ const PULSE_MS: (u64, u64) = (2_000, 60_000);
 /// Bytes a second that a node should hear of pulses while heights everywhere keep changing.
 const PULSE_BYTES_PER_S: u64 = 4_096;
 /// Time after which a new height is told at the soonest, in milliseconds: more will follow.
-const PULSE_SOON_MS: u64 = 500;
+const PULSE_DELAY_MS: u64 = 500;
 /// Least time between pulses when nothing changes, in milliseconds.
 const IDLE_MS: u64 = 10_000;
 /// Bytes a second that a node should hear of pulses when nothing changes.
@@ -66,7 +66,7 @@ pub(crate) struct BeaconSchedule {
     /// Where this node can be reached.
     addresses: Vec<SocketAddr>,
     /// Heights that the last complete beacon told.
-    told_heights: BTreeMap<LogId, u64>,
+    advertised_heights: BTreeMap<LogId, u64>,
     /// When heights changed, as long as pulses tell them.
     recent: BTreeMap<LogId, MonoMs>,
     pub(super) beacon: Option<SignedBeacon>,
@@ -79,7 +79,7 @@ impl BeaconSchedule {
         // after that for old, did it count from 0 again.
         let counter = now.wall.0 / 1000;
         let (beacon_due, last_pulse) = (now.mono, now.mono);
-        let pulse_due = now.mono.plus(PULSE_SOON_MS);
+        let pulse_due = now.mono.plus(PULSE_DELAY_MS);
         BeaconSchedule { counter, beacon_due, pulse_due, last_pulse, ..BeaconSchedule::default() }
     }
 
@@ -90,7 +90,7 @@ impl BeaconSchedule {
     }
 
     /// The node can be reached elsewhere.
-    pub(crate) fn moved(&mut self, now: MonoMs, mut addresses: Vec<SocketAddr>) {
+    pub(crate) fn set_addresses(&mut self, now: MonoMs, mut addresses: Vec<SocketAddr>) {
         addresses.truncate(BEACON_ADDRESSES_MAX);
         if self.addresses != addresses {
             self.addresses = addresses;
@@ -100,7 +100,7 @@ impl BeaconSchedule {
 
     /// The round trip of a link has clearly changed.
     pub(crate) fn round_trip_changed(&mut self, now: MonoMs) {
-        self.beacon_due = self.beacon_due.min(now.plus(ROUND_TRIP_NEWS_MS));
+        self.beacon_due = self.beacon_due.min(now.plus(RTT_UPDATE_MS));
         self.last_over_metered = None;
     }
 
@@ -110,25 +110,25 @@ impl BeaconSchedule {
     }
 
     /// A link as the last beacon told it.
-    pub(super) fn told_link(&self, node: &NodeKey) -> Option<(u32, Cost)> {
+    pub(super) fn advertised_link(&self, node: &NodeKey) -> Option<(u32, Cost)> {
         self.links.get(node).copied()
     }
 
     /// Something that pulses tell changed.
     pub(crate) fn state_changed(&mut self) {
-        self.pulse_due = self.pulse_due.min(self.last_pulse.plus(PULSE_SOON_MS));
+        self.pulse_due = self.pulse_due.min(self.last_pulse.plus(PULSE_DELAY_MS));
     }
 }
 
 impl Gossip {
-    fn nodes_heard(&self) -> u64 {
+    fn node_count(&self) -> u64 {
         self.beacons.len() as u64 + 1
     }
 
     /// Bytes of the beacons of all nodes, if they are about as large as ours.
     fn all_beacon_bytes(&self, peers: &Peers, logs: &Logs) -> u64 {
         let own = BEACON_BYTES + LINK_BYTES * peers.iter().len() as u64 + LOG_BYTES * logs.len() as u64;
-        self.nodes_heard() * own
+        self.node_count() * own
     }
 
     fn beacon_at(&self, peers: &Peers, logs: &Logs) -> MonoMs {
@@ -146,7 +146,7 @@ impl Gossip {
 
 impl Gossiper<'_> {
     /// Heights of these logs became durable.
-    pub(crate) fn note_heights(&mut self, now: Now, logs: impl Iterator<Item = LogId>) {
+    pub(crate) fn record_heights(&mut self, now: Now, logs: impl Iterator<Item = LogId>) {
         let mut logs = logs.peekable();
         if logs.peek().is_none() {
             return;
@@ -155,7 +155,7 @@ impl Gossiper<'_> {
             self.gossip.schedule.recent.insert(log, now.mono);
         }
         let gap = self.pulse_gap_ms(self.gossip.schedule.recent.len());
-        let due = self.gossip.schedule.last_pulse.plus(gap).max(now.mono.plus(PULSE_SOON_MS));
+        let due = self.gossip.schedule.last_pulse.plus(gap).max(now.mono.plus(PULSE_DELAY_MS));
         self.gossip.schedule.pulse_due = self.gossip.schedule.pulse_due.min(due);
     }
 
@@ -167,18 +167,18 @@ impl Gossiper<'_> {
     /// Time between pulses that tell so many heights: all nodes' together take what they may take.
     fn pulse_gap_ms(&self, heights: usize) -> u64 {
         let bytes = PULSE_BYTES + LOG_BYTES * heights as u64;
-        let gap = (self.gossip.nodes_heard() * bytes * 1000 / PULSE_BYTES_PER_S).clamp(PULSE_MS.0, PULSE_MS.1);
+        let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S).clamp(PULSE_MS.0, PULSE_MS.1);
         if self.is_metered() { gap.max(METERED_MS) } else { gap }
     }
 
     fn idle_gap_ms(&self) -> u64 {
-        let gap = (self.gossip.nodes_heard() * PULSE_BYTES * 1000 / IDLE_BYTES_PER_S).max(IDLE_MS);
+        let gap = (self.gossip.node_count() * PULSE_BYTES * 1000 / IDLE_BYTES_PER_S).max(IDLE_MS);
         if self.is_metered() { gap.max(METERED_MS) } else { gap }
     }
 
     fn refresh_ms(&self) -> u64 {
-        let least = if self.is_metered() { REFRESH_METERED_MS } else { REFRESH_MS };
-        (self.gossip.all_beacon_bytes(self.peers, self.logs) * 1000 / REFRESH_BYTES_PER_S).max(least)
+        let min_ms = if self.is_metered() { REFRESH_METERED_MS } else { REFRESH_MS };
+        (self.gossip.all_beacon_bytes(self.peers, self.logs) * 1000 / REFRESH_BYTES_PER_S).max(min_ms)
     }
 
     /// Says what is due of this node; [`Replica::show`] passes it on.
@@ -196,8 +196,9 @@ impl Gossiper<'_> {
         let frontier = self.logs.frontier();
         let frontier_hash = frontier.hash();
         let all = frontier.0.iter().map(|(log, head)| (*log, head.height));
-        let told = |(log, height): &(LogId, u64)| self.gossip.schedule.told_heights.get(log) == Some(height);
-        let heights: Vec<(LogId, u64)> = all.filter(|item| complete || !told(item)).take(LOGS_MAX).collect();
+        let is_unchanged =
+            |(log, height): &(LogId, u64)| self.gossip.schedule.advertised_heights.get(log) == Some(height);
+        let heights: Vec<(LogId, u64)> = all.filter(|item| complete || !is_unchanged(item)).take(LOGS_MAX).collect();
         let neighbours = self.gossip.schedule.links.iter().take(LINKS_MAX).map(|(node, (rtt_ms, cost))| Neighbour {
             node: *node,
             rtt_ms: *rtt_ms,
@@ -213,7 +214,7 @@ impl Gossiper<'_> {
             clock: now.wall,
             charter_epoch: charter.current().epoch,
             charter_hash: charter.short_hash(charter.current().epoch).unwrap_or_default(),
-            charter_state: charter.short_state(),
+            charter_state: charter.short_state_hash(),
             addresses: self.gossip.schedule.addresses.clone(),
             neighbours: neighbours.collect(),
             writable: self.is_writable,
@@ -227,7 +228,7 @@ impl Gossiper<'_> {
 
     /// Tells all peers of our links; over metered links only now and then.
     fn send_beacon(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.gossip.schedule.links = self.peers.greeted().map(|(key, peer)| (*key, peer.path.told())).collect();
+        self.gossip.schedule.links = self.peers.greeted().map(|(key, peer)| (*key, peer.path.advertised())).collect();
         self.gossip.links_changed();
         self.gossip.topology(self.identity.key(), self.peers);
         self.gossip.schedule.beacon_due = now.mono.plus(self.refresh_ms());
@@ -241,7 +242,8 @@ impl Gossiper<'_> {
         if complete {
             self.gossip.schedule.last_complete = Some(now.mono);
             let frontier = self.logs.frontier();
-            self.gossip.schedule.told_heights = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
+            self.gossip.schedule.advertised_heights =
+                frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
         }
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
@@ -251,11 +253,11 @@ impl Gossiper<'_> {
             schedule.last_over_metered = Some(now.mono);
         }
         let me = self.identity.key();
-        let told = self.peers.iter().filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
-        for peer in told.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.peers.pass_on(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
-            if self.peers.get(&peer).and_then(|peer| peer.outgoing.show_at()).is_some_and(|at| at <= now.mono) {
-                self.show(now, peer, effects);
+        let recipients = self.peers.iter().filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
+        for peer in recipients.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.peers.queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
+            if self.peers.get(&peer).and_then(|peer| peer.outgoing.gossip_at()).is_some_and(|at| at <= now.mono) {
+                self.send_gossip(now, peer, effects);
             }
         }
     }
@@ -290,7 +292,7 @@ impl Gossiper<'_> {
         };
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
         for child in children.iter() {
-            self.peers.pass_on(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
+            self.peers.queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Topology {
 
 /// The links that nodes report: to whom, with which round trip in milliseconds, at which cost. What is named twice
 /// counts as it was named last.
-pub(crate) type Reported = BTreeMap<NodeKey, Vec<(NodeKey, (u32, Cost))>>;
+pub(crate) type ReportedLinks = BTreeMap<NodeKey, Vec<(NodeKey, (u32, Cost))>>;
 
 #[derive(Clone, Copy, Debug)]
 struct Edge {
@@ -66,12 +66,12 @@ const TREES_MAX: usize = 256;
 /// hide nothing, and few, so that this costs the same in a mesh of any size.
 const WATCHERS: usize = 3;
 /// The same of a node with few links but metered ones.
-const WATCHERS_THIN: usize = 2;
+const WATCHERS_MIN: usize = 2;
 
 impl Topology {
     /// Takes the links that nodes report. A link counts if both ends report it, or if one end is `me` and
     /// the other has not spoken yet; its weight is the worse of the two.
-    pub(crate) fn rebuild(&mut self, me: NodeKey, mut reported: Reported) {
+    pub(crate) fn rebuild(&mut self, me: NodeKey, mut reported: ReportedLinks) {
         self.children.clear();
         for (node, links) in &mut reported {
             links.retain(|(to, _)| to != node);
@@ -88,12 +88,12 @@ impl Topology {
         let silent: Vec<NodeKey> = silent.filter(|to| !reported.contains_key(to)).collect();
         self.nodes = reported.keys().copied().chain(silent).collect();
         self.nodes.sort_unstable();
-        self.me = self.place(&me);
+        self.me = self.index_of(&me);
         self.edges = vec![Vec::new(); self.nodes.len()];
         for (from, links) in &reported {
-            let Some(at) = self.place(from) else { continue };
+            let Some(at) = self.index_of(from) else { continue };
             for (to, (rtt, cost)) in links {
-                let Some(other) = self.place(to) else { continue };
+                let Some(other) = self.index_of(to) else { continue };
                 match reported.get(to) {
                     Some(back) => {
                         let Ok(back) = back.binary_search_by_key(from, |(to, _)| *to).map(|found| back[found].1) else {
@@ -116,7 +116,7 @@ impl Topology {
             own.iter().map(|edge| edge.to).filter(|to| self.watchers(*to).any(|w| Some(w) == self.me)).collect();
     }
 
-    fn place(&self, node: &NodeKey) -> Option<usize> {
+    fn index_of(&self, node: &NodeKey) -> Option<usize> {
         self.nodes.binary_search(node).ok()
     }
 
@@ -128,7 +128,7 @@ impl Topology {
         if self.children.len() >= TREES_MAX {
             self.children.clear();
         }
-        let parents = self.place(origin).map(|origin| self.parents(origin)).unwrap_or_default();
+        let parents = self.index_of(origin).map(|origin| self.parents(origin)).unwrap_or_default();
         let of_me = parents.iter().zip(&self.nodes).filter(|(parent, _)| parent.is_some() && **parent == self.me);
         let children: Arc<[NodeKey]> = of_me.map(|(_, child)| *child).collect();
         self.children.insert(*origin, children.clone());
@@ -138,18 +138,18 @@ impl Topology {
     /// Whether this node tells a neighbour of heights that it does not push to it. One that is not on the map is
     /// told by everybody.
     pub(crate) fn watches(&self, neighbour: &NodeKey) -> bool {
-        self.place(neighbour).is_none_or(|place| self.edges[place].is_empty() || self.watched.contains(&place))
+        self.index_of(neighbour).is_none_or(|index| self.edges[index].is_empty() || self.watched.contains(&index))
     }
 
     /// Whether two nodes have a link.
     pub(crate) fn linked(&self, a: &NodeKey, b: &NodeKey) -> bool {
-        let (Some(a), Some(b)) = (self.place(a), self.place(b)) else { return false };
+        let (Some(a), Some(b)) = (self.index_of(a), self.index_of(b)) else { return false };
         self.edges[a].binary_search_by_key(&b, |edge| edge.to).is_ok()
     }
 
     /// The other nodes to which any path leads.
     pub(crate) fn reachable(&self, from: &NodeKey) -> BTreeSet<NodeKey> {
-        let parents = self.place(from).map(|from| self.parents(from)).unwrap_or_default();
+        let parents = self.index_of(from).map(|from| self.parents(from)).unwrap_or_default();
         parents.iter().zip(&self.nodes).filter(|(parent, _)| parent.is_some()).map(|(_, node)| *node).collect()
     }
 
@@ -158,10 +158,10 @@ impl Topology {
     fn watchers(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         let edges = &self.edges[node];
         let others = edges.iter().filter(|edge| edge.cost != Cost::Metered).count();
-        let count = if others == 0 { WATCHERS } else { others.clamp(WATCHERS_THIN, WATCHERS) };
+        let count = if others == 0 { WATCHERS } else { others.clamp(WATCHERS_MIN, WATCHERS) };
         // Among about equally near ones chance decides, so that nobody watches over a whole mesh.
-        let rng = |edge: &Edge| mix(&self.nodes[node], &self.nodes[edge.to]);
-        let rank = |edge: &Edge| (edge.cost == Cost::Metered, edge.weight.next_power_of_two(), rng(edge), edge.to);
+        let tiebreak = |edge: &Edge| mix(&self.nodes[node], &self.nodes[edge.to]);
+        let rank = |edge: &Edge| (edge.cost == Cost::Metered, edge.weight.next_power_of_two(), tiebreak(edge), edge.to);
         let mut ranked: Vec<_> = edges.iter().map(rank).collect();
         ranked.sort_unstable();
         ranked.into_iter().take(count).map(|(.., neighbour)| neighbour)
@@ -224,8 +224,8 @@ mod tests {
         NodeKey([number; 32])
     }
 
-    fn map(links: &[(u8, u8, u32)]) -> Reported {
-        let mut reported = Reported::new();
+    fn map(links: &[(u8, u8, u32)]) -> ReportedLinks {
+        let mut reported = ReportedLinks::new();
         for &(a, b, rtt) in links {
             reported.entry(key(a)).or_default().push((key(b), (rtt, Cost::Wan)));
             reported.entry(key(b)).or_default().push((key(a), (rtt, Cost::Wan)));
@@ -234,14 +234,14 @@ mod tests {
     }
 
     /// To whom a node forwards what an origin wrote.
-    fn children(reported: &Reported, origin: u8, of: u8) -> Vec<NodeKey> {
+    fn children(reported: &ReportedLinks, origin: u8, of: u8) -> Vec<NodeKey> {
         let mut topology = Topology::default();
         topology.rebuild(key(of), reported.clone());
         topology.children(&key(origin)).to_vec()
     }
 
     #[test]
-    fn a_ring_is_covered_once() {
+    fn tree_covers_ring_without_duplicates() {
         let ring = map(&[(1, 2, 5), (2, 3, 5), (3, 4, 5), (4, 1, 5)]);
         assert_eq!(children(&ring, 1, 1), [key(2), key(4)]);
         assert_eq!(children(&ring, 1, 2), [key(3)]);
@@ -249,16 +249,16 @@ mod tests {
     }
 
     #[test]
-    fn a_detour_beats_a_metered_link() {
+    fn tree_prefers_detour_over_metered_link() {
         let mut reported = map(&[(1, 2, 300), (1, 3, 20), (3, 2, 20)]);
-        reported.get_mut(&key(1)).expect("there").push((key(2), (300, Cost::Metered)));
+        reported.get_mut(&key(1)).expect("node is in the map").push((key(2), (300, Cost::Metered)));
         assert_eq!(children(&reported, 1, 3), [key(2)]);
         assert_eq!(children(&reported, 1, 1), [key(3)]);
     }
 
     /// 2 is on a thin line to 1 and 3; while a backlog fills that line, 1 and 3 know other round trips of it.
     #[test]
-    fn nodes_that_know_other_round_trips_of_a_metered_link_agree_who_pushes_over_it() {
+    fn nodes_agree_on_metered_parent_despite_different_rtts() {
         let reported = |to_1: u32, to_3: u32| {
             let mut reported = map(&[(1, 3, 10), (1, 4, 10), (3, 4, 20)]);
             for (from, to, rtt) in [(1, 2, to_1), (2, 1, to_1), (3, 2, to_3), (2, 3, to_3)] {
@@ -271,40 +271,47 @@ mod tests {
                 let known = |by: u8| if by == 1 { known_by_1 } else { known_by_3 };
                 let pushes = |by: u8| children(&reported(known(by).0, known(by).1), origin, by).contains(&key(2));
                 let pushing: Vec<u8> = [1, 3].into_iter().filter(|by| pushes(*by)).collect();
-                assert_eq!(pushing, [parent], "what {origin} wrote");
+                assert_eq!(pushing, [parent], "tree rooted at {origin}");
             }
         }
     }
 
     #[test]
-    fn links_that_one_end_denies_do_not_count() {
+    fn link_reported_by_one_end_counts_only_locally() {
         let mut reported = map(&[(1, 2, 5)]);
         reported.entry(key(1)).or_default().push((key(3), (5, Cost::Wan)));
         let mut topology = Topology::default();
         topology.rebuild(key(2), reported.clone());
         assert!(!topology.reachable(&key(1)).contains(&key(3)));
         topology.rebuild(key(1), reported);
-        assert!(topology.reachable(&key(1)).contains(&key(3)), "our own link counts before the other end has spoken");
+        assert!(
+            topology.reachable(&key(1)).contains(&key(3)),
+            "our own link counts before the other end has sent a beacon"
+        );
     }
 
     #[test]
-    fn links_to_oneself_do_not_count_and_of_two_of_a_name_the_last_does() {
+    fn self_links_are_ignored_and_last_duplicate_wins() {
         let plain = map(&[(1, 2, 5), (2, 3, 5), (1, 3, 9)]);
         let mut odd = plain.clone();
         odd.entry(key(1)).or_default().push((key(1), (1, Cost::Lan)));
         odd.entry(key(1)).or_default().insert(0, (key(2), (5_000, Cost::Metered)));
         for (origin, of) in [(1, 1), (1, 2), (2, 2), (3, 2)] {
-            assert_eq!(children(&odd, origin, of), children(&plain, origin, of), "{of} of {origin}'s");
+            assert_eq!(
+                children(&odd, origin, of),
+                children(&plain, origin, of),
+                "children of {of} in the tree rooted at {origin}"
+            );
         }
         let mut topology = Topology::default();
-        topology.rebuild(key(1), Reported::from([(key(1), vec![(key(1), (1, Cost::Lan))])]));
+        topology.rebuild(key(1), ReportedLinks::from([(key(1), vec![(key(1), (1, Cost::Lan))])]));
         assert!(
             topology.watches(&key(1)) && topology.reachable(&key(1)).is_empty() && !topology.linked(&key(1), &key(1))
         );
     }
 
     #[test]
-    fn a_few_neighbours_watch_over_each_node() {
+    fn each_node_has_three_watchers_and_load_is_spread() {
         let pairs = (0..60_u8).flat_map(|a| (a + 1..60).map(move |b| (a, b, 20 + u32::from(a ^ b) % 4)));
         let links = map(&pairs.collect::<Vec<_>>());
         let mut watchers = BTreeMap::new();
@@ -312,42 +319,42 @@ mod tests {
             let mut topology = Topology::default();
             topology.rebuild(key(me), links.clone());
             let watched = (0..60).filter(|node| *node != me && topology.watches(&key(*node))).count();
-            assert!(watched <= 12, "{me} watches over {watched}");
+            assert!(watched <= 12, "node {me} watches {watched} nodes");
             for node in (0..60).filter(|node| *node != me && topology.watches(&key(*node))) {
                 *watchers.entry(node).or_insert(0) += 1;
             }
-            assert!(topology.watches(&key(99)), "whoever is not on the map is told by all");
+            assert!(topology.watches(&key(99)), "every node watches a neighbour that is not in the graph");
         }
         assert_eq!(watchers, (0..60).map(|node| (node, WATCHERS)).collect());
     }
 
     #[test]
-    fn over_a_metered_link_only_those_are_watched_who_have_too_few_others() {
+    fn metered_link_is_watched_only_without_enough_alternatives() {
         let metered = |links: &[(u8, u8, u32)]| {
             let mut reported = map(links);
             for (a, b) in [(1, 2), (2, 1), (3, 4), (4, 3)] {
-                reported.get_mut(&key(a)).expect("there").push((key(b), (300, Cost::Metered)));
+                reported.get_mut(&key(a)).expect("node is in the map").push((key(b), (300, Cost::Metered)));
             }
             reported
         };
-        let watches = |me: u8, node: u8, reported: &Reported| {
+        let watches = |me: u8, node: u8, reported: &ReportedLinks| {
             let mut topology = Topology::default();
             topology.rebuild(key(me), reported.clone());
             topology.watches(&key(node))
         };
-        let one_thick = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300)]);
+        let one_unmetered = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300)]);
         assert!(
-            watches(3, 2, &one_thick) && watches(1, 2, &one_thick),
-            "3 alone may be the parent that loses something"
+            watches(3, 2, &one_unmetered) && watches(1, 2, &one_unmetered),
+            "one watcher is not enough: node 3 may be the parent that loses a push"
         );
-        assert!(watches(3, 4, &one_thick), "there is no other");
-        let two_thick = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300), (5, 2, 500), (5, 3, 20)]);
-        assert!(watches(3, 2, &two_thick) && watches(5, 2, &two_thick) && !watches(1, 2, &two_thick));
+        assert!(watches(3, 4, &one_unmetered), "node 4 has no other link");
+        let two_unmetered = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300), (5, 2, 500), (5, 3, 20)]);
+        assert!(watches(3, 2, &two_unmetered) && watches(5, 2, &two_unmetered) && !watches(1, 2, &two_unmetered));
     }
 
     proptest! {
         #[test]
-        fn every_reachable_node_has_exactly_one_parent(links in prop::collection::vec((0..8_u8, 0..8_u8, 1..100_u32), 0..20)) {
+        fn reachable_nodes_have_exactly_one_parent(links in prop::collection::vec((0..8_u8, 0..8_u8, 1..100_u32), 0..20)) {
             let reported = map(&links);
             let mut topology = Topology::default();
             topology.rebuild(key(9), reported.clone());

@@ -10,13 +10,13 @@ use super::{Ahead, AheadRow, Fork, LogState, Logs};
 use crate::input::Reject;
 
 /// Entries of a log beyond a gap after which its member's are counted again.
-const AHEAD_LOOK_EVERY: usize = 64;
+const AHEAD_CHECK_INTERVAL: usize = 64;
 /// Hashes of the contiguous part that are remembered.
 const RECENT_MAX: usize = 64;
 
 /// What became of an offered entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Accepted {
+pub(crate) enum InsertOutcome {
     /// Staged in its place.
     New,
     /// Staged beside the log, which is forked.
@@ -24,17 +24,17 @@ pub(crate) enum Accepted {
     /// Held already.
     Duplicate,
     /// Held already, but not readable any more: it is put back, or kept until it is known to be the one.
-    Mends,
+    Repair,
     /// Kept until the store was looked through.
-    Later,
+    Deferred,
     /// It stands where another entry may stand, or does not follow the one before it: what the store holds there
     /// decides.
-    Doubtful,
+    Suspect,
 }
 
 impl Logs {
     /// Takes an entry if its writer was entitled and it fits.
-    pub(crate) fn offer(&mut self, entry: &CheckedEntry) -> Result<Accepted, Reject> {
+    pub(crate) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let header = entry.header();
         let (log, seq) = (header.log, header.seq.0);
         let state = self.get_mut(&log).ok_or(Reject::UndescribedLog(log))?;
@@ -42,35 +42,39 @@ impl Logs {
         if is_observers || !state.covers(seq, entry.hash()) {
             return Err(Reject::NotEntitled { log, seq });
         }
-        if !state.dropped.excuses(entry) {
+        if !state.removals.permits_omissions(entry) {
             return Err(Reject::Entry { log, seq, source: EntryError::Erased });
         }
         let (height, count) = (state.next_kept(state.accepted.height), state.ahead.len());
         // Looked at now and then, as it takes a look at all logs.
-        if seq > height && count >= AHEAD_FREE_MAX && count % AHEAD_LOOK_EVERY == 0 && !state.ahead.contains_key(&seq) {
+        if seq > height
+            && count >= AHEAD_FREE_MAX
+            && count % AHEAD_CHECK_INTERVAL == 0
+            && !state.ahead.contains_key(&seq)
+        {
             let member = state.member();
-            if self.is_crowded_by(member) {
+            if self.is_ahead_quota_reached(member) {
                 return Err(Reject::Full { what: "entries beyond gaps of one member", limit: MEMBER_AHEAD_MAX });
             }
         }
         let state = self.get_mut(&log).ok_or(Reject::UndescribedLog(log))?;
-        state.offer(entry)
+        state.insert(entry)
     }
 
     /// Whether so many entries of a member lie beyond gaps, over all its logs, that those below them come first.
-    pub(crate) fn is_crowded_by(&self, member: MemberCode) -> bool {
+    pub(crate) fn is_ahead_quota_reached(&self, member: MemberCode) -> bool {
         let of_member = self.logs.values().filter(|log| log.member() == member);
         of_member.map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX)).sum::<usize>() >= MEMBER_AHEAD_MAX
     }
 
     /// A fork was proved. `true` if it is news: nothing or a higher place was known.
-    pub(crate) fn part(&mut self, log: &LogId, place: u64, proof: ForkProof) -> bool {
+    pub(crate) fn set_fork(&mut self, log: &LogId, fork_seq: u64, proof: ForkProof) -> bool {
         let Some(state) = self.get_mut(log) else { return false };
-        let is_news = place < state.end();
-        if is_news {
-            state.part(place, proof);
+        let is_new = fork_seq < state.end();
+        if is_new {
+            state.set_fork(fork_seq, proof);
         }
-        is_news
+        is_new
     }
 
     /// What the store holds of a forked log: the hash before the fork place, if it holds that, and the entries from
@@ -79,76 +83,76 @@ impl Logs {
         &mut self,
         log: &LogId,
         trunk: Option<EntryHash>,
-        held: &[AheadRow],
+        stored: &[AheadRow],
     ) -> Vec<Arc<CheckedEntry>> {
         let Some(state) = self.get_mut(log) else { return Vec::new() };
-        let covered: Vec<AheadRow> = held.iter().copied().filter(|row| state.covers(row.seq, row.hash)).collect();
+        let covered: Vec<AheadRow> = stored.iter().copied().filter(|row| state.covers(row.seq, row.hash)).collect();
         let trunk = trunk.or(state.ends_in_pruned().then_some(EntryHash::ZERO));
         let Some(fork) = &mut state.fork else { return Vec::new() };
         let waiting = fork.finish_scan(&covered);
-        let place = fork.place;
+        let fork_seq = fork.seq;
         for head in [&mut state.accepted, &mut state.durable] {
-            if head.height == place && place > 0 && head.head == EntryHash::ZERO {
+            if head.height == fork_seq && fork_seq > 0 && head.head == EntryHash::ZERO {
                 // Without it the row is damaged or gone, and the trunk is fetched anew.
-                *head = trunk.map_or(Head::EMPTY, |head| Head { height: place, head });
+                *head = trunk.map_or(Head::EMPTY, |head| Head { height: fork_seq, head });
             }
         }
-        state.pass_pruned_end();
-        state.renew_fork_head();
+        state.skip_pruned_end();
+        state.update_fork_head();
         waiting
     }
 }
 
 impl LogState {
-    pub(super) fn offer(&mut self, entry: &CheckedEntry) -> Result<Accepted, Reject> {
+    pub(super) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let header = entry.header();
         let (seq, hash) = (header.seq.0, entry.hash());
         if let Some(fork) = &mut self.fork
-            && seq >= fork.place
+            && seq >= fork.seq
         {
-            return fork.offer(entry);
+            return fork.insert(entry);
         }
         if self.is_pruned(seq) {
-            return Ok(Accepted::Duplicate);
+            return Ok(InsertOutcome::Duplicate);
         }
-        if self.is_taken(seq) {
-            return Ok(Accepted::Doubtful);
+        if self.has_conflict_at(seq) {
+            return Ok(InsertOutcome::Suspect);
         }
         if seq < self.accepted.height {
             let known = self.recent.iter().find(|(known, _)| *known == seq);
             return Ok(if known.is_some_and(|(_, known)| *known == hash) {
-                Accepted::Duplicate
+                InsertOutcome::Duplicate
             } else {
-                Accepted::Doubtful
+                InsertOutcome::Suspect
             });
         }
-        if let Some(held) = self.ahead.get(&seq) {
-            return Ok(if held.hash == hash { Accepted::Duplicate } else { Accepted::Doubtful });
+        if let Some(stored) = self.ahead.get(&seq) {
+            return Ok(if stored.hash == hash { InsertOutcome::Duplicate } else { InsertOutcome::Suspect });
         }
         if seq == self.next_kept(self.accepted.height) {
             if !self.follows(seq, header.prev) {
-                return Ok(Accepted::Doubtful);
+                return Ok(InsertOutcome::Suspect);
             }
             self.append(seq, hash);
             self.close_gap();
-            return Ok(Accepted::New);
+            return Ok(InsertOutcome::New);
         }
         if seq == u64::MAX || self.ahead.len() >= AHEAD_ENTRIES_MAX {
             return Err(Reject::Full { what: "entries beyond a gap", limit: AHEAD_ENTRIES_MAX });
         }
         self.ahead.insert(seq, Ahead { hash, prev: header.prev, durable: false });
-        Ok(Accepted::New)
+        Ok(InsertOutcome::New)
     }
 
     /// The place of an entry that turned out not to follow the one before it, if there is one, and its hash if it is
     /// a stray.
     pub(crate) fn take_broken(&mut self) -> Option<(u64, Option<EntryHash>)> {
-        if let Some(place) = self.broken.take() {
-            return Some((place, None));
+        if let Some(seq) = self.broken.take() {
+            return Some((seq, None));
         }
-        let trunk = self.whole_trunk()?;
+        let trunk = self.complete_trunk_hash()?;
         let fork = self.fork.as_ref()?;
-        Some((fork.place, Some(fork.stranger(trunk)?)))
+        Some((fork.seq, Some(fork.unchained_stray(trunk)?)))
     }
 
     /// Whether the next entry goes on from the contiguous part. After pruned ones its signature alone vouches for it.
@@ -182,21 +186,21 @@ impl LogState {
                 self.closing.insert(seq);
             }
         }
-        self.pass_pruned_end();
+        self.skip_pruned_end();
     }
 
     /// Ends the log at a place. What lies past it is looked for in the store, because its hashes are not at hand.
-    pub(super) fn part(&mut self, place: u64, proof: ForkProof) {
-        self.fork = Some(Fork::proved(place, proof, self.fork.take()));
+    pub(super) fn set_fork(&mut self, fork_seq: u64, proof: ForkProof) {
+        self.fork = Some(Fork::proved(fork_seq, proof, self.fork.take()));
         self.end_at_fork();
-        self.ahead.retain(|seq, _| *seq < place);
-        self.closing.retain(|seq| *seq < place);
-        self.broken = self.broken.filter(|broken| *broken < place);
+        self.ahead.retain(|seq, _| *seq < fork_seq);
+        self.closing.retain(|seq| *seq < fork_seq);
+        self.broken = self.broken.filter(|broken| *broken < fork_seq);
         self.recent.clear();
         for head in [&mut self.accepted, &mut self.durable] {
-            if head.height > place {
+            if head.height > fork_seq {
                 // The hash before the place comes with the rest.
-                *head = Head { height: place, head: EntryHash::ZERO };
+                *head = Head { height: fork_seq, head: EntryHash::ZERO };
             }
         }
     }

@@ -6,12 +6,12 @@ impl LogState {
     /// The ranges within `[from, to)` that are not held, lowest first.
     pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = (u64, u64)> {
         let from = from.max(self.accepted.height).min(to);
-        let after_held = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
-        let next_held = move |from| self.ahead.range(from..).next().map_or(to, |(seq, _)| to.min(*seq));
+        let after_stored = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
+        let next_stored = move |from| self.ahead.range(from..).next().map_or(to, |(seq, _)| to.min(*seq));
         std::iter::once(from)
-            .chain(after_held)
-            .map(move |from| (from, next_held(from)))
+            .chain(after_stored)
+            .map(move |from| (from, next_stored(from)))
             .filter(|(from, to)| from < to)
-            .flat_map(|gap| self.dropped.pruned.kept(self.checked.id, gap))
+            .flat_map(|gap| self.removals.pruned.kept(self.checked.id, gap))
     }
 }

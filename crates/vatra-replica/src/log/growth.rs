@@ -15,11 +15,11 @@ pub(super) struct Growth {
 
 impl Growth {
     /// After this long without a push, in milliseconds, nothing is on its way any more.
-    const REST_MS: u64 = 3_000;
+    const IDLE_MS: u64 = 3_000;
 
     fn next(self, now: MonoMs) -> Growth {
         let gap = now.since(self.at);
-        let every_ms = if gap > Growth::REST_MS { 0 } else { gap.max(self.every_ms * 7 / 8) };
+        let every_ms = if gap > Growth::IDLE_MS { 0 } else { gap.max(self.every_ms * 7 / 8) };
         Growth { at: now, every_ms }
     }
 }
@@ -27,17 +27,17 @@ impl Growth {
 impl LogState {
     /// Whether pushes make the log longer: one came within this time, or, where they come slowly because links or this
     /// node are busy, within twice the time that they take.
-    pub(crate) fn grows(&self, now: MonoMs, within_ms: u64) -> bool {
+    pub(crate) fn is_growing(&self, now: MonoMs, within_ms: u64) -> bool {
         self.growth.is_some_and(|growth| {
-            let patience = within_ms.max(2 * growth.every_ms).min(Growth::REST_MS);
-            now.since(growth.at) < patience
+            let timeout = within_ms.max(2 * growth.every_ms).min(Growth::IDLE_MS);
+            now.since(growth.at) < timeout
         })
     }
 }
 
 impl Logs {
     /// A push made the contiguous part of a log longer.
-    pub(crate) fn note_growth(&mut self, log: &LogId, now: MonoMs) {
+    pub(crate) fn record_growth(&mut self, log: &LogId, now: MonoMs) {
         if let Some(state) = self.logs.get_mut(log) {
             let first = Growth { at: now, every_ms: 0 };
             state.growth = Some(state.growth.map_or(first, |growth| growth.next(now)));

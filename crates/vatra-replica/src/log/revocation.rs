@@ -7,7 +7,7 @@
 use vatra_model::{CheckedEntry, LogId, SignedHeader};
 
 use super::{AheadRow, LogState};
-use crate::fetch::may_hold_nothing;
+use crate::fetch::is_void_log;
 use crate::fork::PAIR;
 use crate::input::Reject;
 use crate::replica::Replica;
@@ -17,13 +17,13 @@ impl Replica {
     /// Takes a log in with what the charter says of it now, which may be newer than the one that it was checked under.
     /// One of which the charter lets nothing be takes no room: whose key is revoked, or who only observes, can sign any
     /// number of them. A charter that makes a member of an observer finds them at peers again.
-    pub(crate) fn describe(&mut self, mut log: CheckedLog) -> Result<(), Reject> {
+    pub(crate) fn register_log(&mut self, mut log: CheckedLog) -> Result<(), Reject> {
         let id = log.id;
         let (charter, owner) = (self.trust.charter(), (log.certificate.member, log.certificate.key));
         log.role = charter.log_role(log.certificate.member);
-        let described = match self.logs.get(&id).is_none() && may_hold_nothing(charter, &id, owner) {
+        let described = match self.logs.get(&id).is_none() && is_void_log(charter, &id, owner) {
             true => Err(Reject::NotEntitled { log: id, seq: 0 }),
-            false => self.logs.describe(log, self.identity.owner()),
+            false => self.logs.register(log, self.identity.owner()),
         };
         match &described {
             Ok(()) => self.fetch.admit_log(&id),
@@ -38,7 +38,7 @@ impl Replica {
     pub(crate) fn apply_charter_to_logs(&mut self) {
         let charter = self.trust.charter();
         self.logs.set_roles(|member| charter.log_role(member));
-        self.fetch.plan_again();
+        self.fetch.invalidate_plan();
         for log in self.known_logs().collect::<Vec<_>>() {
             self.end_log(&log);
         }
@@ -49,8 +49,8 @@ impl Replica {
     /// Ends a log where the charter says, if its key is revoked.
     pub(crate) fn end_log(&mut self, log: &LogId) {
         let Some((member, origin)) = self.logs.get(log).map(|state| (state.member(), state.origin())) else { return };
-        let Some(end) = self.trust.charter().end_of(member, &origin, log) else { return };
-        let Some(to_look_up) = self.logs.end_at(log, end) else { return };
+        let Some(end) = self.trust.charter().log_end(member, &origin, log) else { return };
+        let Some(lookup) = self.logs.end_at(log, end) else { return };
         self.writes.retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
         let is_other_last = |entry: &CheckedEntry| {
             let header = entry.header();
@@ -59,40 +59,40 @@ impl Replica {
                 && !end.covers(header.seq, entry.hash())
         };
         if self.writes.in_flight().any(|entry| is_other_last(entry)) {
-            self.logs.get_mut(log).into_iter().for_each(LogState::has_other_last);
+            self.logs.get_mut(log).into_iter().for_each(LogState::mark_last_conflicting);
         }
-        self.forks.end_log(log, &end, to_look_up);
-        self.forget_past(log, end.place());
+        self.forks.end_log(log, &end, lookup);
+        self.cap_peer_heights(log, end.height());
     }
 
     /// The store was looked through from a place on, which may tell how much of an ended log is left.
     pub(crate) fn learn_end(&mut self, log: LogId, (from, count_max): (u64, usize), headers: &[SignedHeader]) {
-        let Some(last) = self.logs.get(&log).and_then(LogState::open_end) else { return };
+        let Some(last) = self.logs.get(&log).and_then(LogState::unresolved_end) else { return };
         if (from, count_max) != (last.0.saturating_sub(1), PAIR) {
             return;
         }
         let rows = headers.iter().filter_map(AheadRow::of);
-        let held: Vec<AheadRow> = rows.filter(|row| row.seq <= last.0).collect();
-        if held.iter().all(|row| row.seq != last.0) && self.writes.entries().any(|entry| entry.header().log == log) {
+        let stored: Vec<AheadRow> = rows.filter(|row| row.seq <= last.0).collect();
+        if stored.iter().all(|row| row.seq != last.0) && self.writes.entries().any(|entry| entry.header().log == log) {
             // It may not have been there yet: it is looked up again once that is written.
-            return self.forks.look_up_after_write(log);
+            return self.forks.defer_lookup(log);
         }
-        self.logs.get_mut(&log).into_iter().for_each(|state| state.close_end(&held));
+        self.logs.get_mut(&log).into_iter().for_each(|state| state.resolve_end(&stored));
         let left = self.logs.get(&log).map_or(0, |state| state.accepted().height);
         if left < last.0.saturating_add(1) {
             // Those who hold the named entry say so again.
-            self.forget_past(&log, left);
+            self.cap_peer_heights(&log, left);
         }
-        self.forks.look_into(&log, &mut self.logs);
+        self.forks.check_broken_chain(&log, &mut self.logs);
     }
 
     /// What peers said of a log past a place does not count any more.
-    pub(super) fn forget_past(&mut self, log: &LogId, place: u64) {
+    pub(super) fn cap_peer_heights(&mut self, log: &LogId, height: u64) {
         self.fetch.log_changed(*log);
         for (_, peer) in self.peers.iter_mut() {
-            peer.heights.lower(log, place);
+            peer.heights.lower(log, height);
         }
-        self.fetcher().forget_behind(log);
-        self.fetch.plan_again();
+        self.fetcher().clear_behind(log);
+        self.fetch.invalidate_plan();
     }
 }

@@ -22,7 +22,7 @@ fn secret() -> Secret {
 fn checked_log() -> CheckedLog {
     let key = secret().node_key();
     let certificate = NodeCertificate {
-        member: "UA".parse().expect("a code"),
+        member: "UA".parse().expect("valid member code"),
         site: "kyiv".into(),
         node: "kyiv-1".into(),
         key,
@@ -40,12 +40,12 @@ fn checked_log() -> CheckedLog {
         descriptor,
         certificate,
         role: MemberRole::Member,
-        public: Public::new(&key.0).expect("a real key"),
+        public: Public::new(&key.0).expect("valid public key"),
     }
 }
 
 /// So many chained entries; other words make another chain.
-fn chain(count: u64, words: &str) -> Vec<CheckedEntry> {
+fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
     let mut prev = EntryHash::ZERO;
     let entry = |seq: u64| {
         let draft = EntryDraft {
@@ -57,7 +57,8 @@ fn chain(count: u64, words: &str) -> Vec<CheckedEntry> {
             class: Class::Routine,
             expires_hours: 0,
         };
-        let entry = Entry::sign(&draft, vec![format!("{words} {seq}").into_bytes()], &secret()).expect("small");
+        let entry = Entry::sign(&draft, vec![format!("{label} {seq}").into_bytes()], &secret())
+            .expect("entry is within limits");
         prev = entry.hash();
         entry
     };
@@ -65,75 +66,75 @@ fn chain(count: u64, words: &str) -> Vec<CheckedEntry> {
 }
 
 fn empty() -> LogState {
-    LogState::new(checked_log(), Head::EMPTY, true, &Forgotten::default())
+    LogState::new(checked_log(), Head::EMPTY, true, &ErasureLedger::default())
 }
 
-fn offered(state: &mut LogState, chain: &[CheckedEntry], seqs: &[usize]) {
+fn insert_all(state: &mut LogState, chain: &[CheckedEntry], seqs: &[usize]) {
     for seq in seqs {
-        assert_eq!(state.offer(&chain[*seq]), Ok(Accepted::New), "entry {seq}");
+        assert_eq!(state.insert(&chain[*seq]), Ok(InsertOutcome::New), "entry {seq}");
     }
 }
 
 #[test]
-fn entries_beyond_a_gap_are_kept_and_close_it() {
+fn entries_beyond_gap_become_contiguous_when_gap_closes() {
     let chain = chain(8, "a");
     let mut state = empty();
-    offered(&mut state, &chain, &[0, 3, 4, 6]);
+    insert_all(&mut state, &chain, &[0, 3, 4, 6]);
     assert_eq!((state.accepted().height, state.ahead_count()), (1, 3));
-    assert!(state.holds(4) && !state.holds(5));
+    assert!(state.contains(4) && !state.contains(5));
     let gaps = |from, to| state.gaps(from, to).collect::<Vec<_>>();
     assert_eq!(gaps(0, 8), [(1, 3), (5, 6), (7, 8)]);
     assert_eq!(gaps(2, 6), [(2, 3), (5, 6)]);
     assert_eq!(gaps(3, 5), []);
-    offered(&mut state, &chain, &[1, 2]);
+    insert_all(&mut state, &chain, &[1, 2]);
     assert_eq!((state.accepted(), state.ahead_count()), (Head { height: 5, head: chain[4].hash() }, 1));
-    offered(&mut state, &chain, &[5]);
+    insert_all(&mut state, &chain, &[5]);
     assert_eq!((state.accepted().height, state.ahead_count()), (7, 0));
-    assert_eq!(state.offer(&chain[3]), Ok(Accepted::Duplicate));
+    assert_eq!(state.insert(&chain[3]), Ok(InsertOutcome::Duplicate));
     assert_eq!(state.gaps(0, 7).count(), 0);
 }
 
 #[test]
-fn what_does_not_chain_is_in_doubt_and_changes_nothing() {
+fn conflicting_entry_is_suspect_and_leaves_log_unchanged() {
     let (ours, theirs) = (chain(6, "ours"), chain(6, "theirs"));
     let mut state = empty();
-    offered(&mut state, &ours, &[0, 1, 2, 4]);
+    insert_all(&mut state, &ours, &[0, 1, 2, 4]);
     for seq in [0, 2, 3, 4] {
-        assert_eq!(state.offer(&theirs[seq]), Ok(Accepted::Doubtful), "entry {seq}");
+        assert_eq!(state.insert(&theirs[seq]), Ok(InsertOutcome::Suspect), "entry {seq}");
     }
     assert_eq!(state.accepted().head, ours[2].hash());
-    offered(&mut state, &ours, &[3, 5]);
+    insert_all(&mut state, &ours, &[3, 5]);
     assert_eq!((state.accepted().height, state.take_broken()), (6, None));
 }
 
 #[test]
-fn an_entry_ahead_that_does_not_follow_stops_the_log() {
+fn unchained_entry_beyond_gap_stops_contiguous_prefix() {
     let (ours, theirs) = (chain(4, "ours"), chain(4, "theirs"));
     let mut state = empty();
-    offered(&mut state, &ours, &[0]);
-    offered(&mut state, &theirs, &[2, 3]);
-    offered(&mut state, &ours, &[1]);
+    insert_all(&mut state, &ours, &[0]);
+    insert_all(&mut state, &theirs, &[2, 3]);
+    insert_all(&mut state, &ours, &[1]);
     assert_eq!((state.accepted().height, state.take_broken()), (2, Some((2, None))));
 }
 
 #[test]
-fn no_more_than_the_bound_is_held_beyond_a_gap() {
+fn entries_beyond_gap_are_bounded_per_log() {
     let mut state = empty();
     for seq in 0..AHEAD_ENTRIES_MAX as u64 {
         state.ahead.insert(seq + 10, Ahead { hash: EntryHash([1; 32]), prev: EntryHash([2; 32]), durable: true });
     }
     let chain = chain(6, "a");
-    assert!(matches!(state.offer(&chain[5]), Err(Reject::Full { .. })));
-    offered(&mut state, &chain, &[0, 1]);
+    assert!(matches!(state.insert(&chain[5]), Err(Reject::Full { .. })));
+    insert_all(&mut state, &chain, &[0, 1]);
 }
 
 #[test]
-fn only_what_was_written_is_durable() {
+fn only_written_entries_become_durable() {
     let chain = chain(5, "a");
     let (mut logs, log) = (Logs::default(), checked_log().id);
-    logs.describe(checked_log(), (checked_log().certificate.member, NodeKey([9; 32]))).expect("room");
+    logs.register(checked_log(), (checked_log().certificate.member, NodeKey([9; 32]))).expect("log is within quota");
     let offer = |logs: &mut Logs, seqs: &[usize]| -> Vec<Arc<CheckedEntry>> {
-        offered(logs.logs.get_mut(&log).expect("described"), &chain, seqs);
+        insert_all(logs.logs.get_mut(&log).expect("log is registered"), &chain, seqs);
         seqs.iter().map(|seq| Arc::new(chain[*seq].clone())).collect()
     };
     let entries = offer(&mut logs, &[0, 1, 3]);
@@ -141,18 +142,18 @@ fn only_what_was_written_is_durable() {
     // These come while the first are being written.
     offer(&mut logs, &[2]);
     assert_eq!(logs.frontier(), Frontier::default());
-    logs.written(&first);
-    let state = logs.get(&log).expect("described");
+    logs.mark_durable(&first);
+    let state = logs.get(&log).expect("log is registered");
     assert_eq!((state.durable().height, state.accepted().height), (2, 4));
-    assert!(state.holds_durably(1) && !state.holds_durably(2));
-    assert_eq!(logs.unsaved().0.len(), 1, "the rest is still to be written");
-    logs.forget_entries();
+    assert!(state.contains_durable(1) && !state.contains_durable(2));
+    assert_eq!(logs.unsaved().0.len(), 1, "the remaining entries are still unwritten");
+    logs.reset_entries();
     assert_eq!(logs.frontier(), Frontier::default());
-    assert!(logs.get(&log).is_some(), "the log stays described");
+    assert!(logs.get(&log).is_some(), "the log stays registered");
 }
 
 #[test]
-fn others_logs_leave_room_for_our_own() {
+fn log_quotas_reserve_slots_for_own_logs_and_other_members() {
     let mut logs = Logs::default();
     let numbered = |number: u64, key: NodeKey| {
         let mut checked = checked_log();
@@ -162,44 +163,52 @@ fn others_logs_leave_room_for_our_own() {
     };
     let (key, other) = (NodeKey([1; 32]), NodeKey([2; 32]));
     let me = (checked_log().certificate.member, key);
-    let taken = (0..).take_while(|number| logs.describe(numbered(*number, other), me).is_ok()).count();
-    assert_eq!(taken, NODE_LOGS_MAX, "one node's incarnations leave room for other nodes");
+    let admitted = (0..).take_while(|number| logs.register(numbered(*number, other), me).is_ok()).count();
+    assert_eq!(admitted, NODE_LOGS_MAX, "logs are limited per node");
     let of_member = |number: u64| numbered(number, NodeKey([(number % 200) as u8 + 10; 32]));
-    let more = (0..).take_while(|number| logs.describe(of_member(*number), me).is_ok()).count();
-    assert_eq!(taken + more, MEMBER_LOGS_MAX, "one member's nodes leave room for other members");
+    let more = (0..).take_while(|number| logs.register(of_member(*number), me).is_ok()).count();
+    assert_eq!(admitted + more, MEMBER_LOGS_MAX, "logs are limited per member");
     let of_other = |member: &str, number: u64| {
         let mut checked = of_member(number);
-        checked.certificate.member = member.parse().expect("a code");
-        checked.certificate.key.0[31] ^= u8::try_from(member.len()).expect("short");
+        checked.certificate.member = member.parse().expect("valid member code");
+        checked.certificate.key.0[31] ^= u8::try_from(member.len()).expect("member code is short");
         checked.id = checked.certificate.log(Incarnation(number), &AudienceId::FEDERATION);
         checked
     };
     let mut take =
-        |member: &str| (0..).take_while(|number| logs.describe(of_other(member, *number), me).is_ok()).count();
+        |member: &str| (0..).take_while(|number| logs.register(of_other(member, *number), me).is_ok()).count();
     let beyond = MEMBER_LOGS_MAX - MEMBER_LOGS_SHARE;
-    assert_eq!(take("LTV"), LOGS_SHARED - beyond + MEMBER_LOGS_SHARE, "the second finds the rest");
-    assert_eq!((take("LV"), take("EE")), (MEMBER_LOGS_SHARE, MEMBER_LOGS_SHARE), "two that fill all leave a share");
-    assert_eq!(logs.describe(numbered(1 << 40, key), me), Ok(()));
+    assert_eq!(
+        take("LTV"),
+        LOGS_SHARED - beyond + MEMBER_LOGS_SHARE,
+        "the second member gets the rest of the shared pool"
+    );
+    assert_eq!(
+        (take("LV"), take("EE")),
+        (MEMBER_LOGS_SHARE, MEMBER_LOGS_SHARE),
+        "other members keep their shares when the pool is full"
+    );
+    assert_eq!(logs.register(numbered(1 << 40, key), me), Ok(()));
 }
 
 /// Members take all room, have their keys revoked, and begin again with others.
 #[test]
-fn logs_of_revoked_keys_neither_take_room_nor_pile_up() {
+fn revoked_logs_free_quota_and_are_evicted() {
     let mut logs = Logs::default();
     let me = (checked_log().certificate.member, NodeKey([1; 32]));
     for round in 0..4 {
-        let mut taken = 0;
+        let mut admitted = 0;
         for (member, node) in ["AT", "BE", "CZ", "DK"].into_iter().flat_map(|member| [(member, 0), (member, 1)]) {
             let numbered = |number: u64| {
                 let mut checked = checked_log();
-                checked.certificate.member = member.parse().expect("a code");
+                checked.certificate.member = member.parse().expect("valid member code");
                 checked.certificate.key.0 = [100 + 2 * round + node; 32];
                 checked.id = checked.certificate.log(Incarnation(number), &AudienceId::FEDERATION);
                 checked
             };
-            taken += (0..).take_while(|number| logs.describe(numbered(*number), me).is_ok()).count();
+            admitted += (0..).take_while(|number| logs.register(numbered(*number), me).is_ok()).count();
         }
-        assert_eq!(taken, LOGS_SHARED + 4 * MEMBER_LOGS_SHARE, "round {round}");
+        assert_eq!(admitted, LOGS_SHARED + 4 * MEMBER_LOGS_SHARE, "round {round}");
         assert!(logs.len() <= LOGS_MAX);
         for log in logs.iter().map(|(log, _)| *log).collect::<Vec<_>>() {
             logs.end_at(&log, LogEnd { last: None });
@@ -210,21 +219,21 @@ fn logs_of_revoked_keys_neither_take_room_nor_pile_up() {
 proptest! {
     /// Whatever the order, the same entries give the same state.
     #[test]
-    fn order_does_not_matter(order in Just((0..12_usize).collect::<Vec<_>>()).prop_shuffle(), kept in 1..12_usize) {
+    fn log_state_is_independent_of_arrival_order(order in Just((0..12_usize).collect::<Vec<_>>()).prop_shuffle(), kept in 1..12_usize) {
         let chain = chain(12, "a");
-        let held: Vec<usize> = order[..kept].to_vec();
+        let accepted: Vec<usize> = order[..kept].to_vec();
         let mut state = empty();
-        offered(&mut state, &chain, &held);
-        let contiguous = (0..12).take_while(|seq| held.contains(seq)).count() as u64;
+        insert_all(&mut state, &chain, &accepted);
+        let contiguous = (0..12).take_while(|seq| accepted.contains(seq)).count() as u64;
         prop_assert_eq!(state.accepted().height, contiguous);
         prop_assert_eq!(state.ahead_count() as u64, kept as u64 - contiguous);
         let missing: Vec<u64> = state.gaps(0, 12).flat_map(|(from, to)| from..to).collect();
-        prop_assert_eq!(missing, (0..12).filter(|seq| !held.contains(&(*seq as usize))).collect::<Vec<_>>());
+        prop_assert_eq!(missing, (0..12).filter(|seq| !accepted.contains(&(*seq as usize))).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn entries_beyond_gaps_of_one_member_are_bounded_over_all_its_logs() {
+fn entries_beyond_gaps_are_bounded_per_member() {
     let mut logs = Logs::default();
     let me = (checked_log().certificate.member, NodeKey([9; 32]));
     let of_incarnation = |incarnation: u64| {
@@ -242,30 +251,32 @@ fn entries_beyond_gaps_of_one_member_are_bounded_over_all_its_logs() {
             class: Class::Routine,
             expires_hours: 0,
         };
-        Entry::sign(&draft, vec![vec![7]], &secret()).expect("small")
+        Entry::sign(&draft, vec![vec![7]], &secret()).expect("entry is within limits")
     };
-    let (mut refused, mut held) = (0, 0);
+    let (mut rejected, mut accepted) = (0, 0);
     for incarnation in 0..5 {
         let checked = of_incarnation(incarnation);
         let id = checked.id;
-        logs.describe(checked, me).expect("room");
+        logs.register(checked, me).expect("log is within quota");
         for seq in 1..=16_000 {
-            match logs.offer(&entry(id, seq)) {
-                Ok(_) => held += 1,
-                Err(Reject::Full { what: "entries beyond gaps of one member", .. }) => refused += 1,
+            match logs.insert(&entry(id, seq)) {
+                Ok(_) => accepted += 1,
+                Err(Reject::Full { what: "entries beyond gaps of one member", .. }) => rejected += 1,
                 Err(other) => panic!("{other:?}"),
             }
         }
     }
-    let most = MEMBER_AHEAD_MAX + 5 * AHEAD_FREE_MAX;
-    assert!((most..most + 64).contains(&held) && refused > 10_000, "held {held}, refused {refused}");
+    let limit = MEMBER_AHEAD_MAX + 5 * AHEAD_FREE_MAX;
+    assert!((limit..limit + 64).contains(&accepted) && rejected > 10_000, "accepted {accepted}, rejected {rejected}");
     // What is missing below is taken all the same, and each log has its first ones free.
     let first = of_incarnation(0).id;
     assert_eq!(logs.get(&first).map(LogState::ahead_count), Some(16_000));
     let other = of_incarnation(9);
     let id = other.id;
-    logs.describe(other, me).expect("room");
-    let taken = (1..=1_000).filter(|seq| logs.offer(&entry(id, *seq)).is_ok()).count();
-    assert_eq!(taken, AHEAD_FREE_MAX);
-    assert!(logs.is_crowded_by(me.0) && !logs.is_crowded_by("LT".parse().expect("a code")));
+    logs.register(other, me).expect("log is within quota");
+    let admitted = (1..=1_000).filter(|seq| logs.insert(&entry(id, *seq)).is_ok()).count();
+    assert_eq!(admitted, AHEAD_FREE_MAX);
+    assert!(
+        logs.is_ahead_quota_reached(me.0) && !logs.is_ahead_quota_reached("LT".parse().expect("valid member code"))
+    );
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use vatra_model::limits::LINKS_MAX;
 use vatra_model::{Frontier, MonoMs, NodeKey};
 
-use super::rate_limit::Allowance;
+use super::rate_limit::RateLimiter;
 
 /// Frontiers told to one peer that are remembered: it may have missed the last when its link broke.
-const TOLD_MAX: usize = 3;
+const SENT_FRONTIERS_MAX: usize = 3;
 
 /// What was sent so shortly before a link broke may be lost, in milliseconds.
 const UNCERTAIN_MS: u64 = 30_000;
@@ -24,18 +24,18 @@ pub(crate) struct Snapshot {
 
 /// One peer, as far as earlier links told.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Remembered {
+pub(crate) struct CachedPeer {
     /// The last frontier heard from it.
-    pub(crate) heard: Option<Arc<Snapshot>>,
-    told: VecDeque<Arc<Snapshot>>,
+    pub(crate) received: Option<Arc<Snapshot>>,
+    sent: VecDeque<Arc<Snapshot>>,
     /// Count and links of the last beacon of each node that it was shown, or showed us.
-    shown: BTreeMap<NodeKey, (Shown, MonoMs)>,
-    used: MonoMs,
+    beacons: BTreeMap<NodeKey, (BeaconVersion, MonoMs)>,
+    last_used: MonoMs,
 }
 
 /// A beacon that a peer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct BeaconVersion {
     pub(crate) boot: u64,
     pub(crate) counter: u64,
     pub(crate) links: u64,
@@ -43,10 +43,10 @@ pub(crate) struct Shown {
 
 /// All peers of late; as many as there may be links.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Memory {
-    peers: BTreeMap<NodeKey, Remembered>,
+pub(crate) struct PeerCache {
+    peers: BTreeMap<NodeKey, CachedPeer>,
     /// What nodes have said lately; none gets more by linking again.
-    allowances: BTreeMap<NodeKey, Allowance>,
+    rate_limiters: BTreeMap<NodeKey, RateLimiter>,
     /// The last snapshot taken: equal ones are shared.
     last: Option<Arc<Snapshot>>,
 }
@@ -57,86 +57,86 @@ impl Snapshot {
     }
 }
 
-impl Remembered {
+impl CachedPeer {
     /// It was told this frontier.
-    pub(crate) fn tell(&mut self, snapshot: Arc<Snapshot>) {
-        if self.told.iter().any(|told| told.hash == snapshot.hash) {
+    pub(crate) fn record_sent(&mut self, snapshot: Arc<Snapshot>) {
+        if self.sent.iter().any(|sent| sent.hash == snapshot.hash) {
             return;
         }
-        if self.told.len() >= TOLD_MAX {
-            self.told.pop_front();
+        if self.sent.len() >= SENT_FRONTIERS_MAX {
+            self.sent.pop_front();
         }
-        self.told.push_back(snapshot);
+        self.sent.push_back(snapshot);
     }
 
     /// The last beacon of a node that it has.
-    pub(crate) fn shown(&self, node: &NodeKey) -> Option<Shown> {
-        self.shown.get(node).map(|(shown, _)| *shown)
+    pub(crate) fn beacon_version(&self, node: &NodeKey) -> Option<BeaconVersion> {
+        self.beacons.get(node).map(|(version, _)| *version)
     }
 
     /// It was shown a beacon, or showed it.
-    pub(crate) fn show(&mut self, node: NodeKey, shown: Shown, now: MonoMs) {
-        self.shown.insert(node, (shown, now));
+    pub(crate) fn record_beacon(&mut self, node: NodeKey, version: BeaconVersion, now: MonoMs) {
+        self.beacons.insert(node, (version, now));
     }
 
     /// It started anew and knows of no beacon.
-    pub(crate) fn forget_shown(&mut self) {
-        self.shown.clear();
+    pub(crate) fn clear_beacons(&mut self) {
+        self.beacons.clear();
     }
 
     /// Its link broke: what was shown just before may not have come.
-    pub(crate) fn doubt_shown(&mut self, now: MonoMs) {
-        self.shown.retain(|_, (_, at)| now.since(*at) > UNCERTAIN_MS);
+    pub(crate) fn drop_recent_beacons(&mut self, now: MonoMs) {
+        self.beacons.retain(|_, (_, at)| now.since(*at) > UNCERTAIN_MS);
     }
 
     /// The frontier with this hash, if it was told lately.
-    pub(crate) fn told(&self, hash: &[u8; 32]) -> Option<Arc<Snapshot>> {
-        self.told.iter().find(|told| told.hash == *hash).cloned()
+    pub(crate) fn find_sent(&self, hash: &[u8; 32]) -> Option<Arc<Snapshot>> {
+        self.sent.iter().find(|sent| sent.hash == *hash).cloned()
     }
 }
 
-impl Memory {
+impl PeerCache {
     /// What is remembered of a peer; the one longest not used makes room for a new one.
-    pub(crate) fn of(&mut self, peer: NodeKey, now: MonoMs) -> &mut Remembered {
+    pub(crate) fn entry(&mut self, peer: NodeKey, now: MonoMs) -> &mut CachedPeer {
         if !self.peers.contains_key(&peer) && self.peers.len() >= LINKS_MAX {
-            let oldest = self.peers.iter().min_by_key(|(key, known)| (known.used, **key)).map(|(key, _)| *key);
-            self.peers.remove(&oldest.expect("there are some"));
+            let oldest = self.peers.iter().min_by_key(|(key, known)| (known.last_used, **key)).map(|(key, _)| *key);
+            self.peers.remove(&oldest.expect("a full cache is not empty"));
         }
         let known = self.peers.entry(peer).or_default();
-        known.used = now;
+        known.last_used = now;
         known
     }
 
     /// What is remembered of a peer, if anything is.
-    pub(crate) fn get(&self, peer: &NodeKey) -> Option<&Remembered> {
+    pub(crate) fn get(&self, peer: &NodeKey) -> Option<&CachedPeer> {
         self.peers.get(peer)
     }
 
     /// What a node may say now.
-    pub(crate) fn allowance(&mut self, node: NodeKey, now: MonoMs) -> &mut Allowance {
-        if !self.allowances.contains_key(&node) {
-            self.allowances.retain(|_, allowance| !allowance.is_refilled(now));
+    pub(crate) fn rate_limiter(&mut self, node: NodeKey, now: MonoMs) -> &mut RateLimiter {
+        if !self.rate_limiters.contains_key(&node) {
+            self.rate_limiters.retain(|_, limiter| !limiter.is_refilled(now));
         }
-        self.allowances.entry(node).or_default()
+        self.rate_limiters.entry(node).or_default()
     }
 
     /// How many nodes have asked for entries within so many milliseconds.
-    pub(super) fn asking(&self, now: MonoMs, ms: u64) -> u64 {
-        self.allowances.values().filter(|allowance| allowance.asked_within(now, ms)).count() as u64
+    pub(super) fn requester_count(&self, now: MonoMs, ms: u64) -> u64 {
+        self.rate_limiters.values().filter(|limiter| limiter.requested_within(now, ms)).count() as u64
     }
 
     /// Of how many nodes it is kept what they may say.
-    pub(crate) fn allowance_count(&self) -> usize {
-        self.allowances.len()
+    pub(crate) fn rate_limiter_count(&self) -> usize {
+        self.rate_limiters.len()
     }
 
     /// Logs in the frontiers that are remembered, each frontier once, and marks of beacons that were shown.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let peers = || self.peers.values();
-        let snapshots = peers().flat_map(|known| known.told.iter().chain(&known.heard)).chain(&self.last);
+        let snapshots = peers().flat_map(|known| known.sent.iter().chain(&known.received)).chain(&self.last);
         let different: BTreeMap<*const Snapshot, usize> =
             snapshots.map(|snapshot| (Arc::as_ptr(snapshot), snapshot.frontier.0.len())).collect();
-        (different.values().sum(), peers().map(|known| known.shown.len()).sum())
+        (different.values().sum(), peers().map(|known| known.beacons.len()).sum())
     }
 
     /// A snapshot of this frontier, shared with the last one if that was the same.
@@ -162,42 +162,42 @@ mod tests {
     }
 
     #[test]
-    fn the_last_few_frontiers_are_remembered() {
-        let mut memory = Memory::default();
+    fn only_latest_sent_frontiers_are_kept() {
+        let mut cache = PeerCache::default();
         let peer = NodeKey([1; 32]);
         for height in 1..=5 {
-            let snapshot = memory.snapshot(frontier(height));
-            memory.of(peer, MonoMs(0)).tell(snapshot);
+            let snapshot = cache.snapshot(frontier(height));
+            cache.entry(peer, MonoMs(0)).record_sent(snapshot);
         }
-        let told = |height| memory.get(&peer).expect("there").told(&frontier(height).hash()).is_some();
-        assert_eq!([1, 2, 3, 4, 5].map(told), [false, false, true, true, true]);
+        let is_kept = |height| cache.get(&peer).expect("peer is cached").find_sent(&frontier(height).hash()).is_some();
+        assert_eq!([1, 2, 3, 4, 5].map(is_kept), [false, false, true, true, true]);
     }
 
     #[test]
-    fn peers_are_bounded_and_the_longest_unused_goes() {
-        let mut memory = Memory::default();
+    fn cache_evicts_least_recently_used_peer() {
+        let mut cache = PeerCache::default();
         for number in 0..=LINKS_MAX {
-            memory.of(NodeKey([u8::try_from(number).expect("few"); 32]), MonoMs(number as u64));
+            cache.entry(NodeKey([u8::try_from(number).expect("index fits in a byte"); 32]), MonoMs(number as u64));
         }
-        assert_eq!(memory.peers.len(), LINKS_MAX);
-        assert!(memory.get(&NodeKey([0; 32])).is_none() && memory.get(&NodeKey([1; 32])).is_some());
+        assert_eq!(cache.peers.len(), LINKS_MAX);
+        assert!(cache.get(&NodeKey([0; 32])).is_none() && cache.get(&NodeKey([1; 32])).is_some());
     }
 
     #[test]
-    fn what_was_said_is_forgotten_when_it_counts_no_more() {
-        let (mut memory, charter) = (Memory::default(), Message::Charter { bytes: vec![] });
+    fn rate_limiter_is_dropped_only_after_refill() {
+        let (mut cache, charter) = (PeerCache::default(), Message::Charter { bytes: vec![] });
         let (flooder, now) = (NodeKey([1; 32]), MonoMs(1_000));
-        while memory.allowance(flooder, now).admit(now, &charter).is_ok() {}
-        memory.allowance(NodeKey([2; 32]), now);
-        assert!(memory.allowance(flooder, now).admit(now, &charter).is_err());
-        memory.allowance(NodeKey([3; 32]), now.plus(60_000));
-        assert_eq!(memory.allowance_count(), 1);
+        while cache.rate_limiter(flooder, now).admit(now, &charter).is_ok() {}
+        cache.rate_limiter(NodeKey([2; 32]), now);
+        assert!(cache.rate_limiter(flooder, now).admit(now, &charter).is_err());
+        cache.rate_limiter(NodeKey([3; 32]), now.plus(60_000));
+        assert_eq!(cache.rate_limiter_count(), 1);
     }
 
     #[test]
-    fn equal_snapshots_are_shared() {
-        let mut memory = Memory::default();
-        let (a, b) = (memory.snapshot(frontier(1)), memory.snapshot(frontier(1)));
+    fn equal_frontiers_share_one_snapshot() {
+        let mut cache = PeerCache::default();
+        let (a, b) = (cache.snapshot(frontier(1)), cache.snapshot(frontier(1)));
         assert!(Arc::ptr_eq(&a, &b));
     }
 }

@@ -6,48 +6,51 @@ use vatra_model::wire::{FrontierDigest, Message};
 use vatra_model::{Frontier, Head, NodeKey};
 
 use super::Peers;
-use crate::fetch::{grows, held_height};
+use crate::fetch::{accepted_height, is_growing};
 use crate::gossip::Cost;
 use crate::input::{Effect, Now, Reject};
 use crate::replica::Replica;
 
 /// Peers asked for their frontier in one round. With two in turn, one that lies or withholds hides nothing long.
-const ASKED_PER_ROUND: usize = 2;
+const POLLS_PER_ROUND: usize = 2;
 /// Time between such questions over a metered link, in milliseconds.
-const ASK_METERED_MS: u64 = 300_000;
+const POLL_METERED_MS: u64 = 300_000;
 
 impl Peers {
     /// Tells a peer which frontier of it was heard last, so that it need not tell all of the next.
     pub(super) fn send_resume(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
-        if let Some(heard) = self.memory.get(&peer).and_then(|known| known.heard.as_ref()) {
-            effects.push(Effect::Send { peer, message: Message::Resume { heard: heard.hash } });
+        if let Some(received) = self.cache.get(&peer).and_then(|known| known.received.as_ref()) {
+            effects.push(Effect::Send { peer, message: Message::Resume { last_frontier: received.hash } });
         }
     }
 
     /// The heights of the last frontier that each linked peer told.
     pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
-        let heard = self.greeted().filter_map(|(key, _)| Some((*key, &self.memory.get(key)?.heard.as_ref()?.frontier)));
-        heard.map(|(key, frontier)| (key, frontier.0.iter().map(|(log, head)| (*log, head.height)).collect())).collect()
+        let received =
+            self.greeted().filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
+        received
+            .map(|(key, frontier)| (key, frontier.0.iter().map(|(log, head)| (*log, head.height)).collect()))
+            .collect()
     }
 
     /// Both hold the same.
-    pub(super) fn agree(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
-        let snapshot = self.memory.snapshot(frontier);
-        let known = self.memory.of(peer, now.mono);
-        known.heard = Some(snapshot.clone());
-        known.tell(snapshot);
+    pub(super) fn record_equal_frontier(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
+        let snapshot = self.cache.snapshot(frontier);
+        let known = self.cache.entry(peer, now.mono);
+        known.received = Some(snapshot.clone());
+        known.record_sent(snapshot);
     }
 
     /// Tells a peer our frontier: what changed since the one that it heard last, or all of it.
-    pub(super) fn tell_frontier(&mut self, now: Now, peer: NodeKey, ours: Frontier, effects: &mut Vec<Effect>) {
+    pub(super) fn send_frontier(&mut self, now: Now, peer: NodeKey, ours: Frontier, effects: &mut Vec<Effect>) {
         let Some(state) = self.links.get_mut(&peer) else { return };
-        let heard = state.resumes.take();
-        let ours = self.memory.snapshot(ours);
-        let known = self.memory.of(peer, now.mono);
-        let base = heard.and_then(|hash| known.told(&hash));
+        let resume_from = state.resume_from.take();
+        let ours = self.cache.snapshot(ours);
+        let known = self.cache.entry(peer, now.mono);
+        let base = resume_from.and_then(|hash| known.find_sent(&hash));
         // What is no more, after a failed write, cannot be told as a change.
         let base = base.filter(|base| base.frontier.0.keys().all(|log| ours.frontier.0.contains_key(log)));
-        known.tell(ours.clone());
+        known.record_sent(ours.clone());
         let same = |log, head: &Head| base.as_ref().is_some_and(|base| base.frontier.0.get(log) == Some(head));
         let changed = ours.frontier.0.iter().filter(|(log, head)| !same(*log, head));
         let heads = changed.map(|(log, head)| (*log, head.height, head.head)).collect();
@@ -66,27 +69,27 @@ impl Replica {
     ) -> Result<(), Reject> {
         let limit = LOGS_MAX;
         if digest.heads.len() > limit {
-            return Err(Reject::Full { what: "logs of a frontier", limit });
+            return Err(Reject::Full { what: "logs in a frontier", limit });
         }
-        let known = self.peers.memory.of(peer, now.mono);
-        let mut theirs = match &known.heard {
-            Some(heard) if !digest.complete => heard.frontier.clone(),
+        let known = self.peers.cache.entry(peer, now.mono);
+        let mut theirs = match &known.received {
+            Some(received) if !digest.complete => received.frontier.clone(),
             _ => Frontier::default(),
         };
         theirs.0.extend(digest.heads.iter().map(|(log, height, head)| (*log, Head { height: *height, head: *head })));
         if theirs.0.len() > limit {
-            known.heard = None;
-            return Err(Reject::Full { what: "logs of a frontier", limit });
+            known.received = None;
+            return Err(Reject::Full { what: "logs in a frontier", limit });
         }
         let wait = self.peers.push_wait_ms();
-        let snapshot = self.peers.memory.snapshot(theirs.clone());
-        self.peers.memory.of(peer, now.mono).heard = Some(snapshot);
+        let snapshot = self.peers.cache.snapshot(theirs.clone());
+        self.peers.cache.entry(peer, now.mono).received = Some(snapshot);
         for (log, head) in &theirs.0 {
             self.fork_exchange().compare_heads(now, peer, (*log, head.height, head.head), effects);
-            self.learn_peers_heights(now, peer, [(*log, head.height)], effects);
+            self.learn_peer_heights(now, peer, [(*log, head.height)], effects);
             let state = self.logs.get(log);
             // What pushes are just bringing is waited for, as after an announcement.
-            if head.height > held_height(state) && !grows(state, now.mono, wait) {
+            if head.height > accepted_height(state) && !is_growing(state, now.mono, wait) {
                 self.fetcher().allow_fetch(*log);
             }
         }
@@ -95,34 +98,38 @@ impl Replica {
         for log in forked.map(|(log, _)| *log).collect::<Vec<_>>() {
             self.fork_exchange().compare_fork(now, peer, log, effects);
         }
-        self.fetcher().peer_may_repair(now, peer);
+        self.fetcher().retry_repairs_with(now, peer);
         self.identity.confirm();
-        self.fetch.plan_again();
+        self.fetch.invalidate_plan();
         Ok(())
     }
 
     /// Asks the next peers that seem to hold something else what changed. In an honest mesh that is quiet, all
     /// frontiers are equal and nobody is asked.
-    pub(crate) fn ask_in_turn(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    pub(crate) fn poll_frontiers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ours = self.logs.frontier().hash();
         let differs =
-            |peer: &NodeKey| self.gossip.beacons().get(peer).is_some_and(|heard| heard.frontier_hash() != ours);
+            |peer: &NodeKey| self.gossip.beacons().get(peer).is_some_and(|latest| latest.frontier_hash() != ours);
         let eligible = self.peers.greeted().filter(|(key, peer)| {
-            let rests = peer.path.cost() == Cost::Metered
-                && peer.outgoing.frontier_asked.is_some_and(|asked| now.mono.since(asked) < ASK_METERED_MS);
-            peer.requests.iter().len() == 0 && !rests && differs(key)
+            let is_throttled = peer.path.cost() == Cost::Metered
+                && peer.outgoing.frontier_polled.is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
+            peer.requests.iter().len() == 0 && !is_throttled && differs(key)
         });
-        let mut turn: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();
-        let begin = turn.iter().position(|key| Some(*key) > self.peers.turn).unwrap_or(0);
-        turn.rotate_left(begin);
-        for peer in turn.into_iter().take(ASKED_PER_ROUND) {
-            self.peers.turn = Some(peer);
+        let mut candidates: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();
+        let begin = candidates.iter().position(|key| Some(*key) > self.peers.last_polled).unwrap_or(0);
+        candidates.rotate_left(begin);
+        for peer in candidates.into_iter().take(POLLS_PER_ROUND) {
+            self.peers.last_polled = Some(peer);
             if let Some(state) = self.peers.get_mut(&peer) {
-                state.outgoing.frontier_asked = Some(now.mono);
+                state.outgoing.frontier_polled = Some(now.mono);
             }
-            let heard =
-                self.peers.memory.get(&peer).and_then(|known| known.heard.as_ref()).map_or([0; 32], |heard| heard.hash);
-            effects.push(Effect::Send { peer, message: Message::Resume { heard } });
+            let latest = self
+                .peers
+                .cache
+                .get(&peer)
+                .and_then(|known| known.received.as_ref())
+                .map_or([0; 32], |latest| latest.hash);
+            effects.push(Effect::Send { peer, message: Message::Resume { last_frontier: latest } });
         }
     }
 }

@@ -7,14 +7,14 @@ use vatra_model::limits::LOGS_MAX;
 use vatra_model::wire::Want;
 
 /// Requests for entries of a log that a peer may leave open or put off in a row until its word of the log counts no more.
-const UNANSWERED_MAX: u8 = 8;
+const FAILURES_MAX: u8 = 8;
 
 /// Heights of logs that a peer is known to hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReportedHeights {
     heights: BTreeMap<LogId, u64>,
     /// Logs of which it told and, since it last gave an entry of them, gave nothing when asked: how much that counts.
-    unanswered: BTreeMap<LogId, u8>,
+    failures: BTreeMap<LogId, u8>,
 }
 
 impl ReportedHeights {
@@ -42,7 +42,7 @@ impl ReportedHeights {
 
     /// The peer has sent this entry. Only one that follows what it is known to hold says something of its
     /// height: an entry from beyond a gap must not make us ask it for the gap.
-    pub(crate) fn sent(&mut self, log: LogId, seq: u64) {
+    pub(crate) fn record_entry(&mut self, log: LogId, seq: u64) {
         if seq == self.of(&log) {
             self.raise(log, seq.saturating_add(1));
         }
@@ -58,27 +58,27 @@ impl ReportedHeights {
     }
 
     /// The height of a log that it tells of and does give entries of, as far as it was asked.
-    pub(crate) fn confirmed(&self, log: &LogId) -> u64 {
-        let doubted = self.unanswered.get(log).is_some_and(|times| *times >= UNANSWERED_MAX);
-        if doubted { 0 } else { self.of(log) }
+    pub(crate) fn credible(&self, log: &LogId) -> u64 {
+        let is_discredited = self.failures.get(log).is_some_and(|times| *times >= FAILURES_MAX);
+        if is_discredited { 0 } else { self.of(log) }
     }
 
     /// It gave an entry that it was asked for.
-    pub(crate) fn gave(&mut self, log: &LogId) {
-        self.unanswered.remove(log);
+    pub(crate) fn record_delivery(&mut self, log: &LogId) {
+        self.failures.remove(log);
     }
 
     /// It was asked for what it tells of a log and gave nothing: `at_last` it has none, or it is busy or silent, which
     /// may be so a few times.
-    pub(crate) fn gave_nothing(&mut self, want: &Want, at_last: bool) {
+    pub(crate) fn record_failure(&mut self, want: &Want, is_final: bool) {
         if want.from < self.of(&want.log) {
-            let times = self.unanswered.entry(want.log).or_default();
-            *times = if at_last { UNANSWERED_MAX } else { times.saturating_add(1) };
+            let times = self.failures.entry(want.log).or_default();
+            *times = if is_final { FAILURES_MAX } else { times.saturating_add(1) };
         }
     }
 
     /// How many logs are remembered, those that it was asked for in vain once more.
     pub(crate) fn len(&self) -> usize {
-        self.heights.len() + self.unanswered.len()
+        self.heights.len() + self.failures.len()
     }
 }

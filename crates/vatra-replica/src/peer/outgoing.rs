@@ -13,7 +13,7 @@ pub(crate) const METERED_MS: u64 = 60_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outgoing {
     /// Other nodes tell it of heights that are not pushed to it, as the map was last worked out.
-    pub(crate) is_told_by_others: bool,
+    pub(crate) is_watched_by_others: bool,
     announce: BTreeSet<LogId>,
     announce_at: Option<MonoMs>,
     /// When it was last sent an announcement.
@@ -21,10 +21,10 @@ pub(crate) struct Outgoing {
     /// Nodes whose beacons, and whose pulses, are to be passed on.
     pub(crate) beacons: BTreeSet<NodeKey>,
     pub(crate) pulses: BTreeSet<NodeKey>,
-    show_at: Option<MonoMs>,
-    shown_at: Option<MonoMs>,
+    gossip_at: Option<MonoMs>,
+    last_gossip: Option<MonoMs>,
     /// When it was last asked for its frontier.
-    pub(super) frontier_asked: Option<MonoMs>,
+    pub(super) frontier_polled: Option<MonoMs>,
     /// Entries with statements that went ahead of answers.
     pub(crate) statements: BTreeSet<(LogId, u64)>,
 }
@@ -43,21 +43,21 @@ impl Outgoing {
     }
 
     /// Other nodes' words are to be passed on by then, or when a metered link allows it; that time.
-    pub(super) fn show_by(&mut self, due: MonoMs, cost: Cost) -> MonoMs {
-        let rested = self.shown_at.filter(|_| cost == Cost::Metered).map(|shown| shown.plus(METERED_MS));
-        let due = rested.map_or(due, |rested| rested.max(due));
-        self.show_at = Some(self.show_at.map_or(due, |at| at.min(due)));
+    pub(super) fn schedule_gossip(&mut self, due: MonoMs, cost: Cost) -> MonoMs {
+        let earliest = self.last_gossip.filter(|_| cost == Cost::Metered).map(|last| last.plus(METERED_MS));
+        let due = earliest.map_or(due, |earliest| earliest.max(due));
+        self.gossip_at = Some(self.gossip_at.map_or(due, |at| at.min(due)));
         due
     }
 
     /// Gives the nodes whose beacons, and whose pulses, are passed on now.
-    pub(crate) fn take_shown(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
-        (self.show_at, self.shown_at) = (None, Some(now));
+    pub(crate) fn take_gossip(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
+        (self.gossip_at, self.last_gossip) = (None, Some(now));
         (std::mem::take(&mut self.beacons), std::mem::take(&mut self.pulses))
     }
 
-    pub(crate) fn show_at(&self) -> Option<MonoMs> {
-        self.show_at
+    pub(crate) fn gossip_at(&self) -> Option<MonoMs> {
+        self.gossip_at
     }
 
     pub(super) fn announce_at(&self) -> Option<MonoMs> {

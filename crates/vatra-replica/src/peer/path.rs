@@ -18,9 +18,9 @@ pub(crate) struct Path {
     their_cost: Option<Cost>,
     rtt_ms: u32,
     /// The shortest one measured on this link: without what queues on the line.
-    least_rtt_ms: u32,
+    min_rtt_ms: u32,
     /// As told to others: follows the measured one when that has clearly changed.
-    told_rtt_ms: u32,
+    advertised_rtt_ms: u32,
 }
 
 impl Path {
@@ -29,8 +29,8 @@ impl Path {
             own_cost: cost,
             their_cost: None,
             rtt_ms: RTT_MS_DEFAULT,
-            least_rtt_ms: u32::MAX,
-            told_rtt_ms: RTT_MS_DEFAULT,
+            min_rtt_ms: u32::MAX,
+            advertised_rtt_ms: RTT_MS_DEFAULT,
         }
     }
 
@@ -45,8 +45,8 @@ impl Path {
     }
 
     /// Round trip and cost as our beacons tell them.
-    pub(crate) fn told(&self) -> (u32, Cost) {
-        (self.told_rtt_ms, self.own_cost)
+    pub(crate) fn advertised(&self) -> (u32, Cost) {
+        (self.advertised_rtt_ms, self.own_cost)
     }
 
     /// As last measured, in milliseconds.
@@ -56,23 +56,24 @@ impl Path {
 
     /// Without what queues on the line: going by that, answers would grow without end.
     pub(super) fn idle_rtt_ms(&self) -> u64 {
-        u64::from(self.rtt_ms.min(self.least_rtt_ms))
+        u64::from(self.rtt_ms.min(self.min_rtt_ms))
     }
 
     /// A round trip was measured; `true` if the link has clearly changed.
-    pub(super) fn measured(&mut self, rtt_ms: u32) -> bool {
+    pub(super) fn record_rtt(&mut self, rtt_ms: u32) -> bool {
         self.rtt_ms = rtt_ms;
-        self.least_rtt_ms = self.least_rtt_ms.min(rtt_ms);
-        let told = self.told_rtt_ms;
-        let changed = rtt_ms > told + told / 3 + RTT_MS_NOISE || rtt_ms + told / 4 + RTT_MS_NOISE < told;
+        self.min_rtt_ms = self.min_rtt_ms.min(rtt_ms);
+        let advertised = self.advertised_rtt_ms;
+        let changed =
+            rtt_ms > advertised + advertised / 3 + RTT_MS_NOISE || rtt_ms + advertised / 4 + RTT_MS_NOISE < advertised;
         if changed {
-            self.told_rtt_ms = rtt_ms;
+            self.advertised_rtt_ms = rtt_ms;
         }
         changed
     }
 
     /// How long the other end may take for a sign of life, in milliseconds.
-    pub(super) fn patience_ms(&self) -> u64 {
+    pub(super) fn timeout_ms(&self) -> u64 {
         let base = if self.cost() == Cost::Metered { 20_000 } else { 5_000 };
         base + 8 * u64::from(self.rtt_ms)
     }

@@ -28,29 +28,29 @@ const SMALL: u64 = 24;
 /// A request for entries.
 const WANT: u64 = 12;
 /// Bytes that answers to one peer may be worth at once.
-const ANSWER_BURST_BYTES: u64 = 256 * 1024 * 1024;
+const RESPONSE_BURST_BYTES: u64 = 256 * 1024 * 1024;
 /// Bytes a second that answers to all peers together may be worth; those that ask share them.
-const ANSWERS_BYTES_PER_S: u64 = 64 * 1024 * 1024;
+const RESPONSE_BYTES_PER_S: u64 = 64 * 1024 * 1024;
 /// After this long all that was spent is there again, in milliseconds.
 const REFILL_MS: u64 = MESSAGES_BURST * 1000 / MESSAGES_PER_S + 1;
 
 /// What was spent of a budget that refills at a rate.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spent {
+struct TokenBucket {
     thousandths: u64,
     at: MonoMs,
 }
 
 /// The budgets of one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Allowance {
-    messages: Spent,
-    answers: Spent,
+pub(crate) struct RateLimiter {
+    messages: TokenBucket,
+    responses: TokenBucket,
     /// When it last asked for entries.
-    asked: Option<MonoMs>,
+    last_request: Option<MonoMs>,
 }
 
-impl Spent {
+impl TokenBucket {
     fn spend(&mut self, now: MonoMs, cost: u64, burst: u64, per_s: u64) -> bool {
         let refilled = now.since(self.at).saturating_mul(per_s);
         self.thousandths = self.thousandths.saturating_sub(refilled);
@@ -64,11 +64,11 @@ impl Spent {
     }
 }
 
-impl Allowance {
+impl RateLimiter {
     /// Takes the cost of a message if the budget is not used up beyond a limit by then.
     fn spend(&mut self, now: MonoMs, cost: u64, limit: u64) -> Result<(), Reject> {
         let is_within = self.messages.spend(now, cost, limit, MESSAGES_PER_S);
-        is_within.then_some(()).ok_or(Reject::Full { what: "messages of a peer", limit: MESSAGES_BURST as usize })
+        is_within.then_some(()).ok_or(Reject::Full { what: "messages from a peer", limit: MESSAGES_BURST as usize })
     }
 
     /// Whether a message of a peer is still within what it may say.
@@ -76,7 +76,7 @@ impl Allowance {
         let (cost, limit) = match message {
             Message::Have { heights } => (HAVE * (1 + (heights.len() / HAVE_HEIGHTS) as u64), SMALL_MAX),
             Message::Frontier(_) | Message::Resume { .. } => (FRONTIER, MESSAGES_BURST),
-            Message::Charter { .. } | Message::WantCharter { .. } | Message::Refused { .. } => {
+            Message::Charter { .. } | Message::WantCharter { .. } | Message::Rejected { .. } => {
                 (CHARTER, MESSAGES_BURST)
             }
             Message::Pulses { pulses } => (SMALL * pulses.len().max(1) as u64, RELAYED_MAX),
@@ -100,11 +100,14 @@ impl Allowance {
     }
 
     /// Whether a request may be answered that is worth so many bytes, when so many peers ask.
-    pub(super) fn admit_answer(&mut self, now: MonoMs, bytes: u64, asking: u64) -> Result<(), Reject> {
-        self.asked = Some(now);
+    pub(super) fn admit_response(&mut self, now: MonoMs, bytes: u64, requesters: u64) -> Result<(), Reject> {
+        self.last_request = Some(now);
         self.spend(now, WANT, SMALL_MAX)?;
-        let is_within = self.answers.spend(now, bytes, ANSWER_BURST_BYTES, ANSWERS_BYTES_PER_S / asking.max(1));
-        is_within.then_some(()).ok_or(Reject::Full { what: "answers to a peer", limit: ANSWER_BURST_BYTES as usize })
+        let is_within =
+            self.responses.spend(now, bytes, RESPONSE_BURST_BYTES, RESPONSE_BYTES_PER_S / requesters.max(1));
+        is_within
+            .then_some(())
+            .ok_or(Reject::Full { what: "response bytes for a peer", limit: RESPONSE_BURST_BYTES as usize })
     }
 
     /// Whether nothing is left of what was spent.
@@ -113,8 +116,8 @@ impl Allowance {
     }
 
     /// Whether it asked for entries within so many milliseconds.
-    pub(super) fn asked_within(&self, now: MonoMs, ms: u64) -> bool {
-        self.asked.is_some_and(|asked| now.since(asked) < ms)
+    pub(super) fn requested_within(&self, now: MonoMs, ms: u64) -> bool {
+        self.last_request.is_some_and(|requested_at| now.since(requested_at) < ms)
     }
 }
 
@@ -125,29 +128,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_cut_short_and_a_pause_forgives() {
-        let mut allowance = Allowance::default();
+    fn flood_is_limited_and_bucket_refills() {
+        let mut limiter = RateLimiter::default();
         let have = Message::Have { heights: vec![(LogId([1; 16]), 1)] };
-        let mut admitted = |now| (0..10_000).filter(|_| allowance.admit(now, &have).is_ok()).count() as u64;
+        let mut admitted = |now| (0..10_000).filter(|_| limiter.admit(now, &have).is_ok()).count() as u64;
         let now = MonoMs(1_000_000);
         assert_eq!(admitted(now), SMALL_MAX / HAVE);
         assert_eq!(admitted(now.plus(1_000)), MESSAGES_PER_S / HAVE);
         assert_eq!(admitted(now.plus(1_000 + REFILL_MS)), SMALL_MAX / HAVE);
         let charter = Message::Charter { bytes: Vec::new() };
-        assert!(allowance.admit(now.plus(1_000 + REFILL_MS), &charter).is_ok(), "it may revoke who floods");
+        assert!(
+            limiter.admit(now.plus(1_000 + REFILL_MS), &charter).is_ok(),
+            "a charter must still pass, because it may revoke the flooding node"
+        );
     }
 
     #[test]
-    fn peers_that_ask_share_what_is_answered() {
-        let asked = |asking| {
-            let mut allowance = Allowance::default();
+    fn requesting_peers_share_response_rate() {
+        let served_bytes = |requesters| {
+            let mut limiter = RateLimiter::default();
             let bytes = 4 * 1024 * 1024;
-            let is_answered = |ms: &u64| allowance.admit_answer(MonoMs(*ms), bytes, asking).is_ok();
-            (0..60_000).filter(is_answered).count() as u64 * bytes
+            let is_admitted = |ms: &u64| limiter.admit_response(MonoMs(*ms), bytes, requesters).is_ok();
+            (0..60_000).filter(is_admitted).count() as u64 * bytes
         };
-        let (alone, shared) = (asked(1), asked(4));
-        assert!(alone <= ANSWER_BURST_BYTES + 60 * ANSWERS_BYTES_PER_S, "{alone}");
-        assert!(shared <= ANSWER_BURST_BYTES + 15 * ANSWERS_BYTES_PER_S, "{shared}");
-        assert!(shared >= 15 * ANSWERS_BYTES_PER_S, "{shared}");
+        let (alone, shared) = (served_bytes(1), served_bytes(4));
+        assert!(alone <= RESPONSE_BURST_BYTES + 60 * RESPONSE_BYTES_PER_S, "{alone}");
+        assert!(shared <= RESPONSE_BURST_BYTES + 15 * RESPONSE_BYTES_PER_S, "{shared}");
+        assert!(shared >= 15 * RESPONSE_BYTES_PER_S, "{shared}");
     }
 }

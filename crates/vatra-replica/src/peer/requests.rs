@@ -27,12 +27,12 @@ const QUICK_MS: u64 = 500;
 /// One that takes longer than this, and four round trips, half as large.
 const SLOW_MS: u64 = 3_000;
 /// A peer that promised more and gave nothing is left alone for this long, in milliseconds.
-const REST_MS: u64 = 1_000;
+const BUSY_BACKOFF_MS: u64 = 1_000;
 /// Answers without an entry in a row after which a peer is left alone after each.
-const EMPTY_ANSWERS_MAX: u32 = 8;
+const EMPTY_RESPONSES_MAX: u32 = 8;
 /// For how long, in milliseconds: twice as long each time, up to the second.
-const EMPTY_REST_MS: u64 = 200;
-const EMPTY_REST_MS_MAX: u64 = 3_200;
+const EMPTY_BACKOFF_MS: u64 = 200;
+const EMPTY_BACKOFF_MS_MAX: u64 = 3_200;
 /// Stalls that are counted against a peer at most.
 const STALLS_MAX: u32 = 16;
 
@@ -40,10 +40,10 @@ const STALLS_MAX: u32 = 16;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenRequest {
     pub(crate) want: Want,
-    pub(super) asked: MonoMs,
-    pub(super) progress: MonoMs,
+    pub(super) sent_at: MonoMs,
+    pub(super) progress_at: MonoMs,
     /// An entry of what was asked for came, whether it could be kept or not.
-    pub(crate) is_given: bool,
+    pub(crate) has_delivered: bool,
     /// Entries that came and are held now; what was refused does not count.
     pub(crate) received: u64,
     /// The place after the last of them.
@@ -61,13 +61,13 @@ pub(crate) struct Requests {
     /// Requests that it let go without progress, less those that it answered since: others are asked first.
     stalls: u32,
     /// Nothing is asked of it before this.
-    rests_until: Option<MonoMs>,
+    backoff_until: Option<MonoMs>,
     /// Answers in a row without an entry.
-    empty_answers: u32,
+    empty_responses: u32,
     /// Uncompressed bytes a second that its answers bring, smoothed; 0 before the first.
     rate: u64,
     /// Bytes that came since, for the next look at the rate.
-    counted: (MonoMs, u64),
+    sample: (MonoMs, u64),
     /// Bytes of one entry of its answers, smoothed.
     entry_bytes: u64,
 }
@@ -75,7 +75,7 @@ pub(crate) struct Requests {
 impl Requests {
     pub(super) fn new(cost: Cost, since: MonoMs) -> Requests {
         let budget = if cost == Cost::Metered { BUDGET_MIN } else { BUDGET_START };
-        Requests { budget, counted: (since, 0), entry_bytes: ENTRY_BYTES_START, ..Requests::default() }
+        Requests { budget, sample: (since, 0), entry_bytes: ENTRY_BYTES_START, ..Requests::default() }
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &OpenRequest> {
@@ -95,8 +95,8 @@ impl Requests {
         self.stalls
     }
 
-    pub(crate) fn rests_until(&self) -> Option<MonoMs> {
-        self.rests_until
+    pub(crate) fn backoff_until(&self) -> Option<MonoMs> {
+        self.backoff_until
     }
 
     /// How many entries in a row one request asks for: as many as its budget is likely to bring, so that several
@@ -107,66 +107,67 @@ impl Requests {
 
     /// How long all that is asked for takes at the rate at which answers come, twice, in milliseconds.
     pub(super) fn transfer_ms(&self) -> u64 {
-        let asked: u64 = self.open.values().map(|request| u64::from(request.want.budget)).sum();
-        asked.saturating_mul(2_000).checked_div(self.rate).unwrap_or(0).min(TRANSFER_MS_MAX)
+        let budgets: u64 = self.open.values().map(|request| u64::from(request.want.budget)).sum();
+        budgets.saturating_mul(2_000).checked_div(self.rate).unwrap_or(0).min(TRANSFER_MS_MAX)
     }
 
     /// A request is sent.
     pub(super) fn begin(&mut self, now: MonoMs, want: Want) {
         if self.open.is_empty() {
-            self.counted = (now, 0);
+            self.sample = (now, 0);
         }
         let next = want.from;
-        let request = OpenRequest { want, asked: now, progress: now, is_given: false, received: 0, next, bytes: 0 };
+        let request =
+            OpenRequest { want, sent_at: now, progress_at: now, has_delivered: false, received: 0, next, bytes: 0 };
         self.open.insert(want.request, request);
     }
 
     /// An entry came that a request asked for; that request.
-    pub(crate) fn given(&mut self, request: u32) -> Option<Want> {
+    pub(crate) fn mark_delivered(&mut self, request: u32) -> Option<Want> {
         let request = self.open.get_mut(&request)?;
-        request.is_given = true;
+        request.has_delivered = true;
         Some(request.want)
     }
 
     /// A part of an answer came, with so many entries and bytes. `held` of its entries are held now, `next` is the
     /// place after the last of them.
-    pub(crate) fn progressed(
+    pub(crate) fn record_progress(
         &mut self,
         now: MonoMs,
         request: u32,
-        (held, next): (u64, u64),
+        (accepted, next): (u64, u64),
         (entries, bytes): (u64, u64),
     ) {
-        self.note_bytes(now, entries, bytes);
-        if held > 0 {
+        self.update_averages(now, entries, bytes);
+        if accepted > 0 {
             // On a slow link several answers share the rate: any of them moving means that the link moves.
-            self.open.values_mut().for_each(|request| request.progress = now);
+            self.open.values_mut().for_each(|request| request.progress_at = now);
         }
         if let Some(request) = self.open.get_mut(&request) {
-            request.received += held;
+            request.received += accepted;
             request.bytes = request.bytes.saturating_add(bytes);
             request.next = request.next.max(next.min(request.want.to));
         }
     }
 
-    fn note_bytes(&mut self, now: MonoMs, entries: u64, bytes: u64) {
+    fn update_averages(&mut self, now: MonoMs, entries: u64, bytes: u64) {
         if let Some(each) = bytes.checked_div(entries) {
             self.entry_bytes = (3 * self.entry_bytes + each) / 4;
         }
-        let (from, counted) = (self.counted.0, self.counted.1.saturating_add(bytes));
+        let (from, counted) = (self.sample.0, self.sample.1.saturating_add(bytes));
         let ms = now.since(from);
-        self.counted.1 = counted;
+        self.sample.1 = counted;
         if ms >= RATE_WINDOW_MS {
             let rate = counted.saturating_mul(1000) / ms;
             self.rate = if self.rate == 0 { rate } else { (3 * self.rate + rate) / 4 };
-            self.counted = (now, 0);
+            self.sample = (now, 0);
         }
     }
 
     /// A request was answered to its end, with `more` to be had. The next may bring more or less, by how long it took.
     pub(super) fn finish(&mut self, now: MonoMs, request: u32, rtt_ms: u64, more: bool) -> Option<OpenRequest> {
         let request = self.open.remove(&request)?;
-        let took = now.since(request.asked);
+        let took = now.since(request.sent_at);
         let is_full = (more && request.received > 0) || request.bytes >= u64::from(request.want.budget) / 2;
         if is_full && took < QUICK_MS + 2 * rtt_ms {
             self.budget = self.budget.saturating_mul(2).min(BUDGET_MAX);
@@ -178,28 +179,28 @@ impl Requests {
     }
 
     /// The peer says that it has something, and gives nothing: it is busy, or lies.
-    pub(crate) fn put_off(&mut self, now: MonoMs) {
+    pub(crate) fn defer(&mut self, now: MonoMs) {
         self.stalls = (self.stalls + 1).min(STALLS_MAX);
-        self.rests_until = Some(now.plus(REST_MS));
+        self.backoff_until = Some(now.plus(BUSY_BACKOFF_MS));
     }
 
     /// An answer brought something, or nothing. Heights are said without a signature: however many are, asking for what
     /// is not there must take little.
     pub(crate) fn count_empty(&mut self, is_empty: bool) {
-        self.empty_answers = if is_empty { self.empty_answers.saturating_add(1) } else { 0 };
+        self.empty_responses = if is_empty { self.empty_responses.saturating_add(1) } else { 0 };
     }
 
     /// Lets a peer rest whose answers are empty.
-    pub(crate) fn rest_if_empty(&mut self, now: MonoMs) {
-        if let Some(times) = self.empty_answers.checked_sub(EMPTY_ANSWERS_MAX) {
-            let rest = now.plus((EMPTY_REST_MS << times.min(16)).min(EMPTY_REST_MS_MAX));
-            self.rests_until = Some(self.rests_until.map_or(rest, |until| until.max(rest)));
+    pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
+        if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
+            let backoff = now.plus((EMPTY_BACKOFF_MS << times.min(16)).min(EMPTY_BACKOFF_MS_MAX));
+            self.backoff_until = Some(self.backoff_until.map_or(backoff, |until| until.max(backoff)));
         }
     }
 
     /// Gives up requests that made no progress, and ends a rest that is over.
-    pub(super) fn give_up(&mut self, now: MonoMs, stalled: &[OpenRequest]) {
-        self.rests_until = self.rests_until.filter(|until| *until > now);
+    pub(super) fn cancel_stalled(&mut self, now: MonoMs, stalled: &[OpenRequest]) {
+        self.backoff_until = self.backoff_until.filter(|until| *until > now);
         for request in stalled {
             self.open.remove(&request.want.request);
         }

@@ -12,7 +12,7 @@ use crate::input::{Effect, Event, Now, Reject};
 use crate::replica::Replica;
 
 /// Reasons to tell a peer a charter that it was told already before that is done again.
-const TOLD_AGAIN_FROM: u32 = 4;
+const CHARTER_RESEND_AFTER: u32 = 4;
 /// Largest round trip that is told apart, in milliseconds.
 const RTT_MS_MAX: u32 = 1 << 20;
 
@@ -26,54 +26,54 @@ impl Replica {
     }
 
     pub(crate) fn link_down(&mut self, now: Now, peer: NodeKey) {
-        let Some(gone) = self.peers.links.remove(&peer) else { return };
-        if gone.greeted && self.trust.node(&peer).is_some() {
+        let Some(closed) = self.peers.links.remove(&peer) else { return };
+        if closed.greeted && self.trust.node(&peer).is_some() {
             self.peers.unlinked.insert(peer, now.mono);
         }
-        self.fetcher().peer_is_gone(&peer, &gone);
+        self.fetcher().handle_link_down(&peer, &closed);
         self.forks.end_bisections(&peer);
-        self.forks.strays.forget_peer(&peer);
+        self.forks.strays.remove_peer(&peer);
         self.gossip.links_changed();
         self.gossip.schedule.beacon_changed(now.mono);
-        if gone.greeted && self.peers.memory.get(&peer).is_some() {
-            self.peers.memory.of(peer, now.mono).doubt_shown(now.mono);
+        if closed.greeted && self.peers.cache.get(&peer).is_some() {
+            self.peers.cache.entry(peer, now.mono).drop_recent_beacons(now.mono);
         }
     }
 
     pub(crate) fn round_trip(&mut self, now: Now, peer: NodeKey, rtt_ms: u32) {
         if let Some(state) = self.peers.get_mut(&peer)
             // Beyond this a link is unusable anyway.
-            && state.path.measured(rtt_ms.min(RTT_MS_MAX))
+            && state.path.record_rtt(rtt_ms.min(RTT_MS_MAX))
         {
             self.gossip.schedule.round_trip_changed(now.mono);
         }
     }
 
-    pub(crate) fn message(&mut self, now: Now, peer: NodeKey, message: Message, effects: &mut Vec<Effect>) {
+    pub(crate) fn handle_message(&mut self, now: Now, peer: NodeKey, message: Message, effects: &mut Vec<Effect>) {
         let Some(state) = self.peers.links.get_mut(&peer) else { return };
-        if let Err(reject) = self.peers.memory.allowance(peer, now.mono).admit(now.mono, &message) {
+        if let Err(reject) = self.peers.cache.rate_limiter(peer, now.mono).admit(now.mono, &message) {
             return effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
         }
-        let is_awaited = matches!(message, Message::Charter { .. }) && state.waits_for_charter.is_some();
-        let mut taken = Ok(());
+        let is_awaited = matches!(message, Message::Charter { .. }) && state.pending_hello.is_some();
+        let mut result = Ok(());
         match message {
-            Message::Hello(_) if state.greeted => taken = Err(Reject::Unexpected("second hello")),
+            Message::Hello(_) if state.greeted => result = Err(Reject::Unexpected("second hello")),
             Message::Hello(hello) => {
-                if let Err(reason) = self.greet(now, peer, hello, effects) {
+                if let Err(reason) = self.handle_hello(now, peer, hello, effects) {
                     effects.push(Effect::Close { peer, reason });
                 }
             }
-            Message::Resume { heard } => {
-                state.resumes = Some(heard);
+            Message::Resume { last_frontier: frontier_hash } => {
+                state.resume_from = Some(frontier_hash);
                 if state.greeted {
-                    self.peers.tell_frontier(now, peer, self.logs.frontier(), effects);
+                    self.peers.send_frontier(now, peer, self.logs.frontier(), effects);
                 }
             }
-            Message::Refused { reason } => {
+            Message::Rejected { reason } => {
                 let reason = reason.chars().filter(|c| !c.is_control()).collect();
-                effects.push(Effect::Event(Event::RefusedBy { peer, reason }));
+                effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
-            _ if !state.greeted && !is_awaited => taken = Err(Reject::Unexpected("message before the hello")),
+            _ if !state.greeted && !is_awaited => result = Err(Reject::Unexpected("message before hello")),
             Message::WantCharter { after } => {
                 if self.trust.charter().current().epoch > after {
                     let bytes = self.trust.charter().encode();
@@ -82,40 +82,40 @@ impl Replica {
             }
             Message::Charter { bytes } => {
                 self.handle_charter(Some(peer), &bytes, effects);
-                self.greet_waiting(now, Some(peer), effects);
+                self.retry_pending_hellos(now, Some(peer), effects);
             }
-            Message::Frontier(digest) => taken = self.handle_frontier(now, peer, &digest, effects),
+            Message::Frontier(digest) => result = self.handle_frontier(now, peer, &digest, effects),
             Message::Have { heights } if heights.len() > MESSAGE_LOGS_MAX => {
-                taken = Err(Reject::Full { what: "logs of an announcement", limit: MESSAGE_LOGS_MAX });
+                result = Err(Reject::Full { what: "logs in an announcement", limit: MESSAGE_LOGS_MAX });
             }
-            Message::Have { heights } => self.learn_peers_heights(now, peer, heights, effects),
-            Message::Want(want) => taken = self.serve(now, peer, want, effects),
+            Message::Have { heights } => self.learn_peer_heights(now, peer, heights, effects),
+            Message::Want(want) => result = self.serve(now, peer, want, effects),
             Message::Done { request, more } => {
                 if !self.fork_exchange().finish_request(now, peer, request) {
                     self.fetcher().finish_request(now, peer, request, more);
                 }
             }
-            Message::Fork(proof) => taken = self.handle_proof(*proof, effects),
+            Message::Fork(proof) => result = self.handle_proof(*proof, effects),
             Message::Probe { log, seq } => effects.push(Effect::ServeHeader { peer, log, seq }),
             Message::Header { log, seq, header } => {
-                taken = self.fork_exchange().handle_header(peer, (log, seq), header);
+                result = self.fork_exchange().handle_header(peer, (log, seq), header);
             }
-            Message::WantStrayList { log } => self.fork_exchange().give_list(now, peer, log, effects),
-            Message::StrayList(list) => taken = self.fork_exchange().handle_stray_list(now, peer, &list, effects),
+            Message::WantStrayList { log } => self.fork_exchange().serve_list(now, peer, log, effects),
+            Message::StrayList(list) => result = self.fork_exchange().handle_stray_list(now, peer, &list, effects),
             Message::WantStrays { request, log, items } => {
-                taken = self.fork_exchange().handle_want_strays(peer, request, (log, items), effects);
+                result = self.fork_exchange().handle_want_strays(peer, request, (log, items), effects);
             }
-            Message::Pulses { pulses } => taken = self.handle_pulses(now, peer, pulses, effects),
-            Message::Beacon(_) => taken = Err(Reject::Unexpected("unchecked beacon")),
-            Message::Entries(_) => taken = Err(Reject::Unexpected("unchecked entries")),
-            Message::Site { .. } => taken = Err(Reject::Unexpected("a site's message")),
+            Message::Pulses { pulses } => result = self.handle_pulses(now, peer, pulses, effects),
+            Message::Beacon(_) => result = Err(Reject::Unexpected("unverified beacon")),
+            Message::Entries(_) => result = Err(Reject::Unexpected("unverified entries")),
+            Message::Site { .. } => result = Err(Reject::Unexpected("site message")),
         }
-        if let Err(reject) = taken {
+        if let Err(reject) = result {
             effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
         }
     }
 
-    fn greet(&mut self, now: Now, peer: NodeKey, hello: Hello, effects: &mut Vec<Effect>) -> Result<(), Reject> {
+    fn handle_hello(&mut self, now: Now, peer: NodeKey, hello: Hello, effects: &mut Vec<Effect>) -> Result<(), Reject> {
         if !(hello.version_min..=hello.version).contains(&PROTOCOL_VERSION) {
             return Err(Reject::Version { min: hello.version_min, max: hello.version });
         }
@@ -124,10 +124,10 @@ impl Replica {
         }
         let certificate = SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
         if certificate.certificate().key != peer {
-            return Err(Reject::Malformed { what: "hello", detail: "it brings another node's certificate".into() });
+            return Err(Reject::Malformed { what: "hello", detail: "certificate belongs to a different node".into() });
         }
-        match self.trust.learn_from_itself(&certificate) {
-            Ok(is_news) if is_news => effects.push(Effect::TrustChanged),
+        match self.trust.learn_from_node(&certificate) {
+            Ok(is_new) if is_new => effects.push(Effect::TrustChanged),
             Ok(_) => {}
             // It may be of a member that a newer charter names, or gives a new root; nobody else may have that.
             Err(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
@@ -135,8 +135,8 @@ impl Replica {
             {
                 let after = self.trust.charter().current().epoch;
                 effects.push(Effect::Send { peer, message: Message::WantCharter { after } });
-                let state = self.peers.get_mut(&peer).expect("the caller looked it up");
-                state.waits_for_charter = Some(Box::new(hello));
+                let state = self.peers.get_mut(&peer).expect("the caller checked that the peer is linked");
+                state.pending_hello = Some(Box::new(hello));
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
@@ -144,31 +144,31 @@ impl Replica {
         let frontier = self.frontier();
         let epoch = self.trust.charter().current().epoch;
         let ahead_ms = signed_difference(hello.clock, now.wall);
-        let state = self.peers.links.get_mut(&peer).expect("the caller looked it up");
+        let state = self.peers.links.get_mut(&peer).expect("the caller checked that the peer is linked");
         state.greeted = true;
         self.peers.unlinked.remove(&peer);
-        self.fetch.repair.forget_asked(&peer);
+        self.fetch.repair.reset_peer(&peer);
         state.clock_ahead_ms = ahead_ms;
-        let known = self.peers.memory.of(peer, now.mono);
+        let known = self.peers.cache.entry(peer, now.mono);
         // One that does not know what it heard from us has started anew.
-        if state.resumes.is_none_or(|heard| known.told(&heard).is_none()) {
-            known.forget_shown();
+        if state.resume_from.is_none_or(|latest| known.find_sent(&latest).is_none()) {
+            known.clear_beacons();
         }
         if hello.frontier_hash == frontier.hash() {
             for (log, head) in &frontier.0 {
                 state.heights.raise(*log, head.height);
             }
-            self.peers.agree(now, peer, frontier);
-            self.fetcher().peer_may_repair(now, peer);
+            self.peers.record_equal_frontier(now, peer, frontier);
+            self.fetcher().retry_repairs_with(now, peer);
             self.identity.confirm();
         } else {
-            self.peers.tell_frontier(now, peer, frontier, effects);
+            self.peers.send_frontier(now, peer, frontier, effects);
         }
         if hello.charter_epoch > epoch {
             effects.push(Effect::Send { peer, message: Message::WantCharter { after: epoch } });
         } else if hello.charter_epoch == epoch && hello.charter_hash != self.trust.charter().state_hash() {
             // One of the two lacks what a member revoked alone, or the charter is split.
-            self.tell_charter(peer, effects);
+            self.send_charter(peer, effects);
         }
         if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
             effects.push(Effect::Event(Event::ClockSkew { peer, ahead_ms }));
@@ -181,19 +181,19 @@ impl Replica {
 
     /// Hears those again whose hello only a newer charter could admit, once it is in force. Who was asked for it and gave
     /// another waits no more.
-    pub(crate) fn greet_waiting(&mut self, now: Now, from: Option<NodeKey>, effects: &mut Vec<Effect>) {
+    pub(crate) fn retry_pending_hellos(&mut self, now: Now, from: Option<NodeKey>, effects: &mut Vec<Effect>) {
         let epoch = self.trust.charter().current().epoch;
         let mut waiting = Vec::new();
         for (key, peer) in &mut self.peers.links {
             let is_due = |hello: &Hello| hello.charter_epoch <= epoch || Some(*key) == from;
-            if let Some(hello) = peer.waits_for_charter.take_if(|hello| is_due(hello)) {
+            if let Some(hello) = peer.pending_hello.take_if(|hello| is_due(hello)) {
                 waiting.push((*key, hello));
             }
         }
         for (peer, hello) in waiting {
             let greeted = match hello.charter_epoch <= epoch {
-                true => self.greet(now, peer, *hello, effects),
-                false => Err(Reject::Charter("the peer has not the one that it named".into())),
+                true => self.handle_hello(now, peer, *hello, effects),
+                false => Err(Reject::Charter("peer did not provide the charter epoch named in its hello".into())),
             };
             if let Err(reason) = greeted {
                 effects.push(Effect::Close { peer, reason });
@@ -203,14 +203,14 @@ impl Replica {
 
     /// Sends our charter to a linked peer that has another one. What it cannot take, or has and we cannot, stays a reason
     /// for ever, so the same is told again more and more seldom: a message may also have been lost.
-    pub(crate) fn tell_charter(&mut self, peer: NodeKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_charter(&mut self, peer: NodeKey, effects: &mut Vec<Effect>) {
         let charter = self.trust.charter();
         let hash = charter.state_hash();
         let Some(state) = self.peers.get_mut(&peer).filter(|state| state.greeted) else { return };
         let times =
-            state.charter_told.filter(|(told, _)| *told == hash).map_or(0, |(_, times)| times.saturating_add(1));
-        state.charter_told = Some((hash, times));
-        if times == 0 || (times >= TOLD_AGAIN_FROM && times.is_power_of_two()) {
+            state.charter_sent.filter(|(sent, _)| *sent == hash).map_or(0, |(_, times)| times.saturating_add(1));
+        state.charter_sent = Some((hash, times));
+        if times == 0 || (times >= CHARTER_RESEND_AFTER && times.is_power_of_two()) {
             effects.push(Effect::Send { peer, message: Message::Charter { bytes: charter.encode() } });
         }
     }
@@ -223,25 +223,25 @@ impl Replica {
             self.peers.with_other_charter.remove(&peer);
         }
         // Whoever has the newer one tells it.
-        if beacon.charter_epoch <= epoch && beacon.charter_state != self.trust.charter().short_state() {
-            self.tell_charter(peer, effects);
+        if beacon.charter_epoch <= epoch && beacon.charter_state != self.trust.charter().short_state_hash() {
+            self.send_charter(peer, effects);
         }
     }
 
     pub(crate) fn handle_charter(&mut self, peer: Option<NodeKey>, bytes: &[u8], effects: &mut Vec<Effect>) {
         let ours = self.trust.charter();
-        let refused = |detail: String| Effect::Event(Event::Rejected { peer, reject: Reject::Charter(detail) });
+        let rejected = |detail: String| Effect::Event(Event::Rejected { peer, reject: Reject::Charter(detail) });
         let merged = match ours.merged(bytes) {
             Ok(merged) => merged,
-            Err(error) => return effects.push(refused(error.to_string())),
+            Err(error) => return effects.push(rejected(error.to_string())),
         };
         if let Some(epoch) = merged.diverged {
             self.peers.with_other_charter.extend(peer);
-            effects.push(refused(CharterError::Diverged { epoch }.to_string()));
+            effects.push(rejected(CharterError::Diverged { epoch }.to_string()));
         }
         let Some(newer) = merged.charter else {
-            if let Some(peer) = peer.filter(|_| merged.is_news_there) {
-                self.tell_charter(peer, effects);
+            if let Some(peer) = peer.filter(|_| merged.peer_is_behind) {
+                self.send_charter(peer, effects);
             }
             return;
         };
@@ -250,24 +250,27 @@ impl Replica {
         let bytes = newer.encode();
         if bytes.len() > CHARTER_BYTES_MAX {
             // Signatures that ours has more of: it could be written, and not be read again.
-            return effects.push(refused(format!("with the signatures known here it is {} bytes", bytes.len())));
+            return effects.push(rejected(format!(
+                "the merged charter with all known signatures is too large ({} bytes)",
+                bytes.len()
+            )));
         }
         self.trust.install(newer, &self.identity.certificate);
         if epoch > before {
             self.peers.with_other_charter.clear();
         }
         self.peers.unlinked.retain(|node, _| self.trust.node(node).is_some());
-        self.gossip.forget_others(&self.trust);
+        self.gossip.retain_admitted(&self.trust);
         let named = &self.trust.charter().current().members;
-        self.fetch.paces.retain(|member| named.iter().any(|named| named.code == *member));
+        self.fetch.rates.retain(|member| named.iter().any(|named| named.code == *member));
         self.apply_charter_to_logs();
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
         // Before links end to those that it no longer admits: they may not have it yet.
-        let lacks = |key: &NodeKey| Some(*key) != peer || merged.is_news_there;
-        for other in self.peers.links.keys().copied().filter(lacks).collect::<Vec<_>>() {
-            self.tell_charter(other, effects);
+        let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
+        for other in self.peers.links.keys().copied().filter(needs_charter).collect::<Vec<_>>() {
+            self.send_charter(other, effects);
         }
         effects.push(Effect::TrustChanged);
         effects.push(Effect::Event(Event::CharterInstalled { epoch }));

@@ -16,11 +16,11 @@ pub(crate) fn beacon_with(node: &Node, of: u8, links: &[(u8, u32)], certificate:
     let link = |&(to, rtt_ms): &(u8, u32)| Neighbour { node: key(to), rtt_ms, cost: Cost::Wan as u8 };
     let beacon = Beacon { neighbours: links.iter().map(link).collect(), certificate, ..bare_beacon(node.now.wall, of) };
     let signed = SignedBeacon::sign(&beacon, &secret(of));
-    let checked = node.replica.trust().check_beacon(signed).expect("it is sound").expect("of a known node");
+    let checked = node.replica.trust().check_beacon(signed).expect("beacon is valid").expect("node is known");
     Input::Beacon { peer: key(of), beacon: Box::new(checked) }
 }
 
-fn told_heights(effects: &[Effect]) -> Vec<NodeKey> {
+fn announced_to(effects: &[Effect]) -> Vec<NodeKey> {
     let have = |effect: &Effect| match effect {
         Effect::Send { peer, message: Message::Have { .. } } => Some(*peer),
         _ => None,
@@ -37,13 +37,13 @@ fn pushed_to(effects: &[Effect]) -> Vec<NodeKey> {
 }
 
 /// Node 0 between 1, through which node 9's entries come, and 2, which gets them from here.
-fn between() -> (Node, Node) {
+fn line_topology() -> (Node, Node) {
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
     for (of, links) in [(9, &[(1, 5)][..]), (1, &[(9, 5), (0, 5)]), (2, &[(0, 5)])] {
-        let Input::Beacon { beacon, .. } = beacon(&node, of, links) else { unreachable!("it is a beacon") };
+        let Input::Beacon { beacon, .. } = beacon(&node, of, links) else { unreachable!("`beacon` returns a beacon") };
         node.act([Input::Beacon { peer: key(1), beacon }]);
     }
     node.run_for(2_000);
@@ -52,21 +52,21 @@ fn between() -> (Node, Node) {
 
 /// What was fetched is announced, so that it is carried once; but an urgent entry does not wait for that.
 #[test]
-fn of_what_is_fetched_only_the_urgent_is_pushed_on() {
-    let (mut node, mut writer) = between();
+fn only_urgent_fetched_entries_are_pushed() {
+    let (mut node, mut writer) = line_topology();
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 1);
     let urgent = writer.sent(&node, 1, Some(7), &[(log, 0), (log, 1)]);
-    assert_eq!(pushed_to(&node.act([urgent])), [key(2); 2], "two classes");
+    assert_eq!(pushed_to(&node.act([urgent])), [key(2); 2], "one push per class");
     node.run_for(5_000);
     writer.publish(Class::Routine, 1);
     let routine = writer.sent(&node, 1, Some(8), &[(log, 2)]);
     assert_eq!(pushed_to(&node.act([routine])), []);
-    assert_eq!(told_heights(&node.run_for(1_000)), [key(2)]);
+    assert_eq!(announced_to(&node.run_for(1_000)), [key(2)]);
 }
 
 #[test]
-fn a_stream_of_flash_alerts_is_announced_four_times_a_second_and_the_first_at_once() {
+fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
     let (mut node, mut writer) = (Node::new(0), Node::new(9));
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 50);
@@ -74,19 +74,19 @@ fn a_stream_of_flash_alerts_is_announced_four_times_a_second_and_the_first_at_on
     for peer in [1, 3] {
         node.greet(peer, &Frontier::default());
     }
-    let mut told_at_ms = Vec::new();
+    let mut announced_at_ms = Vec::new();
     for seq in 0..=50 {
         let pushed = writer.sent(&node, 1, None, &[(log, seq)]);
         let mut effects = node.act([pushed]);
         effects.extend(node.run_for(20));
-        told_at_ms.extend(told_heights(&effects).contains(&key(3)).then_some((seq + 1) * 20));
+        announced_at_ms.extend(announced_to(&effects).contains(&key(3)).then_some((seq + 1) * 20));
     }
-    assert_eq!(told_at_ms, [60, 300, 560, 800]);
-    assert!(told_heights(&node.run_for(250)).contains(&key(3)), "the last ones are told too");
+    assert_eq!(announced_at_ms, [60, 300, 560, 800]);
+    assert!(announced_to(&node.run_for(250)).contains(&key(3)), "the last entries are announced too");
 }
 
 #[test]
-fn a_node_with_fast_links_repeats_its_beacon_over_a_thin_one_seldom() {
+fn unchanged_beacon_is_repeated_rarely_on_metered_link() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.act([Input::LinkUp { peer: key(2), cost: Cost::Metered }]);
@@ -97,12 +97,12 @@ fn a_node_with_fast_links_repeats_its_beacon_over_a_thin_one_seldom() {
     assert_eq!(sent_to(&node.run_for(1_200_000)), [20, 2]);
     let mut effects = node.greet(3, &Frontier::default());
     effects.extend(node.run_for(59_000));
-    assert_eq!(sent_to(&effects), [1, 1], "a new link is news for both");
+    assert_eq!(sent_to(&effects), [1, 1], "a new link is advertised to both peers");
 }
 
 #[test]
-fn nobody_is_pushed_what_it_says_that_it_holds() {
-    let (mut node, mut writer) = between();
+fn entries_below_peer_height_are_not_pushed() {
+    let (mut node, mut writer) = line_topology();
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 2);
     let first = writer.sent(&node, 1, None, &[(log, 0)]);
@@ -110,7 +110,7 @@ fn nobody_is_pushed_what_it_says_that_it_holds() {
     node.act([have(2, log, 2)]);
     let rest = writer.sent(&node, 1, None, &[(log, 1), (log, 2)]);
     let effects = node.act([rest]);
-    assert_eq!(pushed_to(&effects), [key(2)], "only what it lacks");
+    assert_eq!(pushed_to(&effects), [key(2)], "only the missing entry is pushed");
     let pushed = effects.iter().find_map(|effect| match effect {
         Effect::Push { entries, .. } => Some(entries.iter().map(|entry| entry.header().seq.0).collect::<Vec<_>>()),
         _ => None,
@@ -121,7 +121,7 @@ fn nobody_is_pushed_what_it_says_that_it_holds() {
 /// A child that keeps an entry to itself must not hide it from the other neighbours of its writer, whoever else
 /// watches over these.
 #[test]
-fn a_writer_tells_all_neighbours_to_whom_it_does_not_push() {
+fn writer_announces_to_all_neighbours_outside_its_tree() {
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
@@ -135,22 +135,22 @@ fn a_writer_tells_all_neighbours_to_whom_it_does_not_push() {
             _ => &[],
         };
         let links = [near(of), own.to_vec()].concat();
-        let Input::Beacon { beacon, .. } = beacon(&node, of, &links) else { unreachable!("it is a beacon") };
+        let Input::Beacon { beacon, .. } = beacon(&node, of, &links) else { unreachable!("`beacon` returns a beacon") };
         node.act([Input::Beacon { peer: key(1), beacon }]);
     }
     node.run_for(2_000);
     node.publish(Class::Flash, 1);
     node.run_for(5_000);
     let effects = node.publish(Class::Routine, 1);
-    assert_eq!(pushed_to(&effects), [key(1)], "2 is reached through 1");
+    assert_eq!(pushed_to(&effects), [key(1)], "node 2 is reached through node 1");
     let later = node.run_for(1_000);
-    assert_eq!(told_heights(&later), [key(2)]);
+    assert_eq!(announced_to(&later), [key(2)]);
 }
 
 #[test]
-fn over_a_thin_link_a_node_is_told_of_its_own_link_first() {
+fn own_beacon_is_sent_first_on_metered_link() {
     // The keys of all others come before its own.
-    let me = (0..MEMBERS).max_by_key(|index| key(*index)).expect("there are some");
+    let me = (0..MEMBERS).max_by_key(|index| key(*index)).expect("federation has members");
     let others: Vec<u8> = (0..MEMBERS).filter(|index| *index != me).collect();
     let mut node = Node::new(me);
     for peer in &others[1..] {
@@ -162,15 +162,16 @@ fn over_a_thin_link_a_node_is_told_of_its_own_link_first() {
     let mut effects = node.act([Input::LinkUp { peer: key(others[0]), cost: Cost::Metered }]);
     effects.extend(node.greet_linked(others[0], &Frontier::default()));
     effects.extend(node.run_for(2_000));
-    let shown = beacons(&effects).into_iter().filter(|(peer, _)| *peer == key(others[0]));
-    let shown: Vec<NodeKey> = shown.map(|(_, signed)| signed.beacon().expect("sound").node).collect();
-    assert_eq!(shown.first(), Some(&key(me)), "it makes the link two-way on the map: {shown:?}");
-    assert!(shown.len() > 1 && shown.len() <= 2 + 8, "not the whole federation at once: {}", shown.len());
+    let relayed = beacons(&effects).into_iter().filter(|(peer, _)| *peer == key(others[0]));
+    let relayed: Vec<NodeKey> =
+        relayed.map(|(_, signed)| signed.beacon().expect("beacon is well-formed").node).collect();
+    assert_eq!(relayed.first(), Some(&key(me)), "our beacon completes the link in the topology: {relayed:?}");
+    assert!(relayed.len() > 1 && relayed.len() <= 2 + 8, "beacons are sent in small batches: {}", relayed.len());
 }
 
 /// What lay beyond a gap came from somebody else than what closes it, and no height told of it.
 #[test]
-fn who_closes_a_gap_is_told_of_what_lay_beyond_it() {
+fn peer_that_closes_gap_is_sent_new_height() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 3);
@@ -184,9 +185,9 @@ fn who_closes_a_gap_is_told_of_what_lay_beyond_it() {
     let mut effects = node.act([input]);
     assert_eq!(node.height(log), 4);
     effects.extend(node.run_for(3_000));
-    let told = effects.iter().filter_map(|effect| match effect {
+    let recipients = effects.iter().filter_map(|effect| match effect {
         Effect::Send { peer, message: Message::Have { heights } } if heights.contains(&(log, 4)) => Some(*peer),
         _ => None,
     });
-    assert!(told.collect::<Vec<_>>().contains(&key(1)));
+    assert!(recipients.collect::<Vec<_>>().contains(&key(1)));
 }

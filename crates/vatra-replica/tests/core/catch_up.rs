@@ -41,33 +41,37 @@ fn is_urgent(want: &Want) -> bool {
 }
 
 #[test]
-fn no_range_is_asked_of_two_peers() {
+fn requested_ranges_do_not_overlap() {
     let (_, _, effects) = behind(&[1, 2, 3], 20_000);
-    let asked = wants(&effects);
-    assert!(asked.len() >= 4, "{asked:?}");
-    let peers: BTreeSet<_> = asked.iter().map(|(peer, _)| *peer).collect();
-    assert!(peers.len() >= 2, "the work is shared: {asked:?}");
-    for (index, (_, first)) in asked.iter().enumerate() {
-        for (_, second) in &asked[index + 1..] {
+    let requests = wants(&effects);
+    assert!(requests.len() >= 4, "{requests:?}");
+    let peers: BTreeSet<_> = requests.iter().map(|(peer, _)| *peer).collect();
+    assert!(peers.len() >= 2, "requests are spread across peers: {requests:?}");
+    for (index, (_, first)) in requests.iter().enumerate() {
+        for (_, second) in &requests[index + 1..] {
             assert!(!overlaps(first, second), "{first:?} and {second:?}");
         }
     }
-    let ordinary: u64 = asked.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.to - want.from).sum();
-    assert!(ordinary <= 16_384, "more is asked for than can be held beyond a gap: {ordinary}");
-    let classes: Vec<_> = asked.iter().map(|(_, want)| want.classes).collect();
-    assert_eq!(classes[..3], [WantClasses::Flash, WantClasses::Flash, WantClasses::Priority], "urgent first");
-    assert_eq!(asked.iter().filter(|(_, want)| is_urgent(want)).count(), 3, "once");
-    let newest = asked.iter().find(|(_, want)| !is_urgent(want)).expect("ordinary ones too");
-    assert_eq!(newest.1.from, 20_000 - 4_096, "then the newest part, in order");
+    let ordinary: u64 = requests.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.to - want.from).sum();
+    assert!(ordinary <= 16_384, "more entries were requested than fit beyond a gap: {ordinary}");
+    let classes: Vec<_> = requests.iter().map(|(_, want)| want.classes).collect();
+    assert_eq!(
+        classes[..3],
+        [WantClasses::Flash, WantClasses::Flash, WantClasses::Priority],
+        "urgent classes are requested first"
+    );
+    assert_eq!(requests.iter().filter(|(_, want)| is_urgent(want)).count(), 3, "urgent ranges are requested only once");
+    let newest = requests.iter().find(|(_, want)| !is_urgent(want)).expect("non-urgent entries are requested too");
+    assert_eq!(newest.1.from, 20_000 - 4_096, "the newest window is requested next, from its start");
 }
 
 #[test]
-fn a_silent_peer_is_asked_for_less() {
+fn request_budget_halves_after_timeout() {
     let (mut node, _, mut effects) = behind(&[1], 20_000);
     let mut budgets = Vec::new();
     for _ in 0..4 {
-        let asked = wants(&effects);
-        budgets.extend(asked.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.budget).min());
+        let requests = wants(&effects);
+        budgets.extend(requests.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.budget).min());
         effects = node.run_for(30_000);
     }
     assert!(budgets.len() >= 3 && budgets.is_sorted_by(|a, b| a >= b), "{budgets:?}");
@@ -75,60 +79,60 @@ fn a_silent_peer_is_asked_for_less() {
 }
 
 #[test]
-fn that_nothing_is_urgent_is_believed_of_two_members() {
-    let flash_of = |asked: &[(vatra_model::NodeKey, Want)]| -> Vec<_> {
-        let flash = asked.iter().filter(|(_, want)| want.classes == WantClasses::Flash);
+fn empty_urgent_response_is_confirmed_by_second_member() {
+    let flash_of = |requests: &[(vatra_model::NodeKey, Want)]| -> Vec<_> {
+        let flash = requests.iter().filter(|(_, want)| want.classes == WantClasses::Flash);
         flash.map(|(peer, want)| (*peer, want.from, want.to, want.request)).collect()
     };
     let (mut node, _, effects) = behind(&[1, 2, 3], 10_000);
-    let index = |peer| (1..4).find(|index| key(*index) == peer).expect("one of the peers");
-    let asked = flash_of(&wants(&effects));
-    let ranges: Vec<_> = asked.iter().map(|(_, from, to, _)| (*from, *to)).collect();
-    assert_eq!(ranges, [(9_984, 10_000), (1, 9_984)], "the newest entries first");
-    for (peer, from, to, request) in asked {
+    let index = |peer| (1..4).find(|index| key(*index) == peer).expect("request went to a linked peer");
+    let requests = flash_of(&wants(&effects));
+    let ranges: Vec<_> = requests.iter().map(|(_, from, to, _)| (*from, *to)).collect();
+    assert_eq!(ranges, [(9_984, 10_000), (1, 9_984)], "the newest entries are requested first");
+    for (peer, from, to, request) in requests {
         let effects = node.act([done(index(peer), request, false)]);
         let second = flash_of(&wants(&effects));
-        assert_eq!(second.len(), 1, "what one member says is asked of another: {second:?}");
+        assert_eq!(second.len(), 1, "an empty response is checked with another member: {second:?}");
         assert_ne!(second[0].0, peer);
-        assert_eq!((second[0].1, second[0].2), (from, to), "the same range");
+        assert_eq!((second[0].1, second[0].2), (from, to), "the same range is requested");
         let effects = node.act([done(index(second[0].0), second[0].3, false)]);
-        assert!(flash_of(&wants(&effects)).is_empty(), "two are enough");
+        assert!(flash_of(&wants(&effects)).is_empty(), "two members are enough");
     }
 
     let (mut node, _, effects) = behind(&[1], 10_000);
     for (_, _, _, request) in flash_of(&wants(&effects)) {
         let effects = node.act([done(1, request, false)]);
-        assert!(flash_of(&wants(&effects)).is_empty(), "there is nobody else");
+        assert!(flash_of(&wants(&effects)).is_empty(), "no other member is available to confirm");
     }
 }
 
 #[test]
-fn a_silent_peer_loses_its_requests_to_another() {
+fn stalled_requests_move_to_another_peer() {
     let (mut node, log, effects) = behind(&[1], 100);
     assert!(wants(&effects).iter().all(|(peer, _)| *peer == key(1)));
     node.greet(2, &Frontier::default());
     node.act([have(2, log, 100)]);
     let effects = node.run_for(7_000);
-    let asked = wants(&effects);
-    assert!(!asked.is_empty() && asked.iter().all(|(peer, _)| *peer == key(2)), "{asked:?}");
+    let requests = wants(&effects);
+    assert!(!requests.is_empty() && requests.iter().all(|(peer, _)| *peer == key(2)), "{requests:?}");
 }
 
 #[test]
-fn a_peer_that_has_nothing_is_not_asked_for_ever() {
+fn requests_stop_after_empty_responses() {
     let (mut node, _, effects) = behind(&[1], 1 << 60);
     let mut waiting: Vec<_> = wants(&effects);
     let mut requests = 0;
     while let Some((_, want)) = waiting.pop() {
         requests += 1;
-        assert!(requests < 200, "the requests do not end");
+        assert!(requests < 200, "requests do not terminate");
         waiting.extend(wants(&node.act([done(1, want.request, false)])));
     }
     let quiet = wants(&node.run_for(9_000));
-    assert!(quiet.len() < 100, "{} requests though nobody said anything new", quiet.len());
+    assert!(quiet.len() < 100, "{} requests were sent without a new announcement", quiet.len());
 }
 
 #[test]
-fn answers_that_cannot_be_kept_are_not_asked_for_again_at_once() {
+fn conflicting_responses_do_not_cause_request_loop() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 5);
@@ -137,30 +141,27 @@ fn answers_that_cannot_be_kept_are_not_asked_for_again_at_once() {
     twin.publish(Class::Flash, 7);
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
-    let places: Vec<_> = (0..6).map(|seq| (log, seq)).collect();
-    let input = writer.sent(&node, 1, None, &places);
+    let ids: Vec<_> = (0..6).map(|seq| (log, seq)).collect();
+    let input = writer.sent(&node, 1, None, &ids);
     node.act([input]);
     node.act([have(1, log, 8)]);
     let mut waiting = wants(&node.run_for(1_000));
     let mut requests = 0;
     while let Some((_, want)) = waiting.pop() {
         requests += 1;
-        assert!(requests < 20, "refused entries are fetched in a loop");
-        let places: Vec<_> = (want.from..want.to).map(|seq| (log, seq)).collect();
-        let input = twin.sent(&node, 1, Some(want.request), &places);
+        assert!(requests < 20, "conflicting entries are fetched in a loop");
+        let ids: Vec<_> = (want.from..want.to).map(|seq| (log, seq)).collect();
+        let input = twin.sent(&node, 1, Some(want.request), &ids);
         let effects = node.act([input, done(1, want.request, false)]);
         waiting.extend(wants(&effects));
     }
     assert!(requests > 0);
-    assert_eq!((node.height(log), node.forks[&log].place), (5, 5), "the two incarnations part after entry 4");
-    assert!(
-        node.held().contains(&twin.entries[&(log, 6)].hash()),
-        "what the other incarnation wrote is kept beside the log"
-    );
+    assert_eq!((node.height(log), node.forks[&log].seq), (5, 5), "the two chains diverge after entry 4");
+    assert!(node.stored().contains(&twin.entries[&(log, 6)].hash()), "the clone's entries are stored as strays");
 }
 
 #[test]
-fn an_entry_from_beyond_a_gap_does_not_make_us_ask_for_the_gap() {
+fn entry_beyond_gap_does_not_trigger_request() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 60);
@@ -168,15 +169,15 @@ fn an_entry_from_beyond_a_gap_does_not_make_us_ask_for_the_gap() {
     node.greet(1, &Frontier::default());
     let input = writer.sent(&node, 1, None, &[(log, 60)]);
     node.act([input]);
-    assert_eq!(wants(&node.run_for(30_000)), vec![], "nobody said that it holds the rest");
-    let told = node.act([have(1, log, 61)]);
-    assert!(wants(&told).is_empty(), "a push may still come");
+    assert_eq!(wants(&node.run_for(30_000)), vec![], "no peer has claimed the missing entries");
+    let effects = node.act([have(1, log, 61)]);
+    assert!(wants(&effects).is_empty(), "the entries may still arrive by push");
     let later = wants(&node.run_for(1_000));
     assert!(later.iter().any(|(_, want)| want.from == 0 && want.to == 60 && !is_urgent(want)), "{later:?}");
 }
 
 #[test]
-fn what_pushes_are_bringing_is_not_pulled() {
+fn fetch_waits_while_pushes_arrive() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 50);
@@ -186,16 +187,16 @@ fn what_pushes_are_bringing_is_not_pulled() {
     for seq in 0..51 {
         let input = writer.sent(&node, 1, None, &[(log, seq)]);
         assert_eq!(wants(&node.act([input])), vec![]);
-        assert_eq!(wants(&node.run_for(150)), vec![], "entry {seq} was on its way");
+        assert_eq!(wants(&node.run_for(150)), vec![], "entry {seq} shows that pushes are still arriving");
     }
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 51)]);
-    assert!(!wants(&node.run_for(600)).is_empty(), "what does not come is pulled");
+    assert!(!wants(&node.run_for(600)).is_empty(), "entries are requested if no push arrives");
 }
 
 #[test]
-fn pushes_that_drip_do_not_keep_the_rest_from_being_pulled() {
+fn slow_pushes_do_not_defer_fetch_indefinitely() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 100);
@@ -214,7 +215,7 @@ fn pushes_that_drip_do_not_keep_the_rest_from_being_pulled() {
 }
 
 #[test]
-fn one_that_claims_everything_delays_what_others_hold_by_one_time_out() {
+fn overstated_height_delays_fetch_by_one_timeout() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 4);
@@ -223,49 +224,49 @@ fn one_that_claims_everything_delays_what_others_hold_by_one_time_out() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    let places: Vec<_> = (0..5).map(|seq| (log, seq)).collect();
-    let input = writer.sent(&node, 2, None, &places);
+    let ids: Vec<_> = (0..5).map(|seq| (log, seq)).collect();
+    let input = writer.sent(&node, 2, None, &ids);
     node.act([input]);
     // The nearer one claims all there could be; the other holds one flash entry more than we.
     node.act([Input::RoundTrip { peer: key(1), rtt_ms: 1 }, have(1, log, u64::MAX)]);
     node.run_for(2_000);
     node.act([have(2, log, 6)]);
-    let mut held = false;
+    let mut is_delivered = false;
     for _ in 0..100 {
-        let asked = wants(&node.run_for(100));
-        for (_, want) in asked.iter().filter(|(peer, _)| *peer == key(2)) {
+        let requests = wants(&node.run_for(100));
+        for (_, want) in requests.iter().filter(|(peer, _)| *peer == key(2)) {
             if (want.from..want.to).contains(&5) && want.classes.include(Class::Flash) {
                 let input = writer.sent(&node, 2, Some(want.request), &[(log, 5)]);
                 node.act([input]);
-                held = true;
+                is_delivered = true;
             }
             node.act([done(2, want.request, false)]);
         }
-        if held {
+        if is_delivered {
             break;
         }
     }
-    assert_eq!(node.height(log), 6, "the flash entry was asked of the one that holds it within ten seconds");
+    assert_eq!(node.height(log), 6, "the flash entry is fetched from the honest peer within ten seconds");
 }
 
 #[test]
-fn a_peer_that_is_busy_is_asked_again_after_a_rest() {
+fn busy_peer_is_retried_after_backoff() {
     let (mut node, log, effects) = behind(&[1], 40);
     let first = wants(&effects);
     let mut soon: Vec<Effect> = Vec::new();
     for (_, want) in &first {
         soon.extend(node.act([done(1, want.request, true)]));
     }
-    assert_eq!(wants(&soon), vec![], "not at once");
-    let again = wants(&node.run_for(1_100));
+    assert_eq!(wants(&soon), vec![], "no request is sent during the backoff");
+    let retried = wants(&node.run_for(1_100));
     let classes =
-        |asked: &[(vatra_model::NodeKey, Want)]| asked.iter().map(|(_, want)| want.classes).collect::<Vec<_>>();
-    assert_eq!(classes(&again), classes(&first), "all of it, in the same order");
-    assert!(again.iter().all(|(_, want)| want.log == log && want.to == 40), "{again:?}");
+        |requests: &[(vatra_model::NodeKey, Want)]| requests.iter().map(|(_, want)| want.classes).collect::<Vec<_>>();
+    assert_eq!(classes(&retried), classes(&first), "the same requests are repeated in the same order");
+    assert!(retried.iter().all(|(_, want)| want.log == log && want.to == 40), "{retried:?}");
 }
 
 #[test]
-fn announcements_without_end_do_not_fill_memory() {
+fn oversized_announcement_is_rejected_after_many_fake_logs() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     for round in 0..3_u32 {
@@ -286,19 +287,19 @@ fn announcements_without_end_do_not_fill_memory() {
 }
 
 #[test]
-fn requests_are_served_as_far_as_entries_are_durable() {
+fn served_range_is_clamped_to_durable_entries() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 3);
     let log = node.replica.own_log();
-    let ask = |from, to| Want { request: 3, log, from, to, classes: WantClasses::All, budget: 0 };
+    let want_range = |from, to| Want { request: 3, log, from, to, classes: WantClasses::All, budget: 0 };
     let served = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
             Effect::Serve { want, .. } => Some((want.from, want.to, want.budget > 0)),
             _ => None,
         })
     };
-    assert_eq!(served(node.act([message(1, Message::Want(ask(1, u64::MAX)))])), Some((1, 4, true)));
-    assert_eq!(served(node.act([message(1, Message::Want(ask(u64::MAX, u64::MAX)))])), Some((4, 4, true)));
-    assert_eq!(served(node.act([message(1, Message::Want(ask(2, 1)))])), None);
+    assert_eq!(served(node.act([message(1, Message::Want(want_range(1, u64::MAX)))])), Some((1, 4, true)));
+    assert_eq!(served(node.act([message(1, Message::Want(want_range(u64::MAX, u64::MAX)))])), Some((4, 4, true)));
+    assert_eq!(served(node.act([message(1, Message::Want(want_range(2, 1)))])), None);
 }

@@ -11,7 +11,7 @@ use crate::equivocator::*;
 use crate::support::*;
 
 #[test]
-fn nothing_is_told_before_it_is_durable() {
+fn entries_are_not_sent_or_acknowledged_before_durable() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     let mut effects = Vec::new();
@@ -25,14 +25,14 @@ fn nothing_is_told_before_it_is_durable() {
     assert_eq!(node.replica.frontier(), Frontier::default());
     let mut second = Vec::new();
     node.replica.flush(node.now, &mut second);
-    assert!(second.is_empty(), "one batch at a time");
+    assert!(second.is_empty(), "only one batch is in flight at a time");
     node.replica.handle(node.now, Input::Persisted { batch }, &mut second);
     assert!(matches!(second[0], Effect::Published { token: 1, .. }));
     assert!(second.iter().any(|effect| matches!(effect, Effect::Push { .. })));
 }
 
 #[test]
-fn a_failed_write_refuses_and_keeps_what_a_link_told_once() {
+fn failed_write_rejects_publications_and_keeps_descriptors() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 3);
     let log = writer.replica.own_log();
@@ -44,25 +44,25 @@ fn a_failed_write_refuses_and_keeps_what_a_link_told_once() {
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1)]);
     let publish = Input::Publish { readers: None, token: 77, class: Class::Flash, changes: vec![b"x".to_vec()] };
     let effects = node.act([input, publish]);
-    assert_eq!((refused(&effects), published(&effects)), (1, 0));
+    assert_eq!((rejected(&effects), published(&effects)), (1, 0));
     assert_eq!((node.height(own), node.height(log)), (3, 0));
     let effects = node.publish(Class::Flash, 1);
-    assert_eq!(refused(&effects), 1, "while writing fails, callers do not wait");
+    assert_eq!(rejected(&effects), 1, "publications fail immediately while writes are failing");
 
     node.writes_fail = false;
     node.run_for(2_000);
     // The link has told the log before and tells only entries now.
     let Input::Entries { entries, .. } = writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 2)]) else {
-        unreachable!("entries are sent")
+        unreachable!("`sent` returns entries")
     };
     node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![], entries }]);
     assert_eq!(node.height(log), 3);
     assert_eq!(published(&node.publish(Class::Flash, 1)), 1);
-    assert_eq!(node.height(own), 4, "the refused change has left no hole");
+    assert_eq!(node.height(own), 4, "the rejected change left no gap");
 }
 
 #[test]
-fn a_store_that_takes_no_writes_does_not_spin() {
+fn read_only_store_pauses_catch_up_without_spinning() {
     let (mut node, mut writer) = (Node::new(0), Node::new(9));
     writer.publish(Class::Routine, 40);
     let log = writer.replica.own_log();
@@ -72,14 +72,14 @@ fn a_store_that_takes_no_writes_does_not_spin() {
     node.replica.set_writable(false);
     // `Node::act` fails when a deadline has passed and stays so.
     let effects = node.run_for(60_000);
-    assert_eq!(wants(&effects), vec![], "nothing is asked for that could not be kept");
-    assert_eq!(refused(&node.publish(Class::Flash, 1)), 1);
+    assert_eq!(wants(&effects), vec![], "no entries are requested while the store is read-only");
+    assert_eq!(rejected(&node.publish(Class::Flash, 1)), 1);
     node.replica.set_writable(true);
-    assert!(!wants(&node.run_for(15_000)).is_empty(), "catch-up goes on by itself");
+    assert!(!wants(&node.run_for(15_000)).is_empty(), "catch-up resumes automatically");
 }
 
 #[test]
-fn a_restart_goes_on_where_the_disk_ends() {
+fn restart_restores_heights_and_entries_beyond_gap() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 6);
     let log = writer.replica.own_log();
@@ -96,16 +96,16 @@ fn a_restart_goes_on_where_the_disk_ends() {
         logs: node.disk(),
     };
     let (own, frontier) = (node.replica.own_log(), node.replica.frontier());
-    node.replica = Replica::new(config(0, charter(MEMBERS)), restored, node.now).expect("its own disk");
+    node.replica = Replica::new(config(0, charter(MEMBERS)), restored, node.now).expect("stored state is valid");
     assert_eq!((node.replica.own_log(), node.replica.frontier()), (own, frontier));
-    assert!(node.replica.holds(&log, vatra_model::Seq(5)), "entries beyond a gap are remembered");
+    assert!(node.replica.has_entry(&log, vatra_model::Seq(5)), "entries beyond a gap are restored");
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 7)]);
-    let asked: Vec<(u64, u64)> = wants(&node.run_for(1_000)).iter().map(|(_, want)| (want.from, want.to)).collect();
-    assert_eq!(asked, [(2, 4), (6, 7)], "only what is missing");
+    let requests: Vec<(u64, u64)> = wants(&node.run_for(1_000)).iter().map(|(_, want)| (want.from, want.to)).collect();
+    assert_eq!(requests, [(2, 4), (6, 7)], "only missing ranges are requested");
     let input = writer.sent(&node, 1, None, &[(log, 2), (log, 3)]);
     node.act([input]);
-    assert_eq!(node.height(log), 6, "the gap closes over what was there");
+    assert_eq!(node.height(log), 6, "the restored entries become contiguous");
     let empty = FrontierDigest { complete: true, heads: vec![] };
     node.act([message(1, Message::Frontier(empty))]);
     node.publish(Class::Routine, 1);
@@ -113,7 +113,7 @@ fn a_restart_goes_on_where_the_disk_ends() {
 }
 
 #[test]
-fn what_was_written_before_a_write_failed_is_announced() {
+fn partially_written_batch_is_announced() {
     let mut writer = Node::new(9);
     writer.publish(Class::Flash, 2);
     let log = writer.replica.own_log();
@@ -129,25 +129,30 @@ fn what_was_written_before_a_write_failed_is_announced() {
         Effect::Persist(batch) => Some(batch.clone()),
         _ => None,
     });
-    let batch = batch.expect("something is to be written");
+    let batch = batch.expect("flush emitted a batch");
     // The first of two entries is on disk when the second fails.
     let head = Head { height: 1, head: writer.entries[&(log, 0)].hash() };
-    let row = LogRow { head, ..batch.logs.iter().find(|(id, _)| *id == log).expect("named").1.clone() };
+    let row =
+        LogRow { head, ..batch.logs.iter().find(|(id, _)| *id == log).expect("batch has a row for the log").1.clone() };
     let mut logs = node.disk();
     logs.push(RestoredLog { row, ahead: vec![], fork: None, strays: vec![] });
     effects.clear();
     node.replica.handle(node.now, Input::PersistFailed { batch: batch.id, logs }, &mut effects);
     node.now.mono = node.now.mono.plus(60);
     node.replica.handle(node.now, Input::Tick, &mut effects);
-    let told = effects.iter().filter_map(|effect| match effect {
+    let announced = effects.iter().filter_map(|effect| match effect {
         Effect::Send { peer, message: Message::Have { heights } } => Some((*peer, heights.clone())),
         _ => None,
     });
-    assert!(told.clone().any(|told| told == (key(2), vec![(log, 1)])), "{:?}", told.collect::<Vec<_>>());
+    assert!(
+        announced.clone().any(|announced| announced == (key(2), vec![(log, 1)])),
+        "{:?}",
+        announced.collect::<Vec<_>>()
+    );
 }
 
 /// Ranges that are given unasked, to whomever.
-fn given(effects: &[Effect]) -> Vec<(u64, u64)> {
+fn unsolicited(effects: &[Effect]) -> Vec<(u64, u64)> {
     let ranges = effects.iter().filter_map(|effect| match effect {
         Effect::Serve { want, .. } if want.request == UNSOLICITED => Some((want.from, want.to)),
         _ => None,
@@ -156,7 +161,7 @@ fn given(effects: &[Effect]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn who_claims_to_fill_a_gap_and_does_not_keeps_nothing_from_others() {
+fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 20);
     let log = writer.replica.own_log();
@@ -169,46 +174,46 @@ fn who_claims_to_fill_a_gap_and_does_not_keeps_nothing_from_others() {
     let mut effects = Vec::new();
     for _ in 0..60 {
         for (peer, want) in wants(&effects) {
-            assert_eq!(peer, key(2), "nobody else says that it holds more");
+            assert_eq!(peer, key(2), "only peer 2 claims a higher height");
             node.act([message(2, Message::Done { request: want.request, more: false })]);
         }
         effects = node.act([have(2, log, 21)]);
         effects.extend(node.run_for(1_000));
-        if !given(&effects).is_empty() {
+        if !unsolicited(&effects).is_empty() {
             break;
         }
     }
-    assert_eq!(given(&effects), [(3, 10), (3, 10)], "each peer gets what lies past the gap");
+    assert_eq!(unsolicited(&effects), [(3, 10), (3, 10)], "each peer gets the stranded entries");
 }
 
 #[test]
-fn many_stranded_entries_are_given_a_few_at_a_time_and_all() {
+fn stranded_entries_are_sent_once_in_batches() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 101);
     let log = writer.replica.own_log();
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     // Nobody holds the first one any more.
-    let places: Vec<_> = (1..101).map(|seq| (log, seq)).collect();
-    let input = writer.sent(&node, 1, None, &places);
+    let ids: Vec<_> = (1..101).map(|seq| (log, seq)).collect();
+    let input = writer.sent(&node, 1, None, &ids);
     node.act([input, Input::LinkDown { peer: key(1) }]);
     node.greet(2, &Frontier::default());
-    let parts = given(&node.run_for(60_000));
-    assert_eq!(parts, [(1, 33), (33, 65), (65, 97), (97, 101)], "each once on a link");
+    let parts = unsolicited(&node.run_for(60_000));
+    assert_eq!(parts, [(1, 33), (33, 65), (65, 97), (97, 101)], "each entry is sent once per link");
     let later = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 101)]);
     node.act([later]);
-    assert_eq!(given(&node.run_for(60_000)), [(101, 102)], "one more costs one more");
+    assert_eq!(unsolicited(&node.run_for(60_000)), [(101, 102)], "only the new entry is sent");
 }
 
 #[test]
-fn what_was_given_unasked_and_could_not_be_kept_is_asked_for() {
+fn dropped_unsolicited_entries_are_requested_again() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 9);
     let log = writer.replica.own_log();
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
-    let asked = |effects: &[Effect]| -> Vec<_> {
+    let requests = |effects: &[Effect]| -> Vec<_> {
         wants(effects).into_iter().map(|(peer, want)| (peer, want.from, want.to)).collect()
     };
     // One gives while the disk takes nothing, another while a write fails.
@@ -216,17 +221,17 @@ fn what_was_given_unasked_and_could_not_be_kept_is_asked_for() {
     let input = writer.sent(&node, 1, Some(UNSOLICITED), &[(log, 5), (log, 7)]);
     node.act([input]);
     node.replica.set_writable(true);
-    assert_eq!(asked(&node.run_for(10)), [(key(1), 5, 8)]);
+    assert_eq!(requests(&node.run_for(10)), [(key(1), 5, 8)]);
     node.writes_fail = true;
     let input = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 3)]);
     node.act([input]);
     node.writes_fail = false;
-    assert_eq!(asked(&node.run_for(2_000)), [(key(2), 3, 4)], "once it works again");
-    assert!(asked(&node.run_for(2_000)).is_empty(), "once");
+    assert_eq!(requests(&node.run_for(2_000)), [(key(2), 3, 4)], "the range is requested once writes succeed");
+    assert!(requests(&node.run_for(2_000)).is_empty(), "the range is requested only once");
 }
 
 #[test]
-fn a_charter_and_a_new_life_outlast_a_failed_write() {
+fn charter_and_incarnation_survive_failed_write() {
     let charter = next_epoch(&charter(MEMBERS), MEMBERS, |_| {});
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
@@ -247,7 +252,7 @@ fn a_charter_and_a_new_life_outlast_a_failed_write() {
 /// An entry of one's own that the store lacks shows more surely than any height that the store is an old copy of itself,
 /// also after a peer's word was believed once.
 #[test]
-fn an_own_entry_from_elsewhere_opens_a_new_life() {
+fn unknown_own_entry_starts_new_incarnation() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     let own = node.replica.own_log();
@@ -258,8 +263,9 @@ fn an_own_entry_from_elsewhere_opens_a_new_life() {
     let newest = node.sent(&old, 1, None, &[(own, 4)]);
     let effects = old.act([newest]);
     assert_ne!(old.replica.own_log(), own);
-    let begun = |event: &Event| matches!(event, Event::NewIncarnation { why: IncarnationReason::Revealed, .. });
-    assert_eq!(events(&effects).iter().filter(|event| begun(event)).count(), 1);
+    let is_new_incarnation =
+        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::StaleStore, .. });
+    assert_eq!(events(&effects).iter().filter(|event| is_new_incarnation(event)).count(), 1);
     old.publish(Class::Flash, 1);
     assert!(
         (0..=4).all(|seq| old.entries.get(&(own, seq)).is_none_or(|e| e.hash() == node.entries[&(own, seq)].hash()))
@@ -268,7 +274,7 @@ fn an_own_entry_from_elsewhere_opens_a_new_life() {
 
 /// Beyond a link, nodes go by it which incarnation of a node is the last; an old copy of a store knows of earlier ones only.
 #[test]
-fn a_new_life_is_opened_now_and_after_the_one_before() {
+fn incarnation_start_follows_wall_clock_and_increases() {
     for (passed, behind) in [(90_000_000, 0), (0, 90_000_000)] {
         let mut node = Node::new(0);
         node.publish(Class::Routine, 2);
@@ -286,7 +292,7 @@ fn a_new_life_is_opened_now_and_after_the_one_before() {
 
 /// What is written after something was read has the later stamp, whatever the clocks say.
 #[test]
-fn a_stamp_is_later_than_all_that_came_before() {
+fn hlc_exceeds_received_timestamps() {
     let mut ahead = Node::new(9);
     ahead.now.wall = vatra_model::WallMs(ahead.now.wall.0 + 20_000);
     ahead.publish(Class::Routine, 1);
@@ -301,29 +307,29 @@ fn a_stamp_is_later_than_all_that_came_before() {
 }
 
 #[test]
-fn a_stray_whose_write_failed_is_taken_when_it_comes_again() {
+fn stray_is_accepted_again_after_failed_write() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let (a, b) = (chain(1, root[0].hash(), &["a1"]), chain(1, root[0].hash(), &["b1", "b2"]));
     let mut node = fresh();
     for entries in [&root[..], &a, &b[..1]] {
-        give(&mut node, 1, entries);
+        deliver(&mut node, 1, entries);
     }
     node.run_for(500);
-    assert!(node.forks.contains_key(&log()), "both are signed, so the log is forked");
+    assert!(node.forks.contains_key(&log()), "two signed entries at one sequence number fork the log");
     node.writes_fail = true;
-    give(&mut node, 1, &b[1..]);
-    assert!(!node.held().contains(&b[1].hash()));
+    deliver(&mut node, 1, &b[1..]);
+    assert!(!node.stored().contains(&b[1].hash()));
     node.writes_fail = false;
     node.run_for(2_000);
-    give(&mut node, 1, &b[1..]);
-    assert!(node.held().contains(&b[1].hash()));
+    deliver(&mut node, 1, &b[1..]);
+    assert!(node.stored().contains(&b[1].hash()));
 }
 
 /// A charter is being written when a newer one comes, and that write fails.
 #[test]
-fn of_two_charters_the_newer_is_written_after_a_failure() {
+fn newest_charter_is_written_after_failure() {
     let second = next_epoch(&charter(3), 3, |_| {});
-    let third = next_epoch(&second, 3, |epoch| epoch.members.push(listed(3, MemberRole::Member)));
+    let third = next_epoch(&second, 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
     let mut node = Node::with_charter(0, charter(3));
     node.greet(1, &Frontier::default());
     let mut effects = Vec::new();
@@ -335,23 +341,27 @@ fn of_two_charters_the_newer_is_written_after_a_failure() {
     });
     node.replica.handle(node.now, Input::Charter { bytes: third.encode() }, &mut effects);
     let logs = node.disk();
-    node.replica.handle(node.now, Input::PersistFailed { batch: batch.expect("a batch"), logs }, &mut effects);
+    node.replica.handle(
+        node.now,
+        Input::PersistFailed { batch: batch.expect("flush emitted a batch"), logs },
+        &mut effects,
+    );
     node.run_for(60_000);
     assert_eq!(node.charter, Some(third.encode()));
 }
 
 /// The charter on disk is older than a log there.
 #[test]
-fn a_stored_log_that_the_charter_does_not_admit_keeps_no_node_from_starting() {
-    let newer = next_epoch(&charter(3), 3, |epoch| epoch.members.push(listed(3, MemberRole::Member)));
+fn unadmitted_stored_log_is_skipped_at_startup() {
+    let newer = next_epoch(&charter(3), 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
     let mut writer = Node::with_charter(3, newer.clone());
     writer.publish(Class::Routine, 1);
     let log = writer.replica.own_log();
     let mut node = Node::with_charter(0, newer.clone());
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 1);
-    let [given, again] = [(); 2].map(|()| writer.sent(&node, 1, None, &[(log, 0), (log, 1)]));
-    node.act([given]);
+    let [first, second] = [(); 2].map(|()| writer.sent(&node, 1, None, &[(log, 0), (log, 1)]));
+    node.act([first]);
     let restored = |logs| Restored {
         incarnation: node.replica.incarnation(),
         opened: node.now.wall,
@@ -359,13 +369,14 @@ fn a_stored_log_that_the_charter_does_not_admit_keeps_no_node_from_starting() {
         hlc: Hlc::default(),
         logs,
     };
-    let mut started = Replica::new(bare(0, charter(3)), restored(node.disk()), node.now).expect("the rest is good");
-    assert!(matches!(started.left_out(), [Reject::Admit(_)]), "{:?}", started.left_out());
+    let mut started =
+        Replica::new(bare(0, charter(3)), restored(node.disk()), node.now).expect("the other logs are valid");
+    assert!(matches!(started.skipped_logs(), [Reject::Admit(_)]), "{:?}", started.skipped_logs());
     let own = started.own_log();
     assert_eq!((started.head(&log).height, started.head(&own).height), (0, 2));
     // The charter comes, and with it the log.
     let mut effects = Vec::new();
-    for input in [Input::Charter { bytes: newer.encode() }, again] {
+    for input in [Input::Charter { bytes: newer.encode() }, second] {
         started.handle(node.now, input, &mut effects);
     }
     started.flush(node.now, &mut effects);

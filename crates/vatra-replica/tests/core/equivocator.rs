@@ -14,21 +14,21 @@ use vatra_replica::{Effect, Input};
 use crate::support::*;
 
 /// The member that contradicts itself.
-pub(crate) const LIAR: u8 = 9;
+pub(crate) const EQUIVOCATOR: u8 = 9;
 
 pub(crate) fn log() -> LogId {
-    LogId::derive(code(LIAR), &key(LIAR), Incarnation(77), &AudienceId::FEDERATION)
+    LogId::derive(code(EQUIVOCATOR), &key(EQUIVOCATOR), Incarnation(77), &AudienceId::FEDERATION)
 }
 
-pub(crate) fn entry(seq: u64, prev: EntryHash, words: &str) -> CheckedEntry {
-    by_hand(&secret(LIAR), log(), seq, prev, words)
+pub(crate) fn entry(seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
+    sign_entry(&secret(EQUIVOCATOR), log(), seq, prev, payload)
 }
 
 /// An entry that is signed without a replica.
-pub(crate) fn by_hand(secret: &Secret, log: LogId, seq: u64, prev: EntryHash, words: &str) -> CheckedEntry {
+pub(crate) fn sign_entry(secret: &Secret, log: LogId, seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
     let (hlc, class, seq) = (Hlc(1_000 + seq), Class::Routine, Seq(seq));
     let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc, class, expires_hours: 0 };
-    Entry::sign(&draft, vec![words.as_bytes().to_vec()], secret).expect("small")
+    Entry::sign(&draft, vec![payload.as_bytes().to_vec()], secret).expect("entry is within limits")
 }
 
 /// What tells whose log an incarnation's is.
@@ -42,23 +42,24 @@ pub(crate) fn descriptor(certificate: &SignedCertificate, incarnation: u64) -> L
 }
 
 /// A chain of entries from a place on.
-pub(crate) fn chain(from: u64, mut prev: EntryHash, words: &[&str]) -> Vec<CheckedEntry> {
-    let mut next = |(seq, words): (u64, &&str)| {
-        let entry = entry(seq, prev, words);
+pub(crate) fn chain(from: u64, mut prev: EntryHash, payload: &[&str]) -> Vec<CheckedEntry> {
+    let mut next = |(seq, payload): (u64, &&str)| {
+        let entry = entry(seq, prev, payload);
         prev = entry.hash();
         entry
     };
-    (from..).zip(words).map(&mut next).collect()
+    (from..).zip(payload).map(&mut next).collect()
 }
 
 /// Entries of the liar's log as a peer pushes them.
 pub(crate) fn pushed(to: &Node, from: u8, entries: &[CheckedEntry]) -> Input {
-    let known = to.replica.trust().check_log(descriptor(&certificate(LIAR), 77)).expect("of a member");
+    let known =
+        to.replica.trust().check_log(descriptor(&certificate(EQUIVOCATOR), 77)).expect("equivocator is a member");
     let entries = entries.iter().cloned().map(Arc::new).collect();
     Input::Entries { peer: Some(key(from)), request: None, logs: vec![known], entries }
 }
 
-pub(crate) fn give(node: &mut Node, from: u8, entries: &[CheckedEntry]) -> Vec<Effect> {
+pub(crate) fn deliver(node: &mut Node, from: u8, entries: &[CheckedEntry]) -> Vec<Effect> {
     let input = pushed(node, from, entries);
     node.act([input])
 }

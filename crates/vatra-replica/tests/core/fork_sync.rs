@@ -8,7 +8,7 @@ use crate::equivocator::*;
 use crate::pair::*;
 use crate::support::*;
 
-const NOWHERE: EntryHash = EntryHash([3; 32]);
+const UNKNOWN_PREV: EntryHash = EntryHash([3; 32]);
 
 fn many(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{prefix} {number}")).collect()
@@ -17,35 +17,35 @@ fn many(prefix: &str, count: usize) -> Vec<String> {
 /// Five entries, and two branches at place 5: one of so many, and one of one.
 fn with_trunk(strays: usize) -> Vec<CheckedEntry> {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2", "3", "4"]);
-    let words = many("s", strays);
-    let a = chain(5, trunk[4].hash(), &words.iter().map(String::as_str).collect::<Vec<_>>());
+    let payloads = many("s", strays);
+    let a = chain(5, trunk[4].hash(), &payloads.iter().map(String::as_str).collect::<Vec<_>>());
     let b = chain(5, trunk[4].hash(), &["other"]);
     [trunk, a, b].concat()
 }
 
 /// The same log, of which nobody ever has places 1 to 4.
 fn without_trunk(strays: usize) -> Vec<CheckedEntry> {
-    let words = many("s", strays);
+    let payloads = many("s", strays);
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let a = chain(5, NOWHERE, &words.iter().map(String::as_str).collect::<Vec<_>>());
-    [root, a, chain(5, NOWHERE, &["other"])].concat()
+    let a = chain(5, UNKNOWN_PREV, &payloads.iter().map(String::as_str).collect::<Vec<_>>());
+    [root, a, chain(5, UNKNOWN_PREV, &["other"])].concat()
 }
 
-fn give_both(pair: &mut Pair, entries: &[CheckedEntry]) {
+fn deliver_to_both(pair: &mut Pair, entries: &[CheckedEntry]) {
     for at in 0..2 {
-        let effects = give(&mut pair.nodes[at], LIAR, entries);
+        let effects = deliver(&mut pair.nodes[at], EQUIVOCATOR, entries);
         pair.perform(at, effects);
     }
     pair.run(30_000);
-    assert!(pair.holds_the_same());
+    assert!(pair.has_converged());
 }
 
 #[test]
-fn who_holds_the_same_strays_lists_them_no_more() {
+fn stray_sync_stops_once_peers_agree() {
     for entries in [with_trunk(1_000), without_trunk(1_000)] {
         let mut pair = Pair::new();
         pair.link();
-        give_both(&mut pair, &entries);
+        deliver_to_both(&mut pair, &entries);
         assert_eq!(pair.forks(), [Some(5), Some(5)]);
         pair.listed = 0;
         pair.run(600_000);
@@ -55,16 +55,20 @@ fn who_holds_the_same_strays_lists_them_no_more() {
 
 /// A stray of which the row is lost is asked for ever more seldom.
 #[test]
-fn what_nobody_can_give_is_listed_ever_more_seldom() {
+fn stray_sync_backs_off_for_unreadable_stray() {
     let mut pair = Pair::new();
     let entries = with_trunk(1_000);
-    give(&mut pair.nodes[0], 3, &entries);
-    give(&mut pair.nodes[1], 3, &entries[..6]);
+    deliver(&mut pair.nodes[0], 3, &entries);
+    deliver(&mut pair.nodes[1], 3, &entries[..6]);
     pair.lost = Some(entries[700].hash());
     pair.run(1_000);
     pair.link();
     pair.run(30_000);
-    assert_eq!(pair.nodes[0].held().difference(&pair.nodes[1].held()).count(), 1, "all but the lost one came");
+    assert_eq!(
+        pair.nodes[0].stored().difference(&pair.nodes[1].stored()).count(),
+        1,
+        "only the unreadable stray is missing"
+    );
     pair.listed = 0;
     pair.run(600_000);
     assert!(pair.listed <= 10 * 1_001, "{} strays listed in ten minutes", pair.listed);
@@ -72,68 +76,68 @@ fn what_nobody_can_give_is_listed_ever_more_seldom() {
 
 /// What comes to one side of a cut reaches the other after it, however little of the trunk there is.
 #[test]
-fn a_stray_that_came_while_cut_off_crosses_after_the_heal() {
+fn stray_received_during_partition_syncs_after_heal() {
     let at_the_beginning = [chain(0, EntryHash::ZERO, &["a0", "a1"]), chain(0, EntryHash::ZERO, &["b0"])].concat();
-    let (whole, gappy) = (with_trunk(3), without_trunk(3));
+    let (whole, incomplete) = (with_trunk(3), without_trunk(3));
     let late_whole = chain(5, whole[4].hash(), &["late"]);
     let cases = [
         (&whole, late_whole, 5),
-        (&gappy, chain(5, NOWHERE, &["late"]), 5),
+        (&incomplete, chain(5, UNKNOWN_PREV, &["late"]), 5),
         (&at_the_beginning, chain(0, EntryHash::ZERO, &["late"]), 0),
     ];
-    for (entries, late, place) in cases {
+    for (entries, late, fork_point) in cases {
         let mut pair = Pair::new();
         pair.link();
-        give_both(&mut pair, entries);
-        assert_eq!(pair.forks(), [Some(place), Some(place)]);
-        pair.cut();
-        give(&mut pair.nodes[0], LIAR, &late);
+        deliver_to_both(&mut pair, entries);
+        assert_eq!(pair.forks(), [Some(fork_point), Some(fork_point)]);
+        pair.partition();
+        deliver(&mut pair.nodes[0], EQUIVOCATOR, &late);
         pair.run(1_000);
-        assert!(!pair.holds_the_same());
+        assert!(!pair.has_converged());
         pair.link();
-        assert!(pair.seconds_until(60, Pair::holds_the_same).is_some(), "forked at {place}");
+        assert!(pair.seconds_until(60, Pair::has_converged).is_some(), "forked at {fork_point}");
     }
 }
 
 #[test]
-fn who_links_later_hears_of_a_fork_beyond_a_gap() {
+fn late_peer_learns_of_fork_beyond_gap() {
     let mut pair = Pair::new();
     let entries = without_trunk(1);
-    give(&mut pair.nodes[0], LIAR, &entries);
-    give(&mut pair.nodes[1], LIAR, &entries[..2]);
+    deliver(&mut pair.nodes[0], EQUIVOCATOR, &entries);
+    deliver(&mut pair.nodes[1], EQUIVOCATOR, &entries[..2]);
     pair.run(1_000);
     pair.link();
-    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.holds_the_same()).is_some());
+    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.has_converged()).is_some());
 }
 
 /// A fork that both know does not hide another one below it, where a gap lies between them.
 #[test]
-fn a_fork_below_a_gap_is_found_although_another_one_is_known() {
+fn earlier_fork_below_gap_is_found() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let (a, b) = (chain(1, root[0].hash(), &["a1"]), chain(1, root[0].hash(), &["b1"]));
-    let above = [chain(5, NOWHERE, &["x"]), chain(5, NOWHERE, &["y"])].concat();
+    let above = [chain(5, UNKNOWN_PREV, &["x"]), chain(5, UNKNOWN_PREV, &["y"])].concat();
     let mut pair = Pair::new();
-    give(&mut pair.nodes[0], 3, &[root.clone(), a, above.clone()].concat());
-    give(&mut pair.nodes[1], 3, &[root, b, above].concat());
+    deliver(&mut pair.nodes[0], 3, &[root.clone(), a, above.clone()].concat());
+    deliver(&mut pair.nodes[1], 3, &[root, b, above].concat());
     pair.run(1_000);
     assert_eq!(pair.forks(), [Some(5), Some(5)]);
     pair.link();
-    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(1), Some(1)] && pair.holds_the_same()).is_some());
+    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(1), Some(1)] && pair.has_converged()).is_some());
 }
 
 /// A peer that says that it has another chain, and then answers slowly with ours, keeps nobody else's chain from being
 /// compared.
 #[test]
-fn who_leads_a_search_astray_holds_up_no_other() {
+fn misleading_peer_does_not_block_other_bisections() {
     let mut pair = Pair::new();
-    pair.leads_astray_every_ms = Some(47_300);
+    pair.probe_delay_ms = Some(47_300);
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
     let (a, b) = (chain(3, trunk[2].hash(), &["a"]), chain(3, trunk[2].hash(), &["b"]));
-    give(&mut pair.nodes[0], 3, &[trunk.clone(), a].concat());
-    give(&mut pair.nodes[1], 3, &[trunk, b].concat());
+    deliver(&mut pair.nodes[0], 3, &[trunk.clone(), a].concat());
+    deliver(&mut pair.nodes[1], 3, &[trunk, b].concat());
     for at in 0..2 {
         pair.nodes[at].greet(THIRD, &Frontier::default());
-        pair.feed(at, another_head(4));
+        pair.feed(at, conflicting_head(4));
     }
     pair.run(13_700);
     pair.link();
@@ -142,7 +146,7 @@ fn who_leads_a_search_astray_holds_up_no_other() {
 
 /// Questions about logs that are not forked, or that do not exist, leave no trace.
 #[test]
-fn asking_for_lists_of_made_up_logs_keeps_no_proof_back() {
+fn list_requests_for_fake_logs_do_not_block_proofs() {
     let mut pair = Pair::new();
     pair.nodes[0].greet(THIRD, &Frontier::default());
     for number in 0..4_096_u64 {
@@ -150,98 +154,98 @@ fn asking_for_lists_of_made_up_logs_keeps_no_proof_back() {
         pair.feed(0, message(THIRD, Message::WantStrayList { log }));
     }
     let entries = with_trunk(3);
-    give(&mut pair.nodes[0], 3, &entries);
-    give(&mut pair.nodes[1], 3, &entries[..6]);
+    deliver(&mut pair.nodes[0], 3, &entries);
+    deliver(&mut pair.nodes[1], 3, &entries[..6]);
     pair.run(1_000);
     pair.link();
-    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.holds_the_same()).is_some());
+    assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.has_converged()).is_some());
 }
 
 /// A peer that tells of strays and never gives them has them asked of others all the same.
 #[test]
-fn who_gives_no_strays_keeps_nobody_else_from_being_asked() {
+fn withheld_strays_are_requested_from_other_peers() {
     let mut pair = Pair::new();
     let entries = with_trunk(3);
-    give(&mut pair.nodes[0], 3, &entries);
-    give(&mut pair.nodes[1], 3, &entries);
+    deliver(&mut pair.nodes[0], 3, &entries);
+    deliver(&mut pair.nodes[1], 3, &entries);
     pair.run(1_000);
     let late: Vec<CheckedEntry> =
-        many("late", 5).iter().flat_map(|words| chain(5, entries[4].hash(), &[words.as_str()])).collect();
-    give(&mut pair.nodes[0], 3, &late);
+        many("late", 5).iter().flat_map(|payload| chain(5, entries[4].hash(), &[payload.as_str()])).collect();
+    deliver(&mut pair.nodes[0], 3, &late);
     pair.nodes[1].greet(THIRD, &Frontier::default());
     let items = late.iter().map(|entry| (5, entry.hash())).collect();
     let trunk = Some(entries[4].hash());
-    let list = StrayList { log: log(), place: 5, trunk, head: EntryHash([5; 32]), whole: false, items };
-    let tell = |pair: &mut Pair| pair.feed(1, message(THIRD, Message::StrayList(list.clone())));
-    tell(&mut pair);
+    let list = StrayList { log: log(), fork_point: 5, trunk, head: EntryHash([5; 32]), complete: false, items };
+    let announce = |pair: &mut Pair| pair.feed(1, message(THIRD, Message::StrayList(list.clone())));
+    announce(&mut pair);
     pair.link();
     for _ in 0..120 {
-        if pair.holds_the_same() {
+        if pair.has_converged() {
             return;
         }
-        tell(&mut pair);
+        announce(&mut pair);
         pair.run(500);
     }
-    panic!("the strays did not come within a minute");
+    panic!("the strays did not arrive within a minute");
 }
 
 /// What came first at the place of a fork is looked at again when the trunk below it is whole.
 #[test]
-fn a_trunk_that_comes_last_shows_where_the_log_parts() {
+fn late_trunk_lowers_fork_point() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
-    let strange = chain(2, NOWHERE, &["x2"]);
-    let orders = [[&trunk[0], &trunk[1], &trunk[2], &strange[0]], [&trunk[2], &strange[0], &trunk[0], &trunk[1]]];
+    let unchained = chain(2, UNKNOWN_PREV, &["x2"]);
+    let orders = [[&trunk[0], &trunk[1], &trunk[2], &unchained[0]], [&trunk[2], &unchained[0], &trunk[0], &trunk[1]]];
     for order in orders {
         let mut node = fresh();
         for entry in order {
-            give(&mut node, 1, std::slice::from_ref(entry));
+            deliver(&mut node, 1, std::slice::from_ref(entry));
         }
         node.run_for(60_000);
         assert_eq!(forked(&node), Some(1));
         let mut node = node.restarted(0);
         node.greet(1, &Frontier::default());
         node.run_for(60_000);
-        assert_eq!(forked(&node), Some(1), "a restart changes nothing");
+        assert_eq!(forked(&node), Some(1), "the fork point survives a restart");
     }
 }
 
 /// One header that a search reads from the store settles nothing for an entry that is in doubt beside it.
 #[test]
-fn a_search_takes_no_doubt_away() {
+fn bisection_lookup_keeps_pending_suspect() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2", "3"]);
     let other = chain(2, trunk[1].hash(), &["other 2"]);
     let mut node = fresh();
-    give(&mut node, 1, &trunk);
+    deliver(&mut node, 1, &trunk);
     // After a restart the hashes of the contiguous part are not at hand.
     let mut node = node.restarted(0);
     node.greet(1, &Frontier::default());
     node.greet(THIRD, &Frontier::default());
-    node.act([another_head(4)]);
+    node.act([conflicting_head(4)]);
     let header = Some(SignedHeader::of(trunk[1].entry()));
     let mut effects = Vec::new();
     // The store's answer to the search is under way when the entry comes.
     node.replica.handle(node.now, message(THIRD, Message::Header { log: log(), seq: 1, header }), &mut effects);
     let input = pushed(&node, 1, &other);
     node.replica.handle(node.now, input, &mut effects);
-    node.go_on(effects);
+    node.drive(effects);
     node.run_for(30_000);
     assert_eq!(forked(&node), Some(2));
 }
 
 /// While a disk takes nothing, lists bring nothing either. That slows nobody down once it takes writes again.
 #[test]
-fn strays_that_could_not_be_kept_come_soon_after_writing_works_again() {
+fn stray_sync_resumes_promptly_when_store_becomes_writable() {
     let mut pair = Pair::new();
     let entries = with_trunk(3);
-    give(&mut pair.nodes[0], 3, &entries);
-    give(&mut pair.nodes[1], 3, &entries);
+    deliver(&mut pair.nodes[0], 3, &entries);
+    deliver(&mut pair.nodes[1], 3, &entries);
     pair.run(1_000);
     pair.nodes[1].replica.set_writable(false);
     let late = chain(5, entries[4].hash(), &["late"]);
-    give(&mut pair.nodes[0], 3, &late);
+    deliver(&mut pair.nodes[0], 3, &late);
     pair.link();
     pair.run(300_000);
-    assert!(!pair.holds_the_same());
+    assert!(!pair.has_converged());
     pair.nodes[1].replica.set_writable(true);
-    assert!(pair.seconds_until(10, Pair::holds_the_same).is_some(), "as if nothing had been");
+    assert!(pair.seconds_until(10, Pair::has_converged).is_some(), "the backoff was reset");
 }

@@ -19,12 +19,12 @@ fn verdict(node: &mut Node) -> Verdict {
     node.run_for(500);
     let status = node.replica.status(node.now);
     let forked = status.logs.iter().find(|status| status.log == log()).and_then(|status| status.forked);
-    (forked, node.replica.frontier(), node.held())
+    (forked, node.replica.frontier(), node.stored())
 }
 
 /// Every order comes to the same, one by one, and for some orders also in pairs, all at once, and with a restart in the
 /// middle and at the end.
-fn check(story: &str, entries: &[CheckedEntry], place: Option<u64>) {
+fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
     let mut first: Option<Verdict> = None;
     for order in permutations(entries.len()) {
         let ordered: Vec<CheckedEntry> = order.iter().map(|index| entries[*index].clone()).collect();
@@ -33,29 +33,29 @@ fn check(story: &str, entries: &[CheckedEntry], place: Option<u64>) {
         for (step, restart) in [(1, false)].iter().chain(extra).copied() {
             let mut node = fresh();
             for (number, group) in ordered.chunks(step).enumerate() {
-                give(&mut node, 1, group);
+                deliver(&mut node, 1, group);
                 if restart && number == ordered.len() / 2 {
                     node = node.restarted(0);
                     node.greet(1, &Frontier::default());
                 }
             }
             // What was dropped while a question was open comes again.
-            give(&mut node, 1, &ordered);
+            deliver(&mut node, 1, &ordered);
             let found = verdict(&mut node);
-            assert_eq!(found.0, place, "{story}: {order:?} by {step}, restart {restart}");
+            assert_eq!(found.0, fork_point, "{case}: {order:?} by {step}, restart {restart}");
             let expected = first.get_or_insert_with(|| found.clone());
-            assert_eq!(found, *expected, "{story}: {order:?} by {step}, restart {restart}");
-            assert_eq!(found.2.len(), entries.len(), "{story}: {order:?}: everything is kept");
+            assert_eq!(found, *expected, "{case}: {order:?} by {step}, restart {restart}");
+            assert_eq!(found.2.len(), entries.len(), "{case}: {order:?}: all entries are stored");
             if !extra.is_empty() {
                 let mut node = node.restarted(0);
-                assert_eq!(verdict(&mut node), *expected, "{story}: {order:?}: a restart changes nothing");
+                assert_eq!(verdict(&mut node), *expected, "{case}: {order:?}: the verdict survives a restart");
             }
         }
     }
 }
 
 #[test]
-fn two_branches_fork_where_they_part_in_every_order() {
+fn branches_fork_at_divergence_in_any_order() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
     let b = chain(1, root[0].hash(), &["b1", "b2"]);
@@ -67,42 +67,42 @@ fn two_branches_fork_where_they_part_in_every_order() {
 }
 
 #[test]
-fn a_log_can_fork_at_its_very_beginning() {
+fn log_can_fork_at_first_entry() {
     let a = chain(0, EntryHash::ZERO, &["a0", "a1"]);
     let b = chain(0, EntryHash::ZERO, &["b0", "b1"]);
-    check("two beginnings", &[a, b].concat(), Some(0));
+    check("two first entries", &[a, b].concat(), Some(0));
 }
 
 #[test]
-fn an_entry_that_follows_nothing_ends_the_log_before_it() {
+fn unchained_entry_forks_log_at_its_predecessor() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
-    let strange = chain(3, GARBAGE, &["x3"]);
-    check("a stranger after the end", &[trunk.clone(), strange].concat(), Some(2));
+    let unchained = chain(3, GARBAGE, &["x3"]);
+    check("unchained entry after the head", &[trunk.clone(), unchained].concat(), Some(2));
     let early = chain(1, GARBAGE, &["x1", "x2"]);
-    check("a stranger after the first", &[trunk[..2].to_vec(), early].concat(), Some(0));
+    check("unchained entry after entry 0", &[trunk[..2].to_vec(), early].concat(), Some(0));
     let doubled = chain(2, GARBAGE, &["x2"]);
-    check("a double that does not follow either", &[trunk, doubled].concat(), Some(1));
+    check("conflicting entry that is also unchained", &[trunk, doubled].concat(), Some(1));
 }
 
 #[test]
-fn a_proof_alone_ends_a_log_and_others_go_on() {
+fn fork_proof_ends_log_without_affecting_others() {
     let root = chain(0, EntryHash::ZERO, &["root", "one"]);
     let a = chain(2, root[1].hash(), &["a2", "a3"]);
     let b = chain(2, root[1].hash(), &["b2"]);
     let mut witness = Node::new(0);
     witness.greet(1, &Frontier::default());
-    give(&mut witness, 1, &[root.clone(), a.clone(), b].concat());
+    deliver(&mut witness, 1, &[root.clone(), a.clone(), b].concat());
     witness.run_for(1_000);
     assert_eq!(verdict(&mut witness).0, Some(2));
     let proof = witness.forks[&log()].proof.clone();
     let mut node = Node::new(2);
     node.greet(1, &Frontier::default());
-    give(&mut node, 1, &[root, a].concat());
+    deliver(&mut node, 1, &[root, a].concat());
     assert_eq!(node.height(log()), 4);
     let effects = node.act([message(1, Message::Fork(Box::new(proof.clone())))]);
     assert!(events(&effects).contains(&Event::Forked { log: log(), seq: 2 }));
-    assert_eq!((verdict(&mut node).0, node.height(log()), node.held().len()), (Some(2), 2, 4));
-    assert_eq!(published(&node.publish(Class::Flash, 1)), 1, "no third party suffers");
+    assert_eq!((verdict(&mut node).0, node.height(log()), node.stored().len()), (Some(2), 2, 4));
+    assert_eq!(published(&node.publish(Class::Flash, 1)), 1, "other logs are unaffected");
     // The same proof again, and one that proves nothing, change nothing.
     let before = verdict(&mut node);
     let mut forged = proof.clone();
@@ -116,12 +116,12 @@ fn a_proof_alone_ends_a_log_and_others_go_on() {
     let mut fresh = Node::new(3);
     fresh.greet(1, &Frontier::default());
     let effects = fresh.act([message(1, Message::Fork(Box::new(forged)))]);
-    assert!(events(&effects).iter().any(|event| matches!(event, Event::Rejected { .. })), "a forged proof is refused");
+    assert!(events(&effects).iter().any(|event| matches!(event, Event::Rejected { .. })), "a forged proof is rejected");
     assert_eq!(verdict(&mut fresh).0, None);
 }
 
 #[test]
-fn an_owner_goes_on_in_a_new_life_when_its_log_is_proved_forked() {
+fn fork_of_own_log_starts_new_incarnation() {
     let mut owner = Node::new(0);
     owner.greet(1, &Frontier::default());
     owner.publish(Class::Routine, 3);
@@ -137,61 +137,59 @@ fn an_owner_goes_on_in_a_new_life_when_its_log_is_proved_forked() {
     owner.run_for(500);
     assert_ne!(owner.replica.own_log(), old);
     assert_eq!(published(&owner.publish(Class::Flash, 1)), 1);
-    let held = owner.held();
-    assert!(twin.held().iter().all(|entry| held.contains(entry) || *entry == twin.entries[&(old, 0)].hash()));
+    let stored = owner.stored();
+    assert!(twin.stored().iter().all(|entry| stored.contains(entry) || *entry == twin.entries[&(old, 0)].hash()));
 }
 
 #[test]
-fn a_start_that_nobody_confirms_writes_in_a_new_life() {
+fn unconfirmed_start_writes_to_new_incarnation() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     let old = node.replica.own_log();
     let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
 
     let mut alone = node.restarted(0);
-    assert_eq!(published(&alone.act([publish(1)])), 0, "a peer may yet say that it holds more");
+    assert_eq!(published(&alone.act([publish(1)])), 0, "the write waits for confirmation");
     let effects = alone.run_for(500);
-    assert_eq!(published(&effects), 1, "nobody did, and writing is never blocked");
-    let why = |event: &Event| matches!(event, Event::NewIncarnation { why: IncarnationReason::Unconfirmed, .. });
-    assert!(events(&effects).iter().any(why), "{effects:?}");
+    assert_eq!(published(&effects), 1, "the write proceeds after the confirmation timeout");
+    let is_unconfirmed =
+        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::Unconfirmed, .. });
+    assert!(events(&effects).iter().any(is_unconfirmed), "{effects:?}");
     assert_ne!(alone.replica.own_log(), old);
 
     let mut linked = node.restarted(0);
     assert_eq!(published(&linked.act([publish(1)])), 0);
     let frontier = node.replica.frontier();
-    let told = linked.greet(1, &frontier);
-    assert_eq!(published(&told), 1, "a peer holds what we hold");
+    let output = linked.greet(1, &frontier);
+    assert_eq!(published(&output), 1, "a peer with the same frontier confirms the log");
     assert_eq!(linked.replica.own_log(), old);
 }
 
 #[test]
-fn a_copy_from_before_the_first_own_entry_needs_confirmation_too() {
+fn restart_before_first_entry_needs_confirmation() {
     let node = Node::new(0);
     let log = node.replica.own_log();
     let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
-    assert_eq!(
-        published(&Node::new(0).act([publish(1)])),
-        1,
-        "of an incarnation that begins now nobody holds anything"
-    );
+    assert_eq!(published(&Node::new(0).act([publish(1)])), 1, "a new incarnation needs no confirmation");
 
     let mut alone = node.restarted(0);
-    assert_eq!(published(&alone.act([publish(1)])), 0, "a peer may yet say that it holds more");
+    assert_eq!(published(&alone.act([publish(1)])), 0, "the write waits for confirmation");
     let effects = alone.run_for(500);
-    assert_eq!(published(&effects), 1, "nobody did, and writing is never blocked");
-    let why = |event: &Event| matches!(event, Event::NewIncarnation { why: IncarnationReason::Unconfirmed, .. });
-    assert!(events(&effects).iter().any(why), "{effects:?}");
-    assert_ne!(alone.replica.own_log(), log, "place 0 may be taken");
+    assert_eq!(published(&effects), 1, "the write proceeds after the confirmation timeout");
+    let is_unconfirmed =
+        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::Unconfirmed, .. });
+    assert!(events(&effects).iter().any(is_unconfirmed), "{effects:?}");
+    assert_ne!(alone.replica.own_log(), log, "entry 0 of the old log may exist elsewhere");
 
     let mut linked = node.restarted(0);
     assert_eq!(published(&linked.act([publish(1)])), 0);
-    let told = linked.greet(1, &Frontier::default());
-    assert_eq!(published(&told), 1, "a peer holds nothing of it either");
+    let output = linked.greet(1, &Frontier::default());
+    assert_eq!(published(&output), 1, "a peer without entries of the log confirms it");
     assert_eq!(linked.replica.own_log(), log);
 }
 
 #[test]
-fn a_liar_cannot_make_a_node_begin_life_after_life() {
+fn false_height_claims_start_only_one_incarnation() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 1);
@@ -203,7 +201,7 @@ fn a_liar_cannot_make_a_node_begin_life_after_life() {
         node.run_for(1_000);
         incarnations.insert(node.replica.own_log());
     }
-    assert_eq!(incarnations.len(), 2, "a bare word is believed once");
+    assert_eq!(incarnations.len(), 2, "an unproven height is trusted only once");
 }
 
 proptest! {
@@ -211,30 +209,30 @@ proptest! {
 
     /// Random trees of branches, in random order and random groups.
     #[test]
-    fn any_tree_of_branches_comes_to_one_verdict(
+    fn random_branch_trees_converge(
         shape in prop::collection::vec((0..6_usize, any::<bool>()), 1..9),
         orders in prop::collection::vec(any::<u64>(), 3),
     ) {
         let mut entries = vec![entry(0, EntryHash::ZERO, "root")];
-        for (number, (parent, is_strange)) in shape.iter().enumerate() {
+        for (number, (parent, is_unchained)) in shape.iter().enumerate() {
             let parent = &entries[parent % entries.len()];
             let seq = parent.header().seq.0 + 1;
-            let prev = if *is_strange && number % 4 == 3 { GARBAGE } else { parent.hash() };
+            let prev = if *is_unchained && number % 4 == 3 { GARBAGE } else { parent.hash() };
             entries.push(entry(seq, prev, &format!("{number}")));
         }
         let mut first: Option<Verdict> = None;
         for order in orders {
             let mut shuffled = entries.clone();
-            let mut chance = vatra_replica::SeededRng::new([order as u8; 32]);
+            let mut rng = vatra_replica::SeededRng::new([order as u8; 32]);
             for end in (1..shuffled.len()).rev() {
-                shuffled.swap(end, chance.below(end as u64 + 1) as usize);
+                shuffled.swap(end, rng.below(end as u64 + 1) as usize);
             }
             let mut node = fresh();
             let step = 1 + (order % 3) as usize;
             for group in shuffled.chunks(step) {
-                give(&mut node, 1, group);
+                deliver(&mut node, 1, group);
             }
-            give(&mut node, 1, &shuffled);
+            deliver(&mut node, 1, &shuffled);
             let found = verdict(&mut node);
             let expected = first.get_or_insert_with(|| found.clone());
             prop_assert_eq!(&found, &*expected);
@@ -243,7 +241,7 @@ proptest! {
 }
 
 #[test]
-fn a_new_life_is_told_at_once() {
+fn new_incarnation_is_advertised_promptly() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.run_for(5_000);
@@ -252,19 +250,19 @@ fn a_new_life_is_told_at_once() {
         Event::NewIncarnation { incarnation, .. } => Some(incarnation),
         _ => None,
     });
-    let opened = opened.expect("somebody holds more of its log than it does");
+    let opened = opened.expect("a higher height for our log starts an incarnation");
     // Pulses of an incarnation that no beacon told of are taken by nobody.
-    let told = beacons(&effects).into_iter().chain(beacons(&node.run_for(3_000)));
-    let incarnations: Vec<_> = told.map(|(_, signed)| signed.beacon().expect("valid").incarnation).collect();
+    let sent = beacons(&effects).into_iter().chain(beacons(&node.run_for(3_000)));
+    let incarnations: Vec<_> = sent.map(|(_, signed)| signed.beacon().expect("valid").incarnation).collect();
     assert_eq!(incarnations, [opened]);
 }
 
 #[test]
-fn a_peer_that_missed_a_fork_at_the_beginning_is_shown_the_proof() {
+fn peer_without_forked_log_receives_proof() {
     let a = chain(0, EntryHash::ZERO, &["a0", "a1"]);
     let b = chain(0, EntryHash::ZERO, &["b0"]);
     let mut node = fresh();
-    give(&mut node, 1, &[a, b].concat());
+    deliver(&mut node, 1, &[a, b].concat());
     assert_eq!(verdict(&mut node).0, Some(0));
     let proofs = |effects: &[Effect]| {
         let to = effects.iter().filter_map(|effect| match effect {
@@ -282,7 +280,7 @@ fn a_peer_that_missed_a_fork_at_the_beginning_is_shown_the_proof() {
 
 /// Pruning goes by what others hold, and names places: on the word of a peer with another chain it would drop that chain.
 #[test]
-fn a_peer_with_another_chain_of_the_same_height_does_not_count_as_holding_ours() {
+fn heights_of_omits_log_with_conflicting_head() {
     let mut node = Node::new(0);
     let log = node.replica.own_log();
     node.publish(Class::Routine, 2);

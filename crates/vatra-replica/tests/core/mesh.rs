@@ -11,7 +11,7 @@ use crate::support::*;
 /// Nodes whose messages arrive in order, after a moment in which nothing else happens.
 struct Mesh {
     nodes: Vec<Node>,
-    under_way: VecDeque<(u8, Input)>,
+    in_flight: VecDeque<(u8, Input)>,
     copies: BTreeMap<u8, u64>,
     fetched: u64,
 }
@@ -19,7 +19,7 @@ struct Mesh {
 impl Mesh {
     fn new(count: u8, links: &[(u8, u8)]) -> Mesh {
         let nodes = (0..count).map(Node::new).collect();
-        let mut mesh = Mesh { nodes, under_way: VecDeque::new(), copies: BTreeMap::new(), fetched: 0 };
+        let mut mesh = Mesh { nodes, in_flight: VecDeque::new(), copies: BTreeMap::new(), fetched: 0 };
         for &(a, b) in links {
             for (here, there) in [(a, b), (b, a)] {
                 mesh.feed(here, Input::LinkUp { peer: key(there), cost: vatra_replica::Cost::Wan });
@@ -35,53 +35,54 @@ impl Mesh {
     }
 
     fn perform(&mut self, index: u8, effects: Vec<Effect>) {
-        let number = |peer| (0..MEMBERS).find(|other| key(*other) == peer).expect("a member");
+        let number = |peer| (0..MEMBERS).find(|other| key(*other) == peer).expect("peer is a member");
         for effect in effects {
             match effect {
                 Effect::Send { peer, message: Message::Beacon(signed) } => {
                     let to = number(peer);
                     let trust = self.nodes[usize::from(to)].replica.trust();
                     let Ok(Some(beacon)) = trust.check_beacon(signed) else { continue };
-                    self.under_way.push_back((to, Input::Beacon { peer: key(index), beacon: Box::new(beacon) }));
+                    self.in_flight.push_back((to, Input::Beacon { peer: key(index), beacon: Box::new(beacon) }));
                 }
-                Effect::Send { peer, message: sent } => self.under_way.push_back((number(peer), message(index, sent))),
+                Effect::Send { peer, message: sent } => self.in_flight.push_back((number(peer), message(index, sent))),
                 Effect::Push { peers, entries, .. } => {
-                    let places: Vec<_> = entries.iter().map(|e| (e.header().log, e.header().seq.0)).collect();
+                    let ids: Vec<_> = entries.iter().map(|e| (e.header().log, e.header().seq.0)).collect();
                     for to in peers.into_iter().map(number) {
-                        *self.copies.entry(to).or_insert(0) += places.len() as u64;
-                        self.send(index, to, None, &places);
+                        *self.copies.entry(to).or_insert(0) += ids.len() as u64;
+                        self.send(index, to, None, &ids);
                     }
                 }
                 Effect::Serve { peer, want } => {
                     let to = number(peer);
-                    let held = self.nodes[usize::from(index)].entries.range((want.log, want.from)..(want.log, want.to));
-                    let places: Vec<_> = held.map(|(place, _)| *place).collect();
-                    *self.copies.entry(to).or_insert(0) += places.len() as u64;
-                    self.fetched += places.len() as u64;
-                    self.send(index, to, Some(want.request), &places);
-                    self.under_way
+                    let stored =
+                        self.nodes[usize::from(index)].entries.range((want.log, want.from)..(want.log, want.to));
+                    let ids: Vec<_> = stored.map(|(id, _)| *id).collect();
+                    *self.copies.entry(to).or_insert(0) += ids.len() as u64;
+                    self.fetched += ids.len() as u64;
+                    self.send(index, to, Some(want.request), &ids);
+                    self.in_flight
                         .push_back((to, message(index, Message::Done { request: want.request, more: false })));
                 }
-                Effect::Close { peer, reason } => panic!("{index} closes its link to {peer}: {reason}"),
+                Effect::Close { peer, reason } => panic!("node {index} closed its link to {peer}: {reason}"),
                 _ => {}
             }
         }
     }
 
-    fn send(&mut self, from: u8, to: u8, request: Option<u32>, places: &[(vatra_model::LogId, u64)]) {
-        let input = self.nodes[usize::from(from)].sent(&self.nodes[usize::from(to)], from, request, places);
-        self.under_way.push_back((to, input));
+    fn send(&mut self, from: u8, to: u8, request: Option<u32>, ids: &[(vatra_model::LogId, u64)]) {
+        let input = self.nodes[usize::from(from)].sent(&self.nodes[usize::from(to)], from, request, ids);
+        self.in_flight.push_back((to, input));
     }
 
     /// Delivers all that is under way, and lets time pass, until nothing happens for a while.
     fn settle(&mut self) {
         for _ in 0..40 {
-            while let Some((to, input)) = self.under_way.pop_front() {
+            while let Some((to, input)) = self.in_flight.pop_front() {
                 self.feed(to, input);
             }
             for index in 0..self.nodes.len() {
                 let effects = self.nodes[index].tick_after(100);
-                self.perform(u8::try_from(index).expect("few nodes"), effects);
+                self.perform(u8::try_from(index).expect("node index fits in a byte"), effects);
             }
         }
     }
@@ -98,7 +99,7 @@ fn shapes(count: u8) -> Vec<(&'static str, Vec<(u8, u8)>)> {
 }
 
 #[test]
-fn every_node_gets_one_copy_in_every_shape() {
+fn each_node_receives_one_copy_in_every_topology() {
     for count in [3, 5, 8, 12] {
         for (name, links) in shapes(count) {
             let mut mesh = Mesh::new(count, &links);
@@ -120,40 +121,45 @@ fn every_node_gets_one_copy_in_every_shape() {
 }
 
 #[test]
-fn beacons_reach_all_and_travel_no_further_than_they_must() {
-    let (_, links) = shapes(6).pop().expect("the full mesh");
+fn gossip_reaches_all_nodes_without_redundant_relaying() {
+    let (_, links) = shapes(6).pop().expect("last shape is the full mesh");
     let mut mesh = Mesh::new(6, &links);
-    mesh.under_way.clear();
+    mesh.in_flight.clear();
     for (ms, kind) in [(10_000, "pulse"), (60_000, "beacon")] {
         let effects = mesh.nodes[0].run_for(ms);
-        let told = announcements(&effects, kind);
-        assert_eq!(told.iter().collect::<BTreeSet<_>>().len(), 5, "a {kind} to each peer");
-        assert!(told.len() <= 5 * usize::try_from(ms / 10_000).expect("few"), "{} times a {kind}", told.len());
+        let recipients = announcements(&effects, kind);
+        assert_eq!(recipients.iter().collect::<BTreeSet<_>>().len(), 5, "each peer gets a {kind}");
+        assert!(
+            recipients.len() <= 5 * usize::try_from(ms / 10_000).expect("count fits in usize"),
+            "{} {kind}s were sent",
+            recipients.len()
+        );
         mesh.perform(0, effects);
-        let arrived: Vec<_> = mesh.under_way.drain(..).collect();
+        let arrived: Vec<_> = mesh.in_flight.drain(..).collect();
         for (to, input) in arrived {
             let node = &mut mesh.nodes[usize::from(to)];
             let mut relayed = node.act([input]);
-            let beacon = |relayed: &[Effect]| beacons(relayed).into_iter().filter(|(_, s)| of(s) == key(0)).count();
-            assert_eq!(beacon(&relayed), 0, "all have it first-hand");
+            let beacon =
+                |relayed: &[Effect]| beacons(relayed).into_iter().filter(|(_, s)| sender_of(s) == key(0)).count();
+            assert_eq!(beacon(&relayed), 0, "every node got the beacon directly");
             // What is collected to be passed on would leave soon.
             relayed.extend(node.tick_after(1_000));
-            assert_eq!(beacon(&relayed) + relayed.iter().filter(|effect| passes_on(effect, key(0))).count(), 0);
+            assert_eq!(beacon(&relayed) + relayed.iter().filter(|effect| relays_pulse(effect, key(0))).count(), 0);
         }
     }
     let (_, line) = shapes(6).remove(0);
     let mesh = Mesh::new(6, &line);
-    let heard = mesh.nodes[5].replica.status(mesh.nodes[5].now).nodes;
-    assert!(heard.iter().filter(|node| node.heard.is_some() && node.reachable).count() == 5, "{heard:?}");
+    let statuses = mesh.nodes[5].replica.status(mesh.nodes[5].now).nodes;
+    assert!(statuses.iter().filter(|node| node.last_seen.is_some() && node.reachable).count() == 5, "{statuses:?}");
 }
 
-fn of(signed: &vatra_model::wire::SignedBeacon) -> NodeKey {
-    signed.beacon().expect("it was signed").node
+fn sender_of(signed: &vatra_model::wire::SignedBeacon) -> NodeKey {
+    signed.beacon().expect("beacon is well-formed").node
 }
 
-fn passes_on(effect: &Effect, node: NodeKey) -> bool {
+fn relays_pulse(effect: &Effect, node: NodeKey) -> bool {
     let Effect::Send { message: Message::Pulses { pulses }, .. } = effect else { return false };
-    pulses.iter().any(|signed| signed.pulse().expect("it was signed").node == node)
+    pulses.iter().any(|signed| signed.pulse().expect("pulse is well-formed").node == node)
 }
 
 /// To whom a beacon or a pulse is sent.

@@ -23,7 +23,7 @@ pub(crate) struct Pair {
     /// Questions to the third peer for a header: who asks, for which place, and when it answers.
     probes: Vec<(usize, u64, MonoMs)>,
     /// It answers each after this time, with what the node itself holds, and begins the next search.
-    pub(crate) leads_astray_every_ms: Option<u64>,
+    pub(crate) probe_delay_ms: Option<u64>,
     /// A stray that no disk gives back.
     pub(crate) lost: Option<EntryHash>,
 }
@@ -37,7 +37,7 @@ impl Pair {
             queue: VecDeque::new(),
             listed: 0,
             probes: Vec::new(),
-            leads_astray_every_ms: None,
+            probe_delay_ms: None,
             lost: None,
         }
     }
@@ -51,7 +51,7 @@ impl Pair {
         self.run(3_000);
     }
 
-    pub(crate) fn cut(&mut self) {
+    pub(crate) fn partition(&mut self) {
         self.is_linked = false;
         self.queue.clear();
         for at in 0..2 {
@@ -70,8 +70,8 @@ impl Pair {
         [0, 1].map(|at| forked(&self.nodes[at]))
     }
 
-    pub(crate) fn holds_the_same(&self) -> bool {
-        self.nodes[0].held() == self.nodes[1].held()
+    pub(crate) fn has_converged(&self) -> bool {
+        self.nodes[0].stored() == self.nodes[1].stored()
     }
 
     pub(crate) fn perform(&mut self, at: usize, effects: Vec<Effect>) {
@@ -79,7 +79,7 @@ impl Pair {
         for effect in effects {
             match effect {
                 Effect::Send { peer, message: Message::Probe { seq, .. } } if peer == key(THIRD) => {
-                    let wait = self.leads_astray_every_ms.unwrap_or(u64::MAX / 2);
+                    let wait = self.probe_delay_ms.unwrap_or(u64::MAX / 2);
                     self.probes.push((at, seq, self.nodes[at].now.mono.plus(wait)));
                 }
                 Effect::Send { peer, .. } if peer != key(to as u8) => {}
@@ -98,9 +98,9 @@ impl Pair {
                     self.send(at, None, entries);
                 }
                 Effect::Serve { peer, want } if peer == key(to as u8) => {
-                    let held = self.nodes[at].entries.range((want.log, want.from)..(want.log, want.to));
-                    let entries = held.map(|(_, entry)| entry.clone()).collect();
-                    self.answer(at, want.request, entries);
+                    let stored = self.nodes[at].entries.range((want.log, want.from)..(want.log, want.to));
+                    let entries = stored.map(|(_, entry)| entry.clone()).collect();
+                    self.respond(at, want.request, entries);
                 }
                 Effect::ServeStrays { peer, request, log, items } if peer == key(to as u8) => {
                     let node = &self.nodes[at];
@@ -109,19 +109,19 @@ impl Pair {
                         beside.or_else(|| node.entries.get(&(log, *seq)).filter(|entry| entry.hash() == *hash)).cloned()
                     };
                     let entries = items.iter().filter(|(_, hash)| Some(*hash) != self.lost).filter_map(find).collect();
-                    self.answer(at, request, entries);
+                    self.respond(at, request, entries);
                 }
                 Effect::ServeHeader { peer, log, seq } if peer == key(to as u8) => {
                     let header = self.nodes[at].entries.get(&(log, seq)).map(|entry| SignedHeader::of(entry.entry()));
                     self.queue.push_back((to, message(from, Message::Header { log, seq, header })));
                 }
-                Effect::Close { reason, .. } => panic!("closed: {reason}"),
+                Effect::Close { reason, .. } => panic!("link was closed: {reason}"),
                 _ => {}
             }
         }
     }
 
-    fn answer(&mut self, at: usize, request: u32, entries: Vec<Arc<CheckedEntry>>) {
+    fn respond(&mut self, at: usize, request: u32, entries: Vec<Arc<CheckedEntry>>) {
         self.send(at, Some(request), entries);
         self.queue.push_back((1 - at, message(at as u8, Message::Done { request, more: false })));
     }
@@ -130,8 +130,8 @@ impl Pair {
         let to = 1 - at;
         let of: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
         let trust = self.nodes[to].replica.trust();
-        let descriptor = |log: &LogId| self.nodes[at].replica.descriptor(log).expect("described").clone();
-        let logs = of.iter().map(|log| trust.check_log(descriptor(log)).expect("of members")).collect();
+        let descriptor = |log: &LogId| self.nodes[at].replica.descriptor(log).expect("log is registered").clone();
+        let logs = of.iter().map(|log| trust.check_log(descriptor(log)).expect("log belongs to a member")).collect();
         self.queue.push_back((to, Input::Entries { peer: Some(key(at as u8)), request, logs, entries }));
     }
 
@@ -147,14 +147,14 @@ impl Pair {
                 let effects = self.nodes[at].tick_after(100);
                 self.perform(at, effects);
             }
-            self.lead_astray();
+            self.mislead_bisections();
         }
     }
 
     /// Seconds until something holds, of so many.
-    pub(crate) fn seconds_until(&mut self, most: u64, mut holds: impl FnMut(&Pair) -> bool) -> Option<u64> {
-        for second in 0..most {
-            if holds(self) {
+    pub(crate) fn seconds_until(&mut self, max_seconds: u64, mut condition: impl FnMut(&Pair) -> bool) -> Option<u64> {
+        for second in 0..max_seconds {
+            if condition(self) {
                 return Some(second);
             }
             self.run(1_000);
@@ -162,22 +162,22 @@ impl Pair {
         None
     }
 
-    fn lead_astray(&mut self) {
+    fn mislead_bisections(&mut self) {
         let is_due = |(at, _, due): &(usize, u64, MonoMs)| *due <= self.nodes[*at].now.mono;
         let (due, later): (Vec<_>, Vec<_>) = self.probes.drain(..).partition(is_due);
         self.probes = later;
         for (at, seq, _) in due {
             let header = Some(SignedHeader::of(self.nodes[at].entries[&(log(), seq)].entry()));
             self.feed(at, message(THIRD, Message::Header { log: log(), seq, header }));
-            if self.probes.iter().all(|(asks, ..)| *asks != at) {
-                self.feed(at, another_head(4));
+            if self.probes.iter().all(|(prober, ..)| *prober != at) {
+                self.feed(at, conflicting_head(4));
             }
         }
     }
 }
 
 /// The third peer says that it has another chain of the liar's log, of this height.
-pub(crate) fn another_head(height: u64) -> Input {
+pub(crate) fn conflicting_head(height: u64) -> Input {
     let heads = vec![(log(), height, EntryHash([1; 32]))];
     message(THIRD, Message::Frontier(vatra_model::wire::FrontierDigest { complete: true, heads }))
 }

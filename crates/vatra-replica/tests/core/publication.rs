@@ -15,7 +15,7 @@ fn publication(token: u64, class: Class, changes: usize, bytes: usize) -> Input 
 }
 
 #[test]
-fn one_round_makes_few_entries_and_flash_goes_first() {
+fn changes_are_batched_with_flash_first() {
     let mut node = Node::new(0);
     let routine = (0..300).map(|token| publication(token, Class::Routine, 1, 100));
     let flash = (300..320).map(|token| publication(token, Class::Flash, 1, 100));
@@ -36,18 +36,18 @@ fn one_round_makes_few_entries_and_flash_goes_first() {
             (Class::Routine, 44),
         ]
     );
-    let place = |token: u64| {
+    let location_of = |token: u64| {
         effects.iter().find_map(|effect| match effect {
-            Effect::Published { token: found, log, places } if *found == token => Some((*log, places.clone())),
+            Effect::Published { token: found, log, locations } if *found == token => Some((*log, locations.clone())),
             _ => None,
         })
     };
-    assert_eq!(place(299), Some((log, vec![(vatra_model::Seq(5), 43)])));
-    assert_eq!(place(300), Some((log, vec![(vatra_model::Seq(1), 0)])));
+    assert_eq!(location_of(299), Some((log, vec![(vatra_model::Seq(5), 43)])));
+    assert_eq!(location_of(300), Some((log, vec![(vatra_model::Seq(1), 0)])));
 }
 
 #[test]
-fn a_readers_new_key_opens_a_new_log_and_the_same_keys_do_not() {
+fn new_reader_key_starts_new_sealed_log() {
     let mut node = Node::new(0);
     let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
     let sealed = |(token, secret): (u64, u8)| {
@@ -64,18 +64,18 @@ fn a_readers_new_key_opens_a_new_log_and_the_same_keys_do_not() {
 }
 
 #[test]
-fn large_changes_share_no_more_than_an_entry_holds() {
+fn large_changes_respect_entry_and_change_limits() {
     let mut node = Node::new(0);
     let effects = node.act((0..5).map(|token| publication(token, Class::Routine, 1, CHANGE_BYTES_MAX)));
     assert_eq!(published(&effects), 5);
-    assert_eq!(node.entries.len(), 1 + 3, "two of 64 KiB fill an entry");
+    assert_eq!(node.entries.len(), 1 + 3, "two 64 KiB changes fill one entry");
     let effects =
         node.act([publication(9, Class::Routine, 1, CHANGE_BYTES_MAX + 1), publication(10, Class::Bulk, 0, 0)]);
-    assert_eq!((refused(&effects), published(&effects)), (1, 1));
+    assert_eq!((rejected(&effects), published(&effects)), (1, 1));
 }
 
 #[test]
-fn a_node_that_is_told_of_entries_it_lost_goes_on_in_a_new_log() {
+fn higher_reported_own_height_starts_new_log() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     let first = node.replica.own_log();
@@ -90,20 +90,20 @@ fn a_node_that_is_told_of_entries_it_lost_goes_on_in_a_new_log() {
         Effect::Persist(batch) => Some(batch.id),
         _ => None,
     });
-    let mut answers = Vec::new();
-    node.replica.handle(node.now, Input::Persisted { batch: batch.expect("a batch") }, &mut answers);
-    let answered: Vec<LogId> = answers
+    let mut acks = Vec::new();
+    node.replica.handle(node.now, Input::Persisted { batch: batch.expect("flush emitted a batch") }, &mut acks);
+    let acked_logs: Vec<LogId> = acks
         .iter()
         .filter_map(|effect| match effect {
             Effect::Published { log, .. } => Some(*log),
             _ => None,
         })
         .collect();
-    assert_eq!(answered, [first]);
+    assert_eq!(acked_logs, [first]);
     assert!(
         events(&effects)
             .iter()
-            .any(|event| matches!(event, Event::NewIncarnation { why: IncarnationReason::Revealed, .. }))
+            .any(|event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::StaleStore, .. }))
     );
     let next = node.replica.own_log();
     node.publish(Class::Routine, 1);
@@ -111,7 +111,7 @@ fn a_node_that_is_told_of_entries_it_lost_goes_on_in_a_new_log() {
 }
 
 #[test]
-fn hostile_claims_on_every_life_do_not_mute_a_node() {
+fn false_height_claims_do_not_block_publishing() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     for _ in 0..20 {

@@ -11,7 +11,7 @@ use vatra_model::{
 };
 use vatra_replica::{Effect, Event, Input, Reject};
 
-use crate::equivocator::{by_hand, descriptor};
+use crate::equivocator::{descriptor, sign_entry};
 use crate::support::*;
 
 /// A key of a node of a member, and the incarnations that are written with it.
@@ -34,7 +34,7 @@ impl Writer {
             not_before: WallMs(0),
             serial: 1,
         };
-        descriptor(&certificate.sign(&root(self.member)).expect("good names"), incarnation)
+        descriptor(&certificate.sign(&root(self.member)).expect("names are valid"), incarnation)
     }
 
     fn log(&self, incarnation: u64) -> LogId {
@@ -42,35 +42,35 @@ impl Writer {
         LogId::derive(code(self.member), &key, Incarnation(incarnation), &AudienceId::FEDERATION)
     }
 
-    fn entry(&self, incarnation: u64, words: &str) -> CheckedEntry {
-        self.entry_at(incarnation, 0, words)
+    fn entry(&self, incarnation: u64, payload: &str) -> CheckedEntry {
+        self.entry_at(incarnation, 0, payload)
     }
 
-    fn entry_at(&self, incarnation: u64, seq: u64, words: &str) -> CheckedEntry {
-        by_hand(&self.secret, self.log(incarnation), seq, EntryHash::ZERO, words)
+    fn entry_at(&self, incarnation: u64, seq: u64, payload: &str) -> CheckedEntry {
+        sign_entry(&self.secret, self.log(incarnation), seq, EntryHash::ZERO, payload)
     }
 
     /// A peer gives the first entry of an incarnation.
-    fn give(&self, node: &mut Node, incarnation: u64) -> Vec<Effect> {
-        let checked = node.replica.trust().check_log(self.descriptor(incarnation)).expect("certified once");
+    fn deliver(&self, node: &mut Node, incarnation: u64) -> Vec<Effect> {
+        let checked = node.replica.trust().check_log(self.descriptor(incarnation)).expect("certificate is valid");
         let entries = vec![Arc::new(self.entry(incarnation, "open"))];
         node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![checked], entries }])
     }
 
     /// How much is held of an incarnation of which a peer gave the first entry.
     fn write(&self, node: &mut Node, incarnation: u64) -> u64 {
-        self.give(node, incarnation);
+        self.deliver(node, incarnation);
         node.height(self.log(incarnation))
     }
 
     /// A proof that an incarnation began twice.
     fn fork(&self, incarnation: u64) -> ForkProof {
-        let header = |words| SignedHeader::of(self.entry(incarnation, words).entry());
+        let header = |payload| SignedHeader::of(self.entry(incarnation, payload).entry());
         ForkProof::new(self.descriptor(incarnation), header("one"), header("other"))
     }
 }
 
-fn revoking(charter: &Charter, writers: &[Writer]) -> Charter {
+fn with_revocations(charter: &Charter, writers: &[Writer]) -> Charter {
     let mut keys: Vec<_> = writers.iter().map(|writer| writer.secret.node_key()).collect();
     keys.sort();
     next_epoch(charter, MEMBERS, |epoch| {
@@ -88,13 +88,13 @@ fn linked(charter: Charter) -> Node {
 }
 
 fn not_entitled(effects: &[Effect]) -> usize {
-    let refused = |event: &&Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { .. }, .. });
-    events(effects).iter().filter(refused).count()
+    let is_rejected = |event: &&Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { .. }, .. });
+    events(effects).iter().filter(is_rejected).count()
 }
 
 /// A thief goes on with incarnation after incarnation, and an observer begins to.
 #[test]
-fn keys_that_may_write_nothing_take_no_room() {
+fn revoked_and_observer_logs_use_no_quota() {
     let (thief, observer) = (Writer::new(9, 70), Writer::new(8, 71));
     let revoked = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
         epoch.revocations =
@@ -105,35 +105,35 @@ fn keys_that_may_write_nothing_take_no_room() {
     let mut other = linked(observing);
     let observer = Writer { member: 2, ..observer };
     for incarnation in 0..20 {
-        assert_eq!(not_entitled(&thief.give(&mut node, incarnation)), 1);
-        assert_eq!(not_entitled(&observer.give(&mut other, incarnation)), 1);
+        assert_eq!(not_entitled(&thief.deliver(&mut node, incarnation)), 1);
+        assert_eq!(not_entitled(&observer.deliver(&mut other, incarnation)), 1);
         let proof = |writer: &Writer| message(1, Message::Fork(Box::new(writer.fork(100 + incarnation))));
         node.act([proof(&thief)]);
         other.act([proof(&observer)]);
     }
     for node in [node, other] {
         let status = node.replica.status(node.now);
-        assert_eq!((status.logs.len(), node.rows.len(), node.forks.len()), (0, 0, 0), "nothing of it is valid");
+        assert_eq!((status.logs.len(), node.rows.len(), node.forks.len()), (0, 0, 0), "no log, row or fork is stored");
     }
 }
 
 #[test]
-fn what_was_refused_is_taken_once_a_charter_lets_it_be() {
+fn rejected_log_is_accepted_after_promotion() {
     let (before, after) = promoted();
     let writer = Writer::new(2, 71);
     let mut node = linked(before);
     assert_eq!(writer.write(&mut node, 1), 0);
     node.act([Input::Charter { bytes: after.encode() }]);
     node.act([have(1, writer.log(1), 1)]);
-    let asked = wants(&node.run_for(20_000));
-    assert!(asked.iter().any(|(_, want)| want.log == writer.log(1)), "{asked:?}");
+    let requests = wants(&node.run_for(20_000));
+    assert!(requests.iter().any(|(_, want)| want.log == writer.log(1)), "{requests:?}");
     assert_eq!(writer.write(&mut node, 1), 1);
     assert_eq!(node.restarted(0).height(writer.log(1)), 1);
 }
 
 /// What the charter calls valid of a revoked key is still begun by whatever comes first of it.
 #[test]
-fn a_log_of_which_something_is_valid_is_begun_under_the_charter_that_ends_it() {
+fn revoked_log_with_valid_entry_is_registered() {
     let writer = Writer::new(9, 70);
     let valid = (writer.log(1), Seq(0), writer.entry(1, "open").hash());
     let ended = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
@@ -150,7 +150,7 @@ fn a_log_of_which_something_is_valid_is_begun_under_the_charter_that_ends_it() {
 
 /// Two members fill what is beyond the shares; who has its share already waits for them.
 #[test]
-fn revoking_those_who_took_the_room_gives_it_back() {
+fn revocation_frees_log_quota() {
     let honest = Writer::new(5, 60);
     let thieves = [(8, 70), (8, 71), (9, 72), (9, 73)].map(|(member, seed)| Writer::new(member, seed));
     let first = charter(MEMBERS);
@@ -160,64 +160,72 @@ fn revoking_those_who_took_the_room_gives_it_back() {
     }
     for thief in &thieves {
         for incarnation in 0..NODE_LOGS_MAX as u64 {
-            thief.give(&mut node, incarnation);
+            thief.deliver(&mut node, incarnation);
         }
     }
-    assert_eq!(honest.write(&mut node, 100), 0, "there is no room");
+    assert_eq!(honest.write(&mut node, 100), 0, "the quota is exhausted");
     let same_member = Writer::new(9, 74);
     assert_eq!(same_member.write(&mut node, 1), 0);
-    node.act([Input::Charter { bytes: revoking(&first, &thieves).encode() }]);
+    node.act([Input::Charter { bytes: with_revocations(&first, &thieves).encode() }]);
     assert_eq!(honest.write(&mut node, 101), 1);
-    assert_eq!(same_member.write(&mut node, 1), 1, "also for other nodes of the thieves' member");
-    let mut again = node.restarted(0);
-    again.greet(1, &Frontier::default());
-    assert_eq!((honest.write(&mut again, 102), same_member.write(&mut again, 2)), (1, 1), "after a restart as well");
+    assert_eq!(same_member.write(&mut node, 1), 1, "other nodes of the same member regain quota too");
+    let mut restarted = node.restarted(0);
+    restarted.greet(1, &Frontier::default());
+    assert_eq!(
+        (honest.write(&mut restarted, 102), same_member.write(&mut restarted, 2)),
+        (1, 1),
+        "the quota stays free after a restart"
+    );
 }
 
 /// Answers what is asked of a peer with the first few entries of each range of an incarnation, and that there is more; gives how
 /// often it was asked for that incarnation.
-fn answer(node: &mut Node, writer: &Writer, incarnation: u64, told: &mut Vec<Effect>) -> usize {
-    let checked = node.replica.trust().check_log(writer.descriptor(incarnation)).expect("certified");
-    let asked: Vec<_> = wants(&std::mem::take(told)).into_iter().filter(|(_, want)| want.log == checked.id).collect();
-    for (_, want) in &asked {
+fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec<Effect>) -> usize {
+    let checked = node.replica.trust().check_log(writer.descriptor(incarnation)).expect("certificate is valid");
+    let requests: Vec<_> =
+        wants(&std::mem::take(effects)).into_iter().filter(|(_, want)| want.log == checked.id).collect();
+    for (_, want) in &requests {
         let is_urgent = matches!(want.classes, WantClasses::Flash | WantClasses::Priority | WantClasses::Urgent);
-        let places = want.from..want.to.min(want.from + if is_urgent { 0 } else { 3 });
-        let entries = places.map(|seq| Arc::new(writer.entry_at(incarnation, seq, "one of many"))).collect();
+        let ids = want.from..want.to.min(want.from + if is_urgent { 0 } else { 3 });
+        let entries = ids.map(|seq| Arc::new(writer.entry_at(incarnation, seq, "one of many"))).collect();
         let (peer, request) = (Some(key(1)), Some(want.request));
-        told.extend(node.act([Input::Entries { peer, request, logs: vec![checked.clone()], entries }]));
-        told.extend(node.act([message(1, Message::Done { request: want.request, more: !is_urgent })]));
+        effects.extend(node.act([Input::Entries { peer, request, logs: vec![checked.clone()], entries }]));
+        effects.extend(node.act([message(1, Message::Done { request: want.request, more: !is_urgent })]));
     }
-    asked.len()
+    requests.len()
 }
 
 /// An honest peer took another incarnation of a thief first. It says that it holds it whenever it is asked what it holds.
 #[test]
-fn a_log_without_room_is_asked_for_no_more_until_there_is_some() {
+fn log_over_quota_is_not_requested_until_quota_is_freed() {
     let thieves = [70, 71].map(|seed| Writer::new(9, seed));
     let honest = Writer::new(9, 72);
     let first = charter(MEMBERS);
     let mut node = linked(first.clone());
     for thief in &thieves {
         for incarnation in 0..NODE_LOGS_MAX as u64 {
-            thief.give(&mut node, incarnation);
+            thief.deliver(&mut node, incarnation);
         }
     }
-    let (mut asked, mut told) = (0, node.act([have(1, honest.log(5), 10_000)]));
+    let (mut request_count, mut effects) = (0, node.act([have(1, honest.log(5), 10_000)]));
     for _ in 0..60 {
         for _ in 0..100 {
-            told.extend(node.run_for(100));
-            asked += answer(&mut node, &honest, 5, &mut told);
+            effects.extend(node.run_for(100));
+            request_count += respond(&mut node, &honest, 5, &mut effects);
         }
-        told.extend(node.act([have(1, honest.log(5), 10_000)]));
+        effects.extend(node.act([have(1, honest.log(5), 10_000)]));
     }
-    assert!((1..=12).contains(&asked), "as much as was asked for before the first entry came: {asked}");
+    assert!((1..=12).contains(&request_count), "requests stop once the first entry has arrived: {request_count}");
     let status = node.replica.status(node.now);
     assert_eq!((status.rejected_logs, status.behind[&code(9)].entries), (1, 0));
     let other = LogId([9; 16]);
-    told.extend(node.act([have(1, other, 1)]));
-    told.extend(node.run_for(500));
-    assert!(wants(&told).iter().any(|(_, want)| want.log == other), "the peer is not to blame");
-    let told = node.act([Input::Charter { bytes: revoking(&first, &thieves).encode() }]);
-    assert!(wants(&told).iter().any(|(_, want)| want.log == honest.log(5)), "there is room now");
+    effects.extend(node.act([have(1, other, 1)]));
+    effects.extend(node.run_for(500));
+    assert!(wants(&effects).iter().any(|(_, want)| want.log == other), "the peer is not penalised");
+    let effects = node.act([Input::Charter { bytes: with_revocations(&first, &thieves).encode() }]);
+    assert!(
+        wants(&effects).iter().any(|(_, want)| want.log == honest.log(5)),
+        "the log is requested once it fits the quota"
+    );
     assert_eq!(node.replica.status(node.now).rejected_logs, 0);
 }

@@ -6,7 +6,7 @@ use vatra_replica::{Effect, Event, Reject};
 
 use crate::support::*;
 
-fn refusals(effects: &[Effect]) -> usize {
+fn rejections(effects: &[Effect]) -> usize {
     let full = |event: &Event| matches!(event, Event::Rejected { reject: Reject::Full { .. }, .. });
     events(effects).iter().filter(|event| full(event)).count()
 }
@@ -16,61 +16,61 @@ fn want(request: u32, log: LogId) -> Message {
 }
 
 #[test]
-fn requests_without_end_are_refused_and_an_honest_peer_is_answered() {
+fn request_flood_is_limited_and_other_peers_are_served() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 200);
     let log = node.replica.own_log();
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    let (mut served, mut refused, mut told) = (0, 0, 0);
+    let (mut served, mut rejected, mut deferred) = (0, 0, 0);
     for request in 1..=20_000 {
         let effects = node.act([message(1, want(request, log))]);
         served += effects.iter().filter(|effect| matches!(effect, Effect::Serve { .. })).count();
-        refused += refusals(&effects);
+        rejected += rejections(&effects);
         let done = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Done { more: true, .. }, .. });
-        told += effects.iter().filter(done).count();
+        deferred += effects.iter().filter(done).count();
     }
-    assert!(served < 200, "answers to one peer are bounded: {served}");
-    assert_eq!((served + refused, told), (20_000, refused), "whoever is refused is told so");
+    assert!(served < 200, "responses to one peer are bounded: {served}");
+    assert_eq!((served + rejected, deferred), (20_000, rejected), "every rejected request gets `Done` with `more`");
     let honest = node.act([message(2, want(1, log))]);
     assert!(honest.iter().any(|effect| matches!(effect, Effect::Serve { .. })), "{honest:?}");
     node.run_for(60_000);
     let later = node.act([message(1, want(1, log))]);
-    assert!(later.iter().any(|effect| matches!(effect, Effect::Serve { .. })), "it is not banned for ever");
+    assert!(later.iter().any(|effect| matches!(effect, Effect::Serve { .. })), "the limit recovers over time");
 }
 
 #[test]
-fn announcements_without_end_are_refused() {
+fn announcement_and_resume_floods_are_limited() {
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
     let log = LogId([7; 16]);
-    let refused: usize = (0..2_000).map(|height| refusals(&node.act([have(1, log, height)]))).sum();
-    assert!(refused > 1_000, "{refused}");
-    assert_eq!(refusals(&node.act([have(2, log, 5)])), 0, "others may speak");
-    let resume = || message(2, Message::Resume { heard: [0; 32] });
+    let rejected: usize = (0..2_000).map(|height| rejections(&node.act([have(1, log, height)]))).sum();
+    assert!(rejected > 1_000, "{rejected}");
+    assert_eq!(rejections(&node.act([have(2, log, 5)])), 0, "other peers are unaffected");
+    let resume = || message(2, Message::Resume { last_frontier: [0; 32] });
     let frontiers = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Frontier(_), .. });
-    let told: usize = (0..100).map(|_| node.act([resume()]).iter().filter(frontiers).count()).sum();
-    assert!((1..=40).contains(&told), "a small question with a large answer: {told}");
+    let responses: usize = (0..100).map(|_| node.act([resume()]).iter().filter(frontiers).count()).sum();
+    assert!((1..=40).contains(&responses), "frontier responses are limited to prevent amplification: {responses}");
 }
 
 #[test]
-fn a_long_backlog_delays_no_other_log() {
+fn long_backlog_does_not_starve_other_logs() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     let heights = vec![(LogId([1; 16]), 1_000_000), (LogId([8; 16]), 3), (LogId([9; 16]), 3)];
     let mut effects = node.act([message(1, Message::Have { heights })]);
     effects.extend(node.run_for(1_000));
-    let asked = wants(&effects);
+    let requests = wants(&effects);
     for log in [8, 9] {
-        assert!(asked.iter().any(|(_, want)| want.log == LogId([log; 16])), "{asked:?}");
+        assert!(requests.iter().any(|(_, want)| want.log == LogId([log; 16])), "{requests:?}");
     }
 }
 
 #[test]
-fn one_that_trickles_does_not_keep_a_range() {
+fn trickling_peer_loses_its_range() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 40);
@@ -90,6 +90,6 @@ fn one_that_trickles_does_not_keep_a_range() {
         node.act([input]);
         effects.extend(node.run_for(4_000));
     }
-    let asked = wants(&effects);
-    assert!(asked.iter().any(|(peer, want)| *peer == key(2) && want.from <= 1), "{asked:?}");
+    let requests = wants(&effects);
+    assert!(requests.iter().any(|(peer, want)| *peer == key(2) && want.from <= 1), "{requests:?}");
 }

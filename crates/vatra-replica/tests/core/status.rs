@@ -7,10 +7,10 @@ use vatra_replica::{Effect, Input, MemberLag};
 use crate::support::*;
 
 #[test]
-fn a_member_is_linked_or_it_is_told_since_when_not() {
+fn member_status_reports_link_state_and_unlink_time() {
     let mut node = Node::new(0);
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(1)];
-    assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (false, None), "there was no link yet");
+    assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (false, None), "there has been no link yet");
     node.greet(1, &Frontier::default());
     node.run_for(5_000);
     assert!(lag(&node).linked && lag(&node).reachable, "{:?}", lag(&node));
@@ -25,37 +25,38 @@ fn a_member_is_linked_or_it_is_told_since_when_not() {
 
 /// When everybody loses a node at once, the map has paths to it until the others have noticed.
 #[test]
-fn a_lost_peer_is_reachable_only_once_others_pass_on_what_it_says() {
+fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    let show = |node: &mut Node, peer: u8, of: u8, counter: u64, links: &[u8]| {
+    let relay = |node: &mut Node, peer: u8, of: u8, counter: u64, links: &[u8]| {
         let neighbours = links.iter().map(|to| Neighbour { node: key(*to), rtt_ms: 20, cost: 1 }).collect();
         let certificate = Some(certificate(of).encode());
         let beacon = Beacon { counter, neighbours, certificate, ..bare_beacon(node.now.wall, of) };
-        let checked = node.replica.trust().check_beacon(SignedBeacon::sign(&beacon, &secret(of))).expect("it holds");
-        node.act([Input::Beacon { peer: key(peer), beacon: Box::new(checked.expect("known")) }]);
+        let checked =
+            node.replica.trust().check_beacon(SignedBeacon::sign(&beacon, &secret(of))).expect("beacon is valid");
+        node.act([Input::Beacon { peer: key(peer), beacon: Box::new(checked.expect("node is known")) }]);
         node.run_for(1_000);
     };
     let is_reachable = |node: &Node| {
         let nodes = node.replica.status(node.now).nodes;
         nodes.iter().any(|other| other.node == key(1) && other.reachable)
     };
-    show(&mut node, 1, 1, 101, &[0, 2]);
-    show(&mut node, 2, 2, 101, &[0, 1]);
+    relay(&mut node, 1, 1, 101, &[0, 2]);
+    relay(&mut node, 2, 2, 101, &[0, 1]);
     assert!(is_reachable(&node));
     node.act([Input::LinkDown { peer: key(1) }]);
     node.run_for(1_000);
-    assert!(!is_reachable(&node), "nobody has passed anything on");
-    show(&mut node, 2, 1, 102, &[2]);
+    assert!(!is_reachable(&node), "no beacon has been relayed since the link ended");
+    relay(&mut node, 2, 1, 102, &[2]);
     assert!(is_reachable(&node));
-    show(&mut node, 2, 2, 102, &[0]);
-    assert!(!is_reachable(&node), "the other has lost it too");
+    relay(&mut node, 2, 2, 102, &[0]);
+    assert!(!is_reachable(&node), "the other peer has lost its link too");
 }
 
 #[test]
-fn catch_up_says_how_long_it_will_take() {
+fn lag_reports_catch_up_eta() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 199);
@@ -63,8 +64,8 @@ fn catch_up_says_how_long_it_will_take() {
     node.greet(1, &Frontier::default());
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(9)];
     for second in 0..4 {
-        let places: Vec<_> = (second * 25..second * 25 + 25).map(|seq| (log, seq)).collect();
-        let input = writer.sent(&node, 1, Some(7), &places);
+        let ids: Vec<_> = (second * 25..second * 25 + 25).map(|seq| (log, seq)).collect();
+        let input = writer.sent(&node, 1, Some(7), &ids);
         node.act([input, have(1, log, 200)]);
         node.run_for(1_000);
     }
@@ -72,9 +73,9 @@ fn catch_up_says_how_long_it_will_take() {
     assert_eq!((lag(&node).entries, lag(&node).eta_ms), (100, Some(4_000)), "{:?}", lag(&node));
     assert!(lag(&node).behind_ms >= 3_000, "{:?}", lag(&node));
     node.run_for(60_000);
-    assert_eq!(lag(&node).eta_ms, None, "nothing comes any more");
-    let places: Vec<_> = (100..200).map(|seq| (log, seq)).collect();
-    let input = writer.sent(&node, 1, Some(8), &places);
+    assert_eq!(lag(&node).eta_ms, None, "no entries have arrived recently");
+    let ids: Vec<_> = (100..200).map(|seq| (log, seq)).collect();
+    let input = writer.sent(&node, 1, Some(8), &ids);
     node.act([input]);
     assert_eq!((lag(&node).entries, lag(&node).eta_ms, lag(&node).behind_ms), (0, None, 0));
 }
@@ -88,8 +89,8 @@ fn reader() -> (Node, Node, LogId) {
     for peer in [2, 3] {
         node.greet(peer, &Frontier::default());
     }
-    let held = writer.sent(&node, 3, None, &[(log, 0), (log, 1), (log, 2), (log, 3)]);
-    node.act([held]);
+    let stored = writer.sent(&node, 3, None, &[(log, 0), (log, 1), (log, 2), (log, 3)]);
+    node.act([stored]);
     writer.publish(Class::Routine, 2);
     (node, writer, log)
 }
@@ -99,27 +100,31 @@ fn lag(node: &Node) -> MemberLag {
 }
 
 /// Lets time pass; a peer that is asked for something answers that it has none.
-fn answer_emptily(node: &mut Node, peer: u8, mut told: Vec<Effect>, seconds: u64) {
+fn respond_empty(node: &mut Node, peer: u8, mut effects: Vec<Effect>, seconds: u64) {
     for _ in 0..seconds * 10 {
-        told.extend(node.run_for(100));
-        let asked = wants(&std::mem::take(&mut told)).into_iter().filter(|(of, _)| *of == key(peer));
-        for (_, want) in asked.collect::<Vec<_>>() {
-            told.extend(node.act([message(peer, Message::Done { request: want.request, more: false })]));
+        effects.extend(node.run_for(100));
+        let requests = wants(&std::mem::take(&mut effects)).into_iter().filter(|(of, _)| *of == key(peer));
+        for (_, want) in requests.collect::<Vec<_>>() {
+            effects.extend(node.act([message(peer, Message::Done { request: want.request, more: false })]));
         }
     }
 }
 
 #[test]
-fn who_tells_of_entries_and_gives_none_is_believed_no_more() {
+fn unserved_height_stops_counting_as_lag() {
     let (mut node, writer, log) = reader();
     for _ in 0..60 {
-        let told = node.act([have(2, log, 1 << 40)]);
-        answer_emptily(&mut node, 2, told, 2);
+        let effects = node.act([have(2, log, 1 << 40)]);
+        respond_empty(&mut node, 2, effects, 2);
         assert!(lag(&node).behind_ms < 5_000, "{:?}", lag(&node));
     }
-    let told = node.act([have(2, log, 1 << 40)]);
-    assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0), "it was said often enough");
-    answer_emptily(&mut node, 2, told, 1);
+    let effects = node.act([have(2, log, 1 << 40)]);
+    assert_eq!(
+        (lag(&node).entries, lag(&node).behind_ms),
+        (0, 0),
+        "repeating the claim does not restore its credibility"
+    );
+    respond_empty(&mut node, 2, effects, 1);
     // Another peer is the only one that tells the truth, and counts at once.
     node.act([have(3, log, 6)]);
     assert_eq!(lag(&node).entries, 2);
@@ -129,18 +134,22 @@ fn who_tells_of_entries_and_gives_none_is_believed_no_more() {
 }
 
 #[test]
-fn who_had_none_once_is_believed_again_when_it_gives() {
+fn delivery_restores_peer_credibility() {
     let (mut node, mut writer, log) = reader();
-    let told = node.act([have(2, log, 6)]);
+    let effects = node.act([have(2, log, 6)]);
     assert_eq!(lag(&node).entries, 2);
-    answer_emptily(&mut node, 2, told, 5);
-    let told = node.act([have(2, log, 6)]);
-    assert_eq!(lag(&node).entries, 0, "it had none when it was asked");
-    answer_emptily(&mut node, 2, told, 5);
+    respond_empty(&mut node, 2, effects, 5);
+    let effects = node.act([have(2, log, 6)]);
+    assert_eq!(lag(&node).entries, 0, "the peer failed to serve the log");
+    respond_empty(&mut node, 2, effects, 5);
     writer.publish(Class::Routine, 40);
-    let mut told = node.act([have(2, log, 46)]);
-    told.extend(node.run_for(3_000));
-    let want = wants(&told).into_iter().map(|(_, want)| want).find(|want| want.to - want.from > 1).expect("asked");
+    let mut effects = node.act([have(2, log, 46)]);
+    effects.extend(node.run_for(3_000));
+    let want = wants(&effects)
+        .into_iter()
+        .map(|(_, want)| want)
+        .find(|want| want.to - want.from > 1)
+        .expect("range is requested");
     let first = writer.sent(&node, 2, Some(want.request), &[(log, want.from)]);
     node.act([first]);
     assert_eq!(lag(&node).entries, 41);
@@ -148,11 +157,11 @@ fn who_had_none_once_is_believed_again_when_it_gives() {
 
 /// It neither answers nor says that it has none.
 #[test]
-fn who_tells_of_entries_and_keeps_silent_is_believed_for_minutes_at_most() {
+fn silent_peer_height_stops_counting_within_minutes() {
     let (mut node, _, log) = reader();
     node.act([have(2, log, 1 << 40)]);
     node.run_for(30_000);
-    assert!(lag(&node).entries > 0, "its link may be slow");
+    assert!(lag(&node).entries > 0, "the peer's link may just be slow");
     for _ in 0..60 {
         node.act([have(2, log, 1 << 40)]);
         node.run_for(10_000);
@@ -162,7 +171,7 @@ fn who_tells_of_entries_and_keeps_silent_is_believed_for_minutes_at_most() {
 
 /// Beacons are signed, but only of one's own logs is that more than a word.
 #[test]
-fn a_beacon_of_a_node_that_is_no_peer_counts_for_its_own_logs() {
+fn relayed_beacon_counts_only_for_its_own_logs() {
     let (mut node, _, log) = reader();
     let beacon = |of: u8, heights: Vec<(LogId, u64)>| Beacon {
         heights,
@@ -170,14 +179,14 @@ fn a_beacon_of_a_node_that_is_no_peer_counts_for_its_own_logs() {
         ..bare_beacon(node.now.wall, of)
     };
     let (others, own) = (beacon(5, vec![(log, 1 << 40)]), beacon(1, vec![(log, 6)]));
-    let show = |node: &mut Node, of: u8, beacon: &Beacon| {
+    let relay = |node: &mut Node, of: u8, beacon: &Beacon| {
         let signed = SignedBeacon::sign(beacon, &secret(of));
-        let checked = node.replica.trust().check_beacon(signed).expect("it holds").expect("known");
+        let checked = node.replica.trust().check_beacon(signed).expect("beacon is valid").expect("node is known");
         node.act([Input::Beacon { peer: key(2), beacon: Box::new(checked) }]);
         node.run_for(3_000);
     };
-    show(&mut node, 5, &others);
+    relay(&mut node, 5, &others);
     assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0));
-    show(&mut node, 1, &own);
+    relay(&mut node, 1, &own);
     assert_eq!((lag(&node).entries, lag(&node).behind_ms), (2, 3_000));
 }

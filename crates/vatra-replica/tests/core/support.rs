@@ -17,7 +17,7 @@ use vatra_replica::{
 
 /// Member `index` of the test federation.
 pub(crate) fn code(index: u8) -> MemberCode {
-    format!("M{index:02}").parse().expect("a code")
+    format!("M{index:02}").parse().expect("valid member code")
 }
 
 /// A beacon of a node that has neither links nor entries.
@@ -78,10 +78,10 @@ pub(crate) fn certificate(index: u8) -> SignedCertificate {
         not_before: WallMs(0),
         serial: 1,
     };
-    certificate.sign(&root(index)).expect("good names")
+    certificate.sign(&root(index)).expect("names are valid")
 }
 
-pub(crate) fn listed(index: u8, role: MemberRole) -> CharterMember {
+pub(crate) fn charter_member(index: u8, role: MemberRole) -> CharterMember {
     let (name, root) = (format!("Centre {index}"), root(index).root_key());
     CharterMember { code: code(index), name, role, root, sealing: [index; 32], addresses: vec![] }
 }
@@ -92,16 +92,16 @@ pub(crate) fn charter(members: u8) -> Charter {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
-        members: (0..members).map(|index| listed(index, MemberRole::Member)).collect(),
+        members: (0..members).map(|index| charter_member(index, MemberRole::Member)).collect(),
         revocations: vec![],
         groups: Default::default(),
         retention: None,
     };
-    Charter::found(signed(epoch, members)).expect("all have signed")
+    Charter::from_first_epoch(signed(epoch, members)).expect("all members have signed")
 }
 
 pub(crate) fn signed(epoch: CharterEpoch, members: u8) -> SignedEpoch {
-    let mut signed = SignedEpoch::draft(epoch).expect("a good epoch");
+    let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     for index in 0..members {
         signed.sign(&root(index));
     }
@@ -115,7 +115,7 @@ pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mu
     epoch.epoch += 1;
     epoch.previous = charter.hash();
     change(&mut epoch);
-    next.extend(signed(epoch, members)).expect("all have signed");
+    next.extend(signed(epoch, members)).expect("all members have signed");
     next
 }
 
@@ -126,12 +126,12 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
-        members: (0..3).map(|index| listed(index, role(index))).collect(),
+        members: (0..3).map(|index| charter_member(index, role(index))).collect(),
         revocations: vec![],
         groups: Default::default(),
         retention: None,
     };
-    let before = Charter::found(signed(epoch, 2)).expect("all full members have signed");
+    let before = Charter::from_first_epoch(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);
     (before, after)
 }
@@ -172,7 +172,7 @@ impl Node {
             hlc: Hlc::default(),
             logs: vec![],
         };
-        let replica = Replica::new(config, restored, now).expect("a member");
+        let replica = Replica::new(config, restored, now).expect("node is a member");
         Node {
             replica,
             now,
@@ -193,21 +193,21 @@ impl Node {
         for input in inputs {
             self.replica.handle(self.now, input, &mut effects);
         }
-        self.go_on(effects)
+        self.drive(effects)
     }
 
     /// Performs effects until there is nothing left to write.
-    pub(crate) fn go_on(&mut self, mut effects: Vec<Effect>) -> Vec<Effect> {
-        let mut told = Vec::new();
+    pub(crate) fn drive(&mut self, mut effects: Vec<Effect>) -> Vec<Effect> {
+        let mut output = Vec::new();
         for round in 0.. {
-            assert!(round < 100, "the core asks for more without end: {effects:?}");
+            assert!(round < 100, "the replica keeps emitting disk effects: {effects:?}");
             self.replica.flush(self.now, &mut effects);
             let mut wrote = false;
             for effect in std::mem::take(&mut effects) {
                 match effect {
-                    Effect::Recall { log, from, count_max, stray } => {
+                    Effect::LoadHeaders { log, from, count_max, stray } => {
                         wrote = true;
-                        let input = self.recall(log, from, count_max, stray);
+                        let input = self.load_headers(log, from, count_max, stray);
                         self.replica.handle(self.now, input, &mut effects);
                     }
                     Effect::Persist(batch) => {
@@ -215,13 +215,13 @@ impl Node {
                         let input = self.write(&batch);
                         self.replica.handle(self.now, input, &mut effects);
                     }
-                    other => told.push(other),
+                    other => output.push(other),
                 }
             }
             if !wrote {
-                assert!(self.replica.deadline() > self.now.mono, "a deadline that has passed would spin the driver");
-                told.extend(effects);
-                return told;
+                assert!(self.replica.deadline() > self.now.mono, "a deadline in the past would make the driver spin");
+                output.extend(effects);
+                return output;
             }
         }
         unreachable!("the loop returns or panics")
@@ -246,16 +246,16 @@ impl Node {
         Input::Persisted { batch: batch.id }
     }
 
-    fn recall(&self, log: LogId, from: u64, count_max: usize, stray: Option<(u64, EntryHash)>) -> Input {
+    fn load_headers(&self, log: LogId, from: u64, count_max: usize, stray: Option<(u64, EntryHash)>) -> Input {
         let signed = |entry: &Arc<CheckedEntry>| SignedHeader::of(entry.entry());
         let headers = self.entries.range((log, from)..=(log, u64::MAX)).map(|(_, entry)| signed(entry));
         let stray =
             stray.and_then(|(seq, hash)| self.strays.get(&(log, seq, hash))).map(|entry| Box::new(signed(entry)));
-        Input::Recalled { log, from, count_max, headers: headers.take(count_max).collect(), stray }
+        Input::HeadersLoaded { log, from, count_max, headers: headers.take(count_max).collect(), stray }
     }
 
     /// Everything held, wherever it is kept.
-    pub(crate) fn held(&self) -> BTreeSet<EntryHash> {
+    pub(crate) fn stored(&self) -> BTreeSet<EntryHash> {
         self.entries.values().chain(self.strays.values()).map(|entry| entry.hash()).collect()
     }
 
@@ -270,7 +270,7 @@ impl Node {
         };
         let charter = self.replica.trust().charter().clone();
         let config = ReplicaConfig { certificates: vec![certificate(1)], ..bare(index, charter) };
-        let replica = Replica::new(config, restored, self.now).expect("a member");
+        let replica = Replica::new(config, restored, self.now).expect("node is a member");
         let (rows, entries) = (self.rows.clone(), self.entries.clone());
         let (strays, forks) = (self.strays.clone(), self.forks.clone());
         let (charter, opened) = (self.charter.clone(), self.opened.clone());
@@ -286,7 +286,7 @@ impl Node {
         };
         let restored = |(log, row): (&LogId, &LogRow)| {
             let fork = self.forks.get(log);
-            let end = fork.map_or(u64::MAX, |fork| fork.place);
+            let end = fork.map_or(u64::MAX, |fork| fork.seq);
             let mut head = row.head;
             if head.height > end {
                 let last = end.checked_sub(1).map(|seq| self.entries[&(*log, seq)].hash());
@@ -294,7 +294,7 @@ impl Node {
             }
             let rows = self.entries.range((*log, head.height)..=(*log, u64::MAX)).map(|(_, entry)| row_of(entry));
             let (strays, ahead): (Vec<_>, Vec<_>) = rows.partition(|row| row.seq >= end);
-            let beside = self.strays.iter().filter(|((held, ..), _)| held == log).map(|(_, entry)| row_of(entry));
+            let beside = self.strays.iter().filter(|((stored, ..), _)| stored == log).map(|(_, entry)| row_of(entry));
             RestoredLog {
                 row: LogRow { head, ..row.clone() },
                 ahead,
@@ -314,33 +314,33 @@ impl Node {
     /// Lets time pass by deadlines alone, as a driver does.
     pub(crate) fn run_for(&mut self, ms: u64) -> Vec<Effect> {
         let end = self.now.mono.plus(ms);
-        let mut told = Vec::new();
+        let mut effects = Vec::new();
         while self.replica.deadline() <= end {
             let wait = self.replica.deadline().since(self.now.mono);
-            told.extend(self.tick_after(wait));
+            effects.extend(self.tick_after(wait));
         }
         let rest = end.since(self.now.mono);
-        told.extend(self.tick_after(rest));
-        told
+        effects.extend(self.tick_after(rest));
+        effects
     }
 
     /// Publishes so many changes, each in a round of its own.
     pub(crate) fn publish(&mut self, class: Class, count: usize) -> Vec<Effect> {
-        let mut told = Vec::new();
+        let mut effects = Vec::new();
         for _ in 0..count {
             let token = self.next_token;
             self.next_token += 1;
             let changes = vec![format!("change {token}").into_bytes()];
-            told.extend(self.act([Input::Publish { readers: None, token, class, changes }]));
+            effects.extend(self.act([Input::Publish { readers: None, token, class, changes }]));
         }
-        told
+        effects
     }
 
     /// A link to a peer that has said hello and holds what this frontier says.
     pub(crate) fn greet(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
-        let mut told = self.act([Input::LinkUp { peer: key(peer), cost: Cost::Wan }]);
-        told.extend(self.greet_linked(peer, frontier));
-        told
+        let mut effects = self.act([Input::LinkUp { peer: key(peer), cost: Cost::Wan }]);
+        effects.extend(self.greet_linked(peer, frontier));
+        effects
     }
 
     /// The hello of a peer with which there is a link already.
@@ -351,11 +351,11 @@ impl Node {
     }
 
     /// The entries as another node would send them.
-    pub(crate) fn sent(&self, to: &Node, from: u8, request: Option<u32>, places: &[(LogId, u64)]) -> Input {
-        let entries = places.iter().map(|place| self.entries[place].clone()).collect();
+    pub(crate) fn sent(&self, to: &Node, from: u8, request: Option<u32>, ids: &[(LogId, u64)]) -> Input {
+        let entries = ids.iter().map(|id| self.entries[id].clone()).collect();
         let logs = self.rows.values().map(|row| to.replica.trust().check_log(row.descriptor.clone())).collect();
         let logs: Result<Vec<_>, _> = logs;
-        Input::Entries { peer: Some(key(from)), request, logs: logs.expect("of members"), entries }
+        Input::Entries { peer: Some(key(from)), request, logs: logs.expect("logs belong to members"), entries }
     }
 
     pub(crate) fn height(&self, log: LogId) -> u64 {
@@ -404,8 +404,8 @@ pub(crate) fn beacons(effects: &[Effect]) -> Vec<(NodeKey, SignedBeacon)> {
     effects.iter().filter_map(beacon).collect()
 }
 
-pub(crate) fn refused(effects: &[Effect]) -> usize {
-    effects.iter().filter(|effect| matches!(effect, Effect::Refused { .. })).count()
+pub(crate) fn rejected(effects: &[Effect]) -> usize {
+    effects.iter().filter(|effect| matches!(effect, Effect::PublishRejected { .. })).count()
 }
 
 pub(crate) fn published(effects: &[Effect]) -> usize {

@@ -8,20 +8,20 @@ use vatra_replica::{FLASH_ENTRY_BYTES_MAX, Input};
 use crate::support::*;
 
 /// What one answer takes on a thin line, in milliseconds.
-const ANSWER_MS: u64 = 1_400;
+const RESPONSE_MS: u64 = 1_400;
 
 /// A node behind a thin line, and a peer that answers one request after the other, the most urgent first.
-struct ThinLine {
+struct SlowLink {
     node: Node,
     writer: Node,
     log: LogId,
-    asked: Vec<Want>,
-    answers: usize,
+    requests: Vec<Want>,
+    responses: usize,
 }
 
-impl ThinLine {
+impl SlowLink {
     /// The node lacks so many entries of a class, each as large as an import makes them.
-    fn behind(entries: usize, class: Class) -> ThinLine {
+    fn behind(entries: usize, class: Class) -> SlowLink {
         let (mut node, mut writer) = (Node::new(0), Node::new(9));
         let log = writer.replica.own_log();
         for token in 0..entries as u64 {
@@ -32,25 +32,25 @@ impl ThinLine {
             writer.act([Input::Publish { readers: None, token, class, changes }]);
         }
         node.greet(9, &Frontier::default());
-        let mut line = ThinLine { node, writer, log, asked: Vec::new(), answers: 0 };
-        line.announce();
-        line
+        let mut link = SlowLink { node, writer, log, requests: Vec::new(), responses: 0 };
+        link.announce();
+        link
     }
 
     /// The peer says how much it has; no push brings it.
     fn announce(&mut self) {
-        let told = have(9, self.log, self.writer.height(self.log));
-        let mut effects = self.node.act([told]);
+        let announcement = have(9, self.log, self.writer.height(self.log));
+        let mut effects = self.node.act([announcement]);
         effects.extend(self.node.run_for(1_000));
-        self.asked.extend(wants(&effects).into_iter().map(|(_, want)| want));
+        self.requests.extend(wants(&effects).into_iter().map(|(_, want)| want));
     }
 
     /// Answers the most urgent request, as far as its budget goes.
-    fn answer(&mut self) {
-        self.asked.sort_by_key(|want| want.classes.answered_as());
-        assert!(!self.asked.is_empty(), "the line is idle after {} answers", self.answers);
-        let want = self.asked.remove(0);
-        let (mut places, mut bytes, mut more) = (Vec::new(), 0, false);
+    fn respond(&mut self) {
+        self.requests.sort_by_key(|want| want.classes.response_class());
+        assert!(!self.requests.is_empty(), "the link is idle after {} responses", self.responses);
+        let want = self.requests.remove(0);
+        let (mut ids, mut bytes, mut more) = (Vec::new(), 0, false);
         for ((log, seq), entry) in self.writer.entries.range((self.log, want.from)..(self.log, want.to)) {
             if want.classes.include(entry.header().class) {
                 more = bytes >= want.budget;
@@ -58,62 +58,65 @@ impl ThinLine {
                     break;
                 }
                 bytes += entry.header().changes_len;
-                places.push((*log, *seq));
+                ids.push((*log, *seq));
             }
         }
-        let entries = self.writer.sent(&self.node, 9, Some(want.request), &places);
+        let entries = self.writer.sent(&self.node, 9, Some(want.request), &ids);
         let done = message(9, Message::Done { request: want.request, more });
-        let mut effects = self.node.run_for(if places.is_empty() { 10 } else { ANSWER_MS });
+        let mut effects = self.node.run_for(if ids.is_empty() { 10 } else { RESPONSE_MS });
         effects.extend(self.node.act([entries, done]));
-        self.asked.extend(wants(&effects).into_iter().map(|(_, want)| want));
-        self.answers += usize::from(!places.is_empty());
+        self.requests.extend(wants(&effects).into_iter().map(|(_, want)| want));
+        self.responses += usize::from(!ids.is_empty());
     }
 }
 
 #[test]
-fn a_fresh_flash_passes_a_backlog_of_few_large_entries() {
-    for (entries, answers_before) in [(100, 18), (100, 1), (20, 1), (5, 1), (5, 0)] {
-        let mut line = ThinLine::behind(entries, Class::Routine);
-        while line.answers < answers_before {
-            line.answer();
+fn new_flash_entry_overtakes_backlog_of_large_entries() {
+    for (entries, responses_before) in [(100, 18), (100, 1), (20, 1), (5, 1), (5, 0)] {
+        let mut link = SlowLink::behind(entries, Class::Routine);
+        while link.responses < responses_before {
+            link.respond();
         }
-        line.writer.publish(Class::Flash, 1);
-        let place = (line.log, line.writer.height(line.log) - 1);
-        line.announce();
-        let before = line.answers;
-        while !line.node.entries.contains_key(&place) {
-            line.answer();
+        link.writer.publish(Class::Flash, 1);
+        let id = (link.log, link.writer.height(link.log) - 1);
+        link.announce();
+        let before = link.responses;
+        while !link.node.entries.contains_key(&id) {
+            link.respond();
         }
-        let waited = line.answers - before;
-        assert!(waited <= 3, "{waited} answers came before the flash, with {entries} entries to fetch");
-        while line.node.height(line.log) < line.writer.height(line.log) {
-            line.answer();
+        let waited = link.responses - before;
+        assert!(waited <= 3, "{waited} responses preceded the flash entry, with a backlog of {entries} entries");
+        while link.node.height(link.log) < link.writer.height(link.log) {
+            link.respond();
         }
-        let fetched = line.answers;
-        assert!(fetched <= entries + 2, "{fetched} answers for {entries} entries and a flash: some came twice");
+        let fetched = link.responses;
+        assert!(
+            fetched <= entries + 2,
+            "{fetched} responses for {entries} entries and one flash entry: some were sent twice"
+        );
     }
 }
 
 #[test]
-fn the_newest_flash_does_not_wait_for_a_backlog_of_others() {
-    let mut line = ThinLine::behind(300, Class::Flash);
-    let newest = (line.log, line.writer.height(line.log) - 1);
-    while !line.node.entries.contains_key(&newest) {
-        line.answer();
+fn newest_flash_entry_overtakes_flash_backlog() {
+    let mut link = SlowLink::behind(300, Class::Flash);
+    let newest = (link.log, link.writer.height(link.log) - 1);
+    while !link.node.entries.contains_key(&newest) {
+        link.respond();
     }
-    assert!(line.answers <= 5, "{} answers came before the newest flash", line.answers);
+    assert!(link.responses <= 5, "{} responses preceded the newest flash entry", link.responses);
 }
 
 #[test]
-fn answers_that_queue_on_the_line_do_not_grow() {
+fn queueing_delay_does_not_increase_budget() {
     let budget_after = |rtt_ms: u32| {
-        let mut line = ThinLine::behind(100, Class::Routine);
-        line.node.act([Input::RoundTrip { peer: key(9), rtt_ms: 600 }]);
-        line.node.act([Input::RoundTrip { peer: key(9), rtt_ms }]);
-        while line.answers < 5 {
-            line.answer();
+        let mut link = SlowLink::behind(100, Class::Routine);
+        link.node.act([Input::RoundTrip { peer: key(9), rtt_ms: 600 }]);
+        link.node.act([Input::RoundTrip { peer: key(9), rtt_ms }]);
+        while link.responses < 5 {
+            link.respond();
         }
-        line.asked.iter().map(|want| want.budget).max()
+        link.requests.iter().map(|want| want.budget).max()
     };
     let budgets = (budget_after(5_000), budget_after(600));
     assert_eq!(budgets.0, budgets.1);

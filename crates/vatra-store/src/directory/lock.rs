@@ -15,12 +15,12 @@ pub(crate) type Locks = (File, Option<File>);
 /// directory itself, because a read-only disk without that file takes no new one.
 pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
     let path = dir.join("LOCK");
-    let mut file = open_lock_file(&path).map_err(io_error(&path, "opened"))?;
-    let directory = File::open(dir).map_err(io_error(dir, "opened"))?;
+    let mut file = open_lock_file(&path).map_err(io_error(&path, "open"))?;
+    let directory = File::open(dir).map_err(io_error(dir, "open"))?;
     let is_taken = match &file {
         // Some file systems lock no directories.
-        Some(file) => is_taken(file).map_err(io_error(&path, "locked"))? || is_taken(&directory).unwrap_or(false),
-        None => is_taken(&directory).map_err(io_error(dir, "locked"))?,
+        Some(file) => is_taken(file).map_err(io_error(&path, "lock"))? || is_taken(&directory).unwrap_or(false),
+        None => is_taken(&directory).map_err(io_error(dir, "lock"))?,
     };
     if is_taken {
         let mut text = String::new();

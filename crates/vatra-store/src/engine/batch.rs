@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sorted_keeps_the_last_operation_of_a_row() {
+    fn sorted_keeps_last_operation_per_row() {
         let mut batch = Batch::new();
         batch.put(Space::Meta, b"b", b"1");
         batch.put(Space::Entries, b"z", b"2");

@@ -12,47 +12,47 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Open, or shut with a reason.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
-    shut: Mutex<Option<Shut>>,
+pub(crate) struct CircuitBreaker {
+    tripped: Mutex<Option<Trip>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Shut {
+struct Trip {
     reason: ReadOnlyReason,
     since: WallMs,
     next_probe: Instant,
 }
 
-impl Gate {
+impl CircuitBreaker {
     /// Whether a commit may be tried now.
     pub(crate) fn admit(&self) -> Result<(), ReadOnlyReason> {
         match *self.lock() {
-            Some(shut) if shut.reason == ReadOnlyReason::Damaged || Instant::now() < shut.next_probe => {
-                Err(shut.reason)
+            Some(trip) if trip.reason == ReadOnlyReason::Corrupt || Instant::now() < trip.next_probe => {
+                Err(trip.reason)
             }
             _ => Ok(()),
         }
     }
 
     /// Shuts the gate after a failed commit, or keeps it shut. Says whether it was open before.
-    pub(crate) fn shut(&self, reason: ReadOnlyReason) -> bool {
-        let mut shut = self.lock();
-        let was_open = shut.is_none();
-        let since = shut.map_or_else(wall_now, |shut| shut.since);
-        *shut = Some(Shut { reason, since, next_probe: Instant::now() + PROBE_INTERVAL });
-        was_open
+    pub(crate) fn trip(&self, reason: ReadOnlyReason) -> bool {
+        let mut tripped = self.lock();
+        let was_healthy = tripped.is_none();
+        let since = tripped.map_or_else(wall_now, |tripped| tripped.since);
+        *tripped = Some(Trip { reason, since, next_probe: Instant::now() + PROBE_INTERVAL });
+        was_healthy
     }
 
     /// Opens the gate after a commit. Says whether it was shut before.
-    pub(crate) fn open(&self) -> bool {
+    pub(crate) fn reset(&self) -> bool {
         self.lock().take().is_some()
     }
 
     /// Lets the next commit be tried at once.
     #[cfg(test)]
     pub(crate) fn probe_now(&self) {
-        if let Some(shut) = self.lock().as_mut() {
-            shut.next_probe = Instant::now();
+        if let Some(trip) = self.lock().as_mut() {
+            trip.next_probe = Instant::now();
         }
     }
 
@@ -60,13 +60,13 @@ impl Gate {
     pub(crate) fn health(&self) -> Health {
         match *self.lock() {
             None => Health::Writable,
-            Some(Shut { reason, since, .. }) => Health::ReadOnly { reason, since },
+            Some(Trip { reason, since, .. }) => Health::ReadOnly { reason, since },
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Shut>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Trip>> {
         // Nothing panics while the lock is held, and the state is a plain value.
-        self.shut.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tripped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -80,18 +80,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shut_gate_refuses_until_the_probe_is_due_and_damage_for_ever() {
-        let gate = Gate::default();
-        assert_eq!(gate.admit(), Ok(()));
-        assert!(gate.shut(ReadOnlyReason::Full));
-        assert!(!gate.shut(ReadOnlyReason::Io));
-        assert_eq!(gate.admit(), Err(ReadOnlyReason::Io));
-        gate.probe_now();
-        assert_eq!(gate.admit(), Ok(()));
-        assert!(gate.open());
-        assert_eq!(gate.health(), Health::Writable);
-        gate.shut(ReadOnlyReason::Damaged);
-        gate.probe_now();
-        assert_eq!(gate.admit(), Err(ReadOnlyReason::Damaged));
+    fn tripped_breaker_rejects_until_probe_and_permanently_on_corruption() {
+        let breaker = CircuitBreaker::default();
+        assert_eq!(breaker.admit(), Ok(()));
+        assert!(breaker.trip(ReadOnlyReason::Full));
+        assert!(!breaker.trip(ReadOnlyReason::Io));
+        assert_eq!(breaker.admit(), Err(ReadOnlyReason::Io));
+        breaker.probe_now();
+        assert_eq!(breaker.admit(), Ok(()));
+        assert!(breaker.reset());
+        assert_eq!(breaker.health(), Health::Writable);
+        breaker.trip(ReadOnlyReason::Corrupt);
+        breaker.probe_now();
+        assert_eq!(breaker.admit(), Err(ReadOnlyReason::Corrupt));
     }
 }

@@ -67,7 +67,7 @@ fn put(engine: &dyn Engine, rows: &[(Space, &[u8], &[u8])]) {
 }
 
 #[test]
-fn a_batch_covers_all_spaces_and_survives_reopening() {
+fn batch_spans_all_spaces_and_survives_reopen() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -90,7 +90,7 @@ fn a_batch_covers_all_spaces_and_survives_reopening() {
 }
 
 #[test]
-fn ranges_are_in_order_and_include_their_ends() {
+fn range_scans_are_ordered_and_inclusive() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -112,7 +112,7 @@ fn ranges_are_in_order_and_include_their_ends() {
 }
 
 #[test]
-fn scans_longer_than_a_chunk_are_whole_both_ways_and_can_break_off() {
+fn long_scans_are_complete_in_both_directions_and_can_stop_early() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -137,7 +137,7 @@ fn scans_longer_than_a_chunk_are_whole_both_ways_and_can_break_off() {
 }
 
 #[test]
-fn a_snapshot_does_not_see_later_commits() {
+fn snapshot_is_isolated_from_later_commits() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -163,7 +163,7 @@ fn a_snapshot_does_not_see_later_commits() {
 }
 
 #[test]
-fn values_of_all_sizes_survive() {
+fn values_of_all_sizes_survive_reopen() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -181,7 +181,7 @@ fn values_of_all_sizes_survive() {
 }
 
 #[test]
-fn readers_on_other_threads_see_whole_batches_only() {
+fn concurrent_readers_see_only_complete_batches() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
@@ -196,9 +196,9 @@ fn readers_on_other_threads_see_whole_batches_only() {
                             let logs = snapshot.get(Space::Logs, b"n").unwrap().unwrap();
                             let meta = snapshot.get(Space::Meta, b"n").unwrap().unwrap();
                             assert_eq!(logs, meta);
-                            assert!(logs[0] >= last, "snapshots never go back");
+                            assert!(logs[0] >= last, "snapshots must be monotonic");
                             let large = snapshot.get(Space::Documents, b"large").unwrap().map_or(0, |value| value[0]);
-                            assert_eq!(large, logs[0] - logs[0] % 3, "what came before is there too");
+                            assert_eq!(large, logs[0] - logs[0] % 3, "earlier commits must be visible");
                             last = logs[0];
                         }
                     })
@@ -234,12 +234,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn engines_agree_with_a_map(batches in batches(), from in 0..24_u8, to in 0..24_u8) {
+    fn engines_match_btree_map_model(batches in batches(), from in 0..24_u8, to in 0..24_u8) {
         with_each_engine(|open| {
             let temp = tempfile::tempdir().unwrap();
             let mut engine = open(temp.path());
             let mut model: BTreeMap<(Space, Vec<u8>), Vec<u8>> = BTreeMap::new();
-            let mut held = Vec::new();
+            let mut snapshots = Vec::new();
             for (number, ops) in batches.iter().enumerate() {
                 let mut batch = Batch::new();
                 for (space, key, value) in ops {
@@ -257,21 +257,21 @@ proptest! {
                 }
                 engine.commit(&batch).unwrap();
                 if number % 5 == 0 {
-                    held.push((engine.snapshot().unwrap(), model.clone()));
+                    snapshots.push((engine.snapshot().unwrap(), model.clone()));
                 }
             }
-            for (snapshot, model) in &held {
-                agree(&**snapshot, model, from, to);
+            for (snapshot, model) in &snapshots {
+                assert_matches_model(&**snapshot, model, from, to);
             }
-            drop(held);
+            drop(snapshots);
             drop(engine);
             engine = open(temp.path());
-            agree(&*engine.snapshot().unwrap(), &model, from, to);
+            assert_matches_model(&*engine.snapshot().unwrap(), &model, from, to);
         });
     }
 }
 
-fn agree(snapshot: &dyn EngineSnapshot, model: &BTreeMap<(Space, Vec<u8>), Vec<u8>>, from: u8, to: u8) {
+fn assert_matches_model(snapshot: &dyn EngineSnapshot, model: &BTreeMap<(Space, Vec<u8>), Vec<u8>>, from: u8, to: u8) {
     let (from, to) = ([b'k', from], [b'k', to]);
     let range = KeyRange { from: Some(&from), to: Some(&to) };
     for space in Space::ALL {

@@ -10,28 +10,31 @@ use crate::engine::{EngineError, ReadOnlyReason};
 pub(crate) fn reason(error: &EngineError) -> ReadOnlyReason {
     match error {
         EngineError::Full(_) => ReadOnlyReason::Full,
-        EngineError::Damaged { .. } => ReadOnlyReason::Damaged,
+        EngineError::Corrupt { .. } => ReadOnlyReason::Corrupt,
         EngineError::ReadOnly(reason) => *reason,
-        EngineError::Io(error) => ReadOnlyReason::of_io(error),
+        EngineError::Io(error) => ReadOnlyReason::from_io(error),
         EngineError::Reopened | EngineError::Closed => ReadOnlyReason::Io,
     }
 }
 
 /// Tells a full disk from a failing one.
 pub(crate) fn from_io(error: io::Error) -> EngineError {
-    match ReadOnlyReason::of_io(&error) {
+    match ReadOnlyReason::from_io(&error) {
         ReadOnlyReason::Full => EngineError::Full(error),
         _ => EngineError::Io(error),
     }
 }
 
 /// Runs engine code whose panic on a damaged file must become an error.
-pub(crate) fn guarded<T>(place: &'static str, run: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
-    caught(run).unwrap_or_else(|panic| Err(from_panic(place, &*panic)))
+pub(crate) fn guarded<T>(
+    location: &'static str,
+    run: impl FnOnce() -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
+    catch_engine_panic(run).unwrap_or_else(|panic| Err(from_panic(location, &*panic)))
 }
 
 /// Runs engine code and catches its panic, of which the panic hook then need not tell: see [`panics_are_errors`].
-pub(crate) fn caught<T>(run: impl FnOnce() -> T) -> std::thread::Result<T> {
+pub(crate) fn catch_engine_panic<T>(run: impl FnOnce() -> T) -> std::thread::Result<T> {
     let before = CAUGHT.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
     CAUGHT.set(before);
@@ -49,9 +52,9 @@ pub fn panics_are_errors() -> bool {
     CAUGHT.get()
 }
 
-pub(crate) fn from_panic(place: &'static str, panic: &(dyn std::any::Any + Send)) -> EngineError {
+pub(crate) fn from_panic(location: &'static str, panic: &(dyn std::any::Any + Send)) -> EngineError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_string());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    let why = format!("it stopped with: {}", text.unwrap_or_else(|| "a panic without a message".to_string()));
-    EngineError::Damaged { place, why }
+    let detail = format!("engine panicked: {}", text.unwrap_or_else(|| "no panic message".to_string()));
+    EngineError::Corrupt { location, detail }
 }

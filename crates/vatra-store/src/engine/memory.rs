@@ -29,7 +29,7 @@ pub struct DiskImage {
 
 /// One operation of a batch that was not synced when the machine crashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Torn {
+pub struct UnsyncedOp {
     /// The batch, counted from the oldest unsynced one.
     pub batch_index: usize,
     /// The operation in the batch, by (space, key).
@@ -42,18 +42,18 @@ pub struct Torn {
 struct DiskState {
     /// What snapshots show: the durable rows and the unsynced batches.
     spaces: [Arc<Rows>; Space::COUNT],
-    unsynced: Vec<Unsynced>,
+    unsynced: Vec<UnsyncedBatch>,
     /// Raised by each crash, so that handles of the crashed process are dead.
     generation: u64,
-    trouble: Option<ReadOnlyReason>,
+    fault: Option<ReadOnlyReason>,
     /// Commits that failed because of it.
-    refused: u64,
+    rejected: u64,
     sync_is_held: bool,
 }
 
 /// A batch that a crash may lose, with what its rows were before.
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedBatch {
     ops: Vec<OwnedOp>,
 }
 
@@ -103,7 +103,7 @@ impl MemoryDisk {
     /// The machine loses power. Open engines are dead; of each unsynced operation the caller says whether it
     /// reached the disk. Keeping all or none of a batch's operations models a careful engine, anything else a
     /// torn batch.
-    pub fn crash(&self, keep: &mut dyn FnMut(Torn) -> bool) {
+    pub fn crash(&self, keep: &mut dyn FnMut(UnsyncedOp) -> bool) {
         let mut state = self.lock();
         state.generation += 1;
         let unsynced = std::mem::take(&mut state.unsynced);
@@ -112,7 +112,7 @@ impl MemoryDisk {
         }
         for (batch_index, batch) in unsynced.iter().enumerate() {
             for (op_index, op) in batch.ops.iter().enumerate() {
-                if keep(Torn { batch_index, op_index, op_count: batch.ops.len() }) {
+                if keep(UnsyncedOp { batch_index, op_index, op_count: batch.ops.len() }) {
                     state.set(op.space, &op.key, op.after.as_deref());
                 }
             }
@@ -144,14 +144,14 @@ impl MemoryDisk {
     }
 
     /// From now on commits fail for this reason; `None` ends the trouble.
-    pub fn set_trouble(&self, trouble: Option<ReadOnlyReason>) {
-        self.lock().trouble = trouble;
+    pub fn set_fault(&self, fault: Option<ReadOnlyReason>) {
+        self.lock().fault = fault;
     }
 
     /// Commits that failed for such a reason so far.
     #[must_use]
-    pub fn refused_count(&self) -> u64 {
-        self.lock().refused
+    pub fn rejected_count(&self) -> u64 {
+        self.lock().rejected
     }
 
     /// Flips one bit of a stored entry. Says whether there is such a row.
@@ -198,7 +198,7 @@ impl DiskState {
             let before = self.set(op.space, op.key, op.value);
             ops.push(OwnedOp { space: op.space, key: op.key.to_vec(), after: op.value.map(<[u8]>::to_vec), before });
         }
-        self.unsynced.push(Unsynced { ops });
+        self.unsynced.push(UnsyncedBatch { ops });
     }
 
     fn set(&mut self, space: Space, key: &[u8], value: Option<&[u8]>) -> Option<Vec<u8>> {
@@ -218,7 +218,7 @@ pub struct MemoryEngine {
 }
 
 impl MemoryEngine {
-    fn alive(&self) -> Result<MutexGuard<'_, DiskState>, EngineError> {
+    fn lock_if_open(&self) -> Result<MutexGuard<'_, DiskState>, EngineError> {
         let state = self.disk.lock();
         if state.generation == self.generation { Ok(state) } else { Err(EngineError::Closed) }
     }
@@ -226,9 +226,9 @@ impl MemoryEngine {
 
 impl Engine for MemoryEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut state = self.alive()?;
-        if let Some(reason) = state.trouble {
-            state.refused += 1;
+        let mut state = self.lock_if_open()?;
+        if let Some(reason) = state.fault {
+            state.rejected += 1;
             return Err(EngineError::ReadOnly(reason));
         }
         if state.sync_is_held {
@@ -244,11 +244,11 @@ impl Engine for MemoryEngine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
-        Ok(Box::new(MemorySnapshot { spaces: self.alive()?.spaces.clone() }))
+        Ok(Box::new(MemorySnapshot { spaces: self.lock_if_open()?.spaces.clone() }))
     }
 
     fn health(&self) -> Health {
-        match self.disk.lock().trouble {
+        match self.disk.lock().fault {
             None => Health::Writable,
             Some(reason) => Health::ReadOnly { reason, since: WallMs::default() },
         }

@@ -24,8 +24,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use redb::backends::FileBackend;
 use redb::{Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableDefinition};
 
-use crate::engine::circuit_breaker::Gate;
-use crate::engine::fault::{caught, from_io, from_panic, reason};
+use crate::engine::circuit_breaker::CircuitBreaker;
+use crate::engine::fault::{catch_engine_panic, from_io, from_panic, reason};
 use crate::engine::memory::bound;
 use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, ReadOnlyReason, Visitor,
@@ -39,7 +39,7 @@ use self::overlay::Overlay;
 pub(crate) struct RedbEngine {
     shared: Arc<RedbFile>,
     path: Option<PathBuf>,
-    gate: Gate,
+    breaker: CircuitBreaker,
     /// Held by the one commit at work. While the file is compacted, it has the commits that the copy lacks.
     writer: Mutex<Option<Vec<Batch>>>,
     cache_bytes: usize,
@@ -48,7 +48,7 @@ pub(crate) struct RedbEngine {
 type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// A commit failed.
-struct Failed {
+struct CommitFailure {
     error: EngineError,
     /// What the rows were before, by the batch's sorted order, when the failure came so late that the batch may
     /// be on the disk nevertheless.
@@ -77,29 +77,29 @@ impl RedbEngine {
 
     /// Opens a database by any means; tests bring a disk that fails.
     pub(crate) fn open_with(open: Opener, path: Option<PathBuf>) -> Result<RedbEngine, EngineError> {
-        let gate = Gate::default();
+        let breaker = CircuitBreaker::default();
         let shared = RedbFile::open(open, Access::Write).or_else(|(open, error)| {
             let reason = reason(&error);
-            if reason == ReadOnlyReason::Damaged {
+            if reason == ReadOnlyReason::Corrupt {
                 return Err(error);
             }
             // What kept the file from being written tells more than what then kept it from being read.
             let Ok(shared) = RedbFile::open(open, Access::Read) else { return Err(error) };
-            gate.shut(reason);
-            tracing::error!(%error, "the store was opened for reading only; it takes writes when its disk does");
+            breaker.trip(reason);
+            tracing::error!(%error, "store opened read-only; writes resume when the disk recovers");
             Ok(shared)
         })?;
-        Ok(RedbEngine { shared: Arc::new(shared), path, gate, writer: Mutex::default(), cache_bytes: 0 })
+        Ok(RedbEngine { shared: Arc::new(shared), path, breaker, writer: Mutex::default(), cache_bytes: 0 })
     }
 
     /// One try; on failure the handle is dead afterwards.
     fn attempt(&self, batch: &Batch) -> Result<(), EngineError> {
         let handle = self.shared.writable()?;
-        let failed = match caught(|| handle.write(batch)) {
+        let failed = match catch_engine_panic(|| handle.write(batch)) {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failed)) => failed,
             // A panic may have come at any point; it shuts the gate for good, so nothing needs taking back.
-            Err(panic) => Failed { error: from_panic("the whole file", &*panic), before: None },
+            Err(panic) => CommitFailure { error: from_panic("the database file", &*panic), before: None },
         };
         self.shared.fail(&handle, failed.before.map(|before| inverse(batch, &before)));
         Err(failed.error)
@@ -109,29 +109,29 @@ impl RedbEngine {
 impl Engine for RedbEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        self.gate.admit().map_err(EngineError::ReadOnly)?;
+        self.breaker.admit().map_err(EngineError::ReadOnly)?;
         let Err(error) = self.attempt(batch) else {
-            compaction::note_commit(&mut writer, batch);
-            if self.gate.open() {
-                tracing::info!("the store takes writes again");
+            compaction::queue_commit(&mut writer, batch);
+            if self.breaker.reset() {
+                tracing::info!("store is writable again");
             }
             return Ok(());
         };
-        if self.gate.shut(reason(&error)) {
-            tracing::error!(%error, "the store takes no writes until its disk does again");
+        if self.breaker.trip(reason(&error)) {
+            tracing::error!(%error, "commit failed; store is read-only until the disk recovers");
         }
         // Readers need a live handle now, not when the next of them comes.
-        if let Err(error) = self.shared.live() {
-            tracing::error!(%error, "the store cannot be read after a failed commit");
+        if let Err(error) = self.shared.readable() {
+            tracing::error!(%error, "failed to reopen the store for reading after a failed commit");
         }
         Err(error)
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
-        let handle = self.shared.live()?;
-        match handle.reading() {
-            Ok(reading) => Ok(Box::new(RedbSnapshot {
-                reading,
+        let handle = self.shared.readable()?;
+        match handle.read_view() {
+            Ok(view) => Ok(Box::new(RedbSnapshot {
+                view,
                 shared: Arc::clone(&self.shared),
                 generation: handle.generation,
                 _reader: handle.readers.clone(),
@@ -148,7 +148,7 @@ impl Engine for RedbEngine {
     }
 
     fn health(&self) -> Health {
-        self.gate.health()
+        self.breaker.health()
     }
 
     fn kind(&self) -> EngineKind {
@@ -169,13 +169,13 @@ impl fmt::Debug for RedbEngine {
 }
 
 /// A read transaction with the tables that were opened in it. Snapshots between two commits share one.
-struct Reading {
+struct ReadView {
     transaction: ReadTransaction,
     tables: [OnceLock<Table>; Space::COUNT],
 }
 
 struct RedbSnapshot {
-    reading: Arc<Reading>,
+    view: Arc<ReadView>,
     shared: Arc<RedbFile>,
     generation: u64,
     _reader: Arc<()>,
@@ -184,10 +184,10 @@ struct RedbSnapshot {
 impl RedbSnapshot {
     /// Runs a read. An error that leaves the handle unusable makes the next reader or writer open it again.
     fn run<T>(&self, space: Space, read: impl FnOnce(&Table) -> Result<T, redb::Error>) -> Result<T, EngineError> {
-        let result = caught(|| read(self.table(space)?));
+        let result = catch_engine_panic(|| read(self.table(space)?));
         let (error, handle_is_usable) = match result {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(redb::Error::Corrupted(why))) => (EngineError::Damaged { place: space.name(), why }, true),
+            Ok(Err(redb::Error::Corrupted(detail))) => (EngineError::Corrupt { location: space.name(), detail }, true),
             Ok(Err(error)) => (classify(error), false),
             // redb's own locks may be poisoned by now.
             Err(panic) => (from_panic(space.name(), &*panic), false),
@@ -199,11 +199,11 @@ impl RedbSnapshot {
     }
 
     fn table(&self, space: Space) -> Result<&Table, redb::Error> {
-        let cell = &self.reading.tables[space.slot()];
+        let cell = &self.view.tables[space.slot()];
         if let Some(table) = cell.get() {
             return Ok(table);
         }
-        let table = self.reading.transaction.open_table(table(space))?;
+        let table = self.view.transaction.open_table(table(space))?;
         Ok(cell.get_or_init(|| table))
     }
 }
@@ -245,8 +245,8 @@ impl EngineSnapshot for RedbSnapshot {
 }
 
 /// Writes the batch in one transaction. Errors come with the rows' old values once the commit itself began.
-fn write(database: &Database, batch: &Batch) -> Result<(), Failed> {
-    let early = |error: redb::Error| Failed { error: classify(error), before: None };
+fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
+    let early = |error: redb::Error| CommitFailure { error: classify(error), before: None };
     let mut transaction = database.begin_write().map_err(|error| early(error.into()))?;
     transaction.set_durability(Durability::Immediate).map_err(|error| early(error.into()))?;
     // Saves the allocator in the commit: opening after a kill takes a millisecond, not a walk of the whole file.
@@ -263,7 +263,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), Failed> {
             before.push(old.map_err(|error| early(error.into()))?.map(|old| old.value().to_vec()));
         }
     }
-    transaction.commit().map_err(|error| Failed { error: classify(error), before: Some(before) })
+    transaction.commit().map_err(|error| CommitFailure { error: classify(error), before: Some(before) })
 }
 
 /// The batch that restores what was before a batch.
@@ -283,9 +283,9 @@ fn classify(error: impl Into<redb::Error>) -> EngineError {
         redb::Error::Io(error) => from_io(error),
         redb::Error::PreviousIo | redb::Error::DatabaseClosed => EngineError::Reopened,
         redb::Error::LockPoisoned(_) | redb::Error::TransactionPoisoned => {
-            EngineError::Io(io::Error::other("the engine stopped in the middle of an earlier operation"))
+            EngineError::Io(io::Error::other("an earlier engine operation was interrupted"))
         }
-        other => EngineError::Damaged { place: "the whole file", why: other.to_string() },
+        other => EngineError::Corrupt { location: "the database file", detail: other.to_string() },
     }
 }
 

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::files::{SyncedFiles, allocated_bytes, check_free_space, open_database};
-use crate::engine::circuit_breaker::Gate;
-use crate::engine::fault::{caught, from_io, guarded, reason};
-use crate::engine::undo::Undo;
+use crate::engine::circuit_breaker::CircuitBreaker;
+use crate::engine::fault::{catch_engine_panic, from_io, guarded, reason};
+use crate::engine::undo::UndoLog;
 use crate::engine::{Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor};
 use crate::space::Space;
 
@@ -27,7 +27,7 @@ const SCAN_CHUNK_ROWS: usize = 256;
 /// An engine in one sled directory.
 pub(crate) struct SledEngine {
     shared: Arc<Mutex<SledState>>,
-    gate: Gate,
+    breaker: CircuitBreaker,
     writer: Mutex<Writer>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct SledEngine {
 struct SledState {
     /// `None` while it could not be opened again.
     database: Option<sled::Db>,
-    undo: Undo,
+    undo: UndoLog,
 }
 
 /// What only the one commit at work uses.
@@ -52,8 +52,8 @@ impl SledEngine {
     pub(crate) fn open(path: &Path, cache_bytes: usize) -> Result<SledEngine, EngineError> {
         let (database, files) = open_database(path, cache_bytes)?;
         Ok(SledEngine {
-            shared: Arc::new(Mutex::new(SledState { database: Some(database), undo: Undo::default() })),
-            gate: Gate::default(),
+            shared: Arc::new(Mutex::new(SledState { database: Some(database), undo: UndoLog::default() })),
+            breaker: CircuitBreaker::default(),
             writer: Mutex::new(Writer { path: path.to_path_buf(), cache_bytes, files, is_broken: false }),
         })
     }
@@ -63,11 +63,11 @@ impl SledEngine {
     }
 
     /// Opens the database again after a failure and takes back what a failed commit may have left.
-    fn heal(&self, writer: &mut Writer) -> Result<(), EngineError> {
+    fn recover(&self, writer: &mut Writer) -> Result<(), EngineError> {
         let old = self.lock().database.take();
         // Closing makes sled write and possibly panic. Readers are told meanwhile that it is closed: nobody has to wait
         // for what may take seconds.
-        let _ = caught(move || drop(old));
+        let _ = catch_engine_panic(move || drop(old));
         let (database, files) = open_database(&writer.path, writer.cache_bytes)?;
         writer.files = files;
         let mut shared = self.lock();
@@ -80,7 +80,7 @@ impl SledEngine {
         }
         shared.database = Some(database.clone());
         drop(shared);
-        guarded("the whole directory", || database.apply_batch(inverse).map_err(classify))?;
+        guarded("the database directory", || database.apply_batch(inverse).map_err(classify))?;
         writer.make_durable(&database)?;
         writer.is_broken = false;
         Ok(())
@@ -89,12 +89,12 @@ impl SledEngine {
     fn write(&self, writer: &mut Writer, batch: &Batch) -> Result<(), EngineError> {
         let mut shared = self.lock();
         let database = shared.database.clone().ok_or(EngineError::Closed)?;
-        guarded("the whole directory", || {
+        guarded("the database directory", || {
             let mut changes = sled::Batch::default();
             for op in batch.sorted() {
                 let key = tagged(op.space, op.key);
                 let before = database.get(&key).map_err(classify)?;
-                shared.undo.note(&key, before.map(|value| value.to_vec()));
+                shared.undo.record(&key, before.map(|value| value.to_vec()));
                 match op.value {
                     Some(value) => changes.insert(key, value),
                     None => changes.remove(key),
@@ -112,10 +112,10 @@ impl SledEngine {
 impl Engine for SledEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        self.gate.admit().map_err(EngineError::ReadOnly)?;
+        self.breaker.admit().map_err(EngineError::ReadOnly)?;
         let result = check_free_space(&writer.path).and_then(|()| {
             if writer.is_broken {
-                self.heal(&mut writer)?;
+                self.recover(&mut writer)?;
             }
             let result = self.write(&mut writer, batch);
             writer.is_broken = result.is_err();
@@ -123,14 +123,14 @@ impl Engine for SledEngine {
         });
         match result {
             Ok(()) => {
-                if self.gate.open() {
-                    tracing::info!("the store takes writes again");
+                if self.breaker.reset() {
+                    tracing::info!("store is writable again");
                 }
                 Ok(())
             }
             Err(error) => {
-                if self.gate.shut(reason(&error)) {
-                    tracing::error!(%error, "the store takes no writes until its disk does again");
+                if self.breaker.trip(reason(&error)) {
+                    tracing::error!(%error, "commit failed; store is read-only until the disk recovers");
                 }
                 Err(error)
             }
@@ -143,7 +143,7 @@ impl Engine for SledEngine {
     }
 
     fn health(&self) -> Health {
-        self.gate.health()
+        self.breaker.health()
     }
 
     fn kind(&self) -> EngineKind {
@@ -165,7 +165,7 @@ impl fmt::Debug for SledEngine {
 impl Writer {
     /// Waits until everything applied so far has reached the disk.
     fn make_durable(&mut self, database: &sled::Db) -> Result<(), EngineError> {
-        guarded("the whole directory", || database.flush().map(|_| ()).map_err(classify))?;
+        guarded("the database directory", || database.flush().map(|_| ()).map_err(classify))?;
         self.files.sync(&self.path).map_err(from_io)
     }
 }
@@ -179,10 +179,10 @@ impl SledSnapshot {
     fn run<T>(
         &self,
         space: Space,
-        read: impl FnOnce(&sled::Db, &Undo) -> Result<T, EngineError>,
+        read: impl FnOnce(&sled::Db, &UndoLog) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
         let shared = lock(&self.shared);
-        if shared.undo.is_given_up(self.generation) {
+        if shared.undo.is_invalidated(self.generation) {
             return Err(EngineError::Reopened);
         }
         let database = shared.database.as_ref().ok_or(EngineError::Closed)?;
@@ -259,9 +259,9 @@ impl EngineSnapshot for SledSnapshot {
         // The next space's tag alone is greater than every key of this space.
         let to =
             range.to.map_or_else(|| Bound::Excluded(vec![space as u8 + 1]), |to| Bound::Included(tagged(space, to)));
-        let mut left = (from, to);
+        let mut remaining = (from, to);
         loop {
-            let (rows, end) = self.chunk(space, &left, direction)?;
+            let (rows, end) = self.chunk(space, &remaining, direction)?;
             let mut step = |(key, value): (&Vec<u8>, &Vec<u8>)| visit(&key[1..], value);
             let flow = match direction {
                 Direction::Forward => rows.iter().try_for_each(&mut step),
@@ -269,8 +269,8 @@ impl EngineSnapshot for SledSnapshot {
             };
             let (Some(end), ControlFlow::Continue(())) = (end, flow) else { return Ok(()) };
             match direction {
-                Direction::Forward => left.0 = Bound::Excluded(end),
-                Direction::Reverse => left.1 = Bound::Excluded(end),
+                Direction::Forward => remaining.0 = Bound::Excluded(end),
+                Direction::Reverse => remaining.1 = Bound::Excluded(end),
             }
         }
     }
@@ -301,7 +301,7 @@ fn tagged(space: Space, key: &[u8]) -> Vec<u8> {
 fn classify(error: sled::Error) -> EngineError {
     match error {
         sled::Error::Io(error) => from_io(error),
-        other => EngineError::Damaged { place: "the whole directory", why: other.to_string() },
+        other => EngineError::Corrupt { location: "the database directory", detail: other.to_string() },
     }
 }
 

@@ -12,32 +12,32 @@ pub(crate) const UNDO_ROWS_MAX: usize = 1_000_000;
 
 /// The old values that open snapshots may need.
 #[derive(Debug, Default)]
-pub(crate) struct Undo {
+pub(crate) struct UndoLog {
     /// The generation that new snapshots see: that of the last durable commit.
     published: u64,
     /// Snapshots below this generation were given up.
     floor: u64,
     /// By key: what the row was before the commit of that generation, oldest first.
-    rows: BTreeMap<Vec<u8>, Vec<Before>>,
+    rows: BTreeMap<Vec<u8>, Vec<PreviousValue>>,
     row_count: usize,
     /// How many snapshots see each generation.
     open: BTreeMap<u64, usize>,
 }
 
 #[derive(Debug)]
-struct Before {
+struct PreviousValue {
     generation: u64,
     value: Option<Vec<u8>>,
 }
 
-impl Undo {
+impl UndoLog {
     /// Notes what a row is before the next commit changes it. Noting it again has no effect until the commit is
     /// published, so a commit that failed half-way can be followed by another.
-    pub(crate) fn note(&mut self, key: &[u8], value: Option<Vec<u8>>) {
+    pub(crate) fn record(&mut self, key: &[u8], value: Option<Vec<u8>>) {
         let generation = self.published + 1;
         let olds = self.rows.entry(key.to_vec()).or_default();
         if olds.last().is_none_or(|last| last.generation < generation) {
-            olds.push(Before { generation, value });
+            olds.push(PreviousValue { generation, value });
             self.row_count += 1;
         }
     }
@@ -75,7 +75,7 @@ impl Undo {
     }
 
     /// Whether a snapshot of this generation was given up.
-    pub(crate) fn is_given_up(&self, generation: u64) -> bool {
+    pub(crate) fn is_invalidated(&self, generation: u64) -> bool {
         generation < self.floor
     }
 
@@ -114,7 +114,7 @@ impl Undo {
     }
 }
 
-fn first_after(olds: &[Before], generation: u64) -> Option<Option<&[u8]>> {
+fn first_after(olds: &[PreviousValue], generation: u64) -> Option<Option<&[u8]>> {
     olds.iter().find(|old| old.generation > generation).map(|old| old.value.as_deref())
 }
 
@@ -123,17 +123,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_sees_rows_as_they_were_and_old_values_go_with_it() {
-        let mut undo = Undo::default();
-        undo.note(b"a", None);
-        assert_eq!(undo.old(b"a", 0), Some(None), "unpublished rows are hidden");
+    fn snapshot_sees_previous_values_until_closed() {
+        let mut undo = UndoLog::default();
+        undo.record(b"a", None);
+        assert_eq!(undo.old(b"a", 0), Some(None), "unpublished rows must be hidden");
         undo.publish();
-        assert_eq!(undo.row_count, 0, "nobody looks at generation 0");
+        assert_eq!(undo.row_count, 0, "no snapshot needs generation 0");
         let first = undo.begin();
-        undo.note(b"a", Some(b"1".to_vec()));
-        undo.note(b"a", Some(b"never".to_vec()));
+        undo.record(b"a", Some(b"1".to_vec()));
+        undo.record(b"a", Some(b"never".to_vec()));
         undo.publish();
-        undo.note(b"a", Some(b"2".to_vec()));
+        undo.record(b"a", Some(b"2".to_vec()));
         undo.publish();
         assert_eq!(undo.old(b"a", first), Some(Some(&b"1"[..])));
         assert_eq!(undo.old(b"a", first + 1), Some(Some(&b"2"[..])));
@@ -143,10 +143,10 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_a_failed_commit_can_be_put_back() {
-        let mut undo = Undo::default();
-        undo.note(b"a", Some(b"old".to_vec()));
-        undo.note(b"b", None);
+    fn unpublished_rows_can_be_rolled_back() {
+        let mut undo = UndoLog::default();
+        undo.record(b"a", Some(b"old".to_vec()));
+        undo.record(b"b", None);
         assert_eq!(undo.unpublished(), [(b"a".to_vec(), Some(b"old".to_vec())), (b"b".to_vec(), None)]);
         undo.publish();
         assert_eq!(undo.unpublished(), []);

@@ -1,14 +1,14 @@
 use super::*;
-use crate::testing::{creating, editing, entry_bytes, record};
+use crate::testing::{create_commit, edit_commit, entry_bytes, record};
 use crate::{MemoryDisk, Store};
 
 /// A store of six records, one of them edited, on a memory disk.
-fn stored() -> (MemoryDisk, Store) {
+fn populated_store() -> (MemoryDisk, Store) {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
-    store.commit(&creating(0, Position(1), 4)).unwrap();
-    store.commit(&creating(1, Position(5), 2)).unwrap();
-    store.commit(&editing(2, Position(7), Position(3))).unwrap();
+    store.commit(&create_commit(0, Position(1), 4)).unwrap();
+    store.commit(&create_commit(1, Position(5), 2)).unwrap();
+    store.commit(&edit_commit(2, Position(7), Position(3))).unwrap();
     (disk, store)
 }
 
@@ -17,8 +17,8 @@ fn findings(store: &Store) -> Vec<String> {
 }
 
 #[test]
-fn a_whole_store_is_clean_and_everything_is_looked_at() {
-    let (_, store) = stored();
+fn intact_store_is_clean_and_fully_inspected() {
+    let (_, store) = populated_store();
     #[derive(Default)]
     struct Seen {
         entries: u64,
@@ -60,22 +60,22 @@ fn a_whole_store_is_clean_and_everything_is_looked_at() {
 }
 
 #[test]
-fn what_the_inspector_refuses_is_named() {
-    struct Refusing;
-    impl Inspector for Refusing {
+fn inspector_rejection_is_reported() {
+    struct RejectingInspector;
+    impl Inspector for RejectingInspector {
         fn entry(&mut self, entry: &EntryRow) -> Result<(), String> {
             if entry.seq == Seq(1) { Err("its signature is wrong".to_string()) } else { Ok(()) }
         }
     }
-    let (_, store) = stored();
-    let report = verify(&store.reader(), &mut Refusing).unwrap();
+    let (_, store) = populated_store();
+    let report = verify(&store.reader(), &mut RejectingInspector).unwrap();
     let text: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     assert_eq!(text, ["entries 090909090909090909090909090909090000000000000001: its signature is wrong"]);
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_found() {
-    let (disk, store) = stored();
+fn bit_flip_in_any_row_is_reported() {
+    let (disk, store) = populated_store();
     let mut flipped = 0;
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Recent) {
         for key in disk.keys(space) {
@@ -84,21 +84,23 @@ fn a_flipped_bit_anywhere_is_found() {
             let store = Store::open_memory(&disk).unwrap();
             let report = verify(&store.reader(), &mut ()).unwrap();
             let named = report.findings.iter().any(|finding| {
-                finding.space == space && finding.key == key && finding.why == Why::Damaged(DamageKind::Checksum)
+                finding.space == space
+                    && finding.key == key
+                    && finding.kind == FindingKind::Corrupt(CorruptionKind::Checksum)
             });
             assert!(named, "{space}: {:?}", report.findings);
             disk.restore(&image);
             flipped += 1;
         }
     }
-    assert_eq!(flipped, 14, "every row was flipped once");
+    assert_eq!(flipped, 14, "every row must be flipped once");
     assert!(verify(&Store::open_memory(&disk).unwrap().reader(), &mut ()).unwrap().is_clean());
     drop(store);
 }
 
 #[test]
-fn damaged_id_rows_are_made_anew_when_the_store_is_opened() {
-    let (disk, store) = stored();
+fn corrupt_id_rows_are_rebuilt_on_open() {
+    let (disk, store) = populated_store();
     let reader = store.reader();
     let ids: Vec<_> = (1..7).map(|position| reader.id(record(position)).unwrap()).collect();
     let kept: Vec<_> = ids.iter().map(|id| id.map(|id| (id.created, id.latest, id.flags[0] & 1))).collect();
@@ -114,7 +116,7 @@ fn damaged_id_rows_are_made_anew_when_the_store_is_opened() {
             let found = id.map(|id| (id.created, id.latest, id.flags[0] & 1));
             assert_eq!((found, position), (kept[index], position));
         }
-        store.commit(&creating(9, Position(8), 1)).unwrap();
+        store.commit(&create_commit(9, Position(8), 1)).unwrap();
         drop(store);
         assert!(verify(&Store::open_memory(&disk).unwrap().reader(), &mut ()).unwrap().is_clean());
         disk.restore(&image);
@@ -122,9 +124,9 @@ fn damaged_id_rows_are_made_anew_when_the_store_is_opened() {
 }
 
 #[test]
-fn id_and_history_rows_can_be_made_anew_from_the_stream() {
+fn id_and_history_rows_are_rebuilt_from_stream() {
     use crate::engine::{Batch, Engine};
-    let (disk, store) = stored();
+    let (disk, store) = populated_store();
     drop(store);
     let mut batch = Batch::new();
     for space in [Space::Recent, Space::History] {
@@ -142,14 +144,14 @@ fn id_and_history_rows_can_be_made_anew_from_the_stream() {
     let id = store.reader().id(record(3)).unwrap().unwrap();
     assert_eq!(id, IdRow { created: Position(3), latest: Position(7), flags: [1, 0, 0, 0, 0, 0, 0, 0] });
     assert_eq!(store.reader().history(record(3), Position(0), 9).unwrap(), [Position(3), Position(7)]);
-    assert_eq!(store.rebuild_ids().unwrap(), 0, "nothing is missing any more");
+    assert_eq!(store.rebuild_ids().unwrap(), 0, "no rows must be missing after the rebuild");
 }
 
 #[test]
-fn rows_that_are_gone_or_disagree_are_found() {
+fn missing_and_inconsistent_rows_are_reported() {
     use crate::engine::{Batch, Engine};
     let delete = |space: Space, key: &[u8]| {
-        let (disk, store) = stored();
+        let (disk, store) = populated_store();
         let mut batch = Batch::new();
         batch.delete(space, key);
         disk.open().commit(&batch).unwrap();
@@ -157,21 +159,21 @@ fn rows_that_are_gone_or_disagree_are_found() {
         findings(&Store::open_memory(&disk).unwrap())
     };
     let lost = delete(Space::Entries, &crate::rows::entry_key(crate::testing::LOG, Seq(1)));
-    assert_eq!(lost.len(), 2, "both changes of the entry are named: {lost:?}");
+    assert_eq!(lost.len(), 2, "both changes of the entry must be reported: {lost:?}");
     assert!(lost[0].starts_with("stream 0000000000000005: refers to entries 0909"), "{lost:?}");
     let lost = delete(Space::Stream, &position_key(Position(2)));
     assert!(lost.iter().any(|text| text.contains("positions 2 to 2 are missing")), "{lost:?}");
     assert!(lost.iter().any(|text| text.contains("refers to stream 0000000000000002")), "{lost:?}");
     let lost = delete(Space::Recent, &3_u64.to_be_bytes());
-    assert!(lost.iter().any(|text| text.contains("lies outside what its record's id row says")), "{lost:?}");
+    assert!(lost.iter().any(|text| text.contains("is outside the position range of its record's ID row")), "{lost:?}");
     let lost = delete(Space::History, &history_key(record(3), Position(7)));
     assert!(lost.iter().any(|text| text.contains("refers to history")), "{lost:?}");
 
-    let (_, mut store) = stored();
+    let (_, mut store) = populated_store();
     let mut wrong = crate::Commit::default();
     wrong.ids.push((record(1), IdRow { created: Position(2), latest: Position(2), flags: [0; 8] }));
     store.commit(&wrong).unwrap();
     let found = findings(&store);
     assert!(found.iter().any(|text| text.contains("points at a stream row of another record")), "{found:?}");
-    assert!(found.iter().any(|text| text.contains("lies outside")), "{found:?}");
+    assert!(found.iter().any(|text| text.contains("is outside the position range")), "{found:?}");
 }

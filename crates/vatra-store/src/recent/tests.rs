@@ -13,12 +13,12 @@ fn all(disk: &MemoryDisk, recent: &RecentIds) -> Vec<(RecordId, IdRow)> {
     let mut rows = std::collections::BTreeMap::new();
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
-        let value = crate::corruption::unseal(Space::Ids, key, stored).unwrap();
+        let value = crate::corruption::verify_checksum(Space::Ids, key, stored).unwrap();
         rows.insert(RecordId::from_slice(key).unwrap(), IdRow::decode(value).unwrap());
         std::ops::ControlFlow::Continue(())
     };
     snapshot.scan(Space::Ids, KeyRange::ALL, Direction::Forward, &mut visit).unwrap();
-    rows.extend(recent.from(RecordId([0; 16])));
+    rows.extend(recent.iter_from(RecordId([0; 16])));
     rows.into_iter().collect()
 }
 
@@ -26,7 +26,7 @@ fn replayed(disk: &MemoryDisk) -> RecentIds {
     let mut recent = RecentIds::new();
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
-        let value = crate::corruption::unseal(Space::Recent, key, stored).unwrap();
+        let value = crate::corruption::verify_checksum(Space::Recent, key, stored).unwrap();
         recent.replay(u64::from_be_bytes(key.try_into().unwrap()), value).unwrap();
         std::ops::ControlFlow::Continue(())
     };
@@ -42,7 +42,7 @@ fn scattered(number: u64) -> RecordId {
 }
 
 #[test]
-fn the_sweep_bounds_memory_and_disk_and_replaying_gives_the_same() {
+fn sweep_bounds_memory_and_disk_and_replay_matches() {
     let disk = MemoryDisk::new();
     let mut recent = RecentIds::new();
     let mut model = std::collections::BTreeMap::new();
@@ -56,7 +56,7 @@ fn the_sweep_bounds_memory_and_disk_and_replaying_gives_the_same() {
         disk.open().commit(&batch).unwrap();
         model.extend(ids);
         assert!(recent.row_count <= RECENT_ROWS_MAX + 2000, "{} rows are in memory", recent.row_count);
-        assert_eq!(recent.row_count, recent.from(RecordId([0; 16])).count());
+        assert_eq!(recent.row_count, recent.iter_from(RecordId([0; 16])).count());
         most_stages = most_stages.max(disk.keys(Space::Recent).len());
         if group % 25 == 24 {
             let replayed = replayed(&disk);
@@ -73,7 +73,7 @@ fn the_sweep_bounds_memory_and_disk_and_replaying_gives_the_same() {
 }
 
 #[test]
-fn commits_of_one_row_move_few_and_delete_few() {
+fn single_row_commits_have_bounded_spill_cost() {
     let mut recent = RecentIds::new();
     let mut batch = Batch::new();
     let many: Vec<_> = (0..RECENT_ROWS_MAX as u64).map(|number| (scattered(number), id_row(0))).collect();
@@ -89,7 +89,7 @@ fn commits_of_one_row_move_few_and_delete_few() {
 }
 
 #[test]
-fn malformed_rows_are_refused() {
+fn malformed_stage_rows_are_rejected() {
     let good = StageRow { record_count: 1, spilled: (0, 4096), ids: vec![(scattered(1), id_row(2))] }.encode();
     assert!(StageRow::decode(&good).is_some());
     for cut in 0..good.len() {
@@ -105,7 +105,7 @@ proptest! {
 
     /// A reader pages through ids the same whether they are spilled or recent.
     #[test]
-    fn pages_over_settled_and_recent_rows_are_whole(
+    fn paging_merges_spilled_and_buffered_rows(
         spilled in proptest::collection::btree_set(0..60_u8, 0..40),
         recent in proptest::collection::btree_set(0..60_u8, 0..40),
         limit in 1..9_usize,
@@ -114,7 +114,7 @@ proptest! {
         let disk = MemoryDisk::new();
         let mut batch = Batch::new();
         for number in &spilled {
-            put(&mut batch, Space::Ids, &record(*number).0, &id_row(1).encode());
+            put_checksummed(&mut batch, Space::Ids, &record(*number).0, &id_row(1).encode());
         }
         disk.open().commit(&batch).unwrap();
         let mut store = Store::open_memory(&disk).unwrap();
@@ -130,7 +130,7 @@ proptest! {
             let page = store.reader().ids_after(after, limit).unwrap();
             prop_assert!(page.rows.len() <= limit);
             found.extend(page.rows);
-            if !page.is_cut {
+            if !page.has_more {
                 break;
             }
             after = page.last;
@@ -140,15 +140,15 @@ proptest! {
 }
 
 #[test]
-fn a_failed_commit_leaves_no_recent_rows_behind() {
+fn failed_commit_leaves_no_buffered_rows() {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
     let commit = |number| Commit { ids: vec![(scattered(number), id_row(number))], ..Commit::default() };
     store.commit(&commit(1)).unwrap();
-    disk.set_trouble(Some(crate::ReadOnlyReason::Full));
+    disk.set_fault(Some(crate::ReadOnlyReason::Full));
     store.commit(&commit(2)).unwrap_err();
     assert_eq!(store.reader().id(scattered(2)).unwrap(), None);
-    disk.set_trouble(None);
+    disk.set_fault(None);
     store.commit(&commit(3)).unwrap();
     let reader = store.reader();
     assert_eq!(reader.id(scattered(1)).unwrap(), Some(id_row(1)));
@@ -157,7 +157,7 @@ fn a_failed_commit_leaves_no_recent_rows_behind() {
 }
 
 #[test]
-fn a_snapshot_keeps_its_id_rows_while_others_come() {
+fn snapshot_id_rows_are_isolated_from_later_commits() {
     let mut store = Store::open_memory(&MemoryDisk::new()).unwrap();
     let commit = |number, flags| Commit { ids: vec![(scattered(number), id_row(flags))], ..Commit::default() };
     store.commit(&commit(1, 10)).unwrap();

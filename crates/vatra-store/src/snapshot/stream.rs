@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use vatra_model::{Position, RecordId};
 
 use super::{ReadError, Snapshot};
-use crate::corruption::unseal;
+use crate::corruption::verify_checksum;
 use crate::engine::{Direction, KeyRange};
-use crate::page::{PAGE_DAMAGED_MAX, PAGE_ROWS_MAX, Page, PageLimits};
+use crate::page::{PAGE_CORRUPT_MAX, PAGE_ROWS_MAX, Page, PageLimits};
 use crate::rows::{StreamRow, history_key, parse_history_key, parse_position_key, position_key};
 use crate::space::Space;
 
@@ -19,22 +19,22 @@ impl Snapshot {
     pub fn last_position(&self) -> Result<Position, ReadError> {
         // Keys beyond the last whole row count only where they go on without a gap, so that a damaged key
         // cannot make positions jump.
-        let mut beyond = Vec::new();
-        let mut whole = Position(0);
+        let mut corrupt_positions = Vec::new();
+        let mut last_intact = Position(0);
         self.engine.scan(Space::Stream, KeyRange::ALL, Direction::Reverse, &mut |key, stored| {
             let position = parse_position_key(key);
-            match (unseal(Space::Stream, key, stored), position) {
+            match (verify_checksum(Space::Stream, key, stored), position) {
                 (Ok(_), Some(position)) => {
-                    whole = position;
+                    last_intact = position;
                     return ControlFlow::Break(());
                 }
-                (_, Some(position)) => beyond.push(position),
+                (_, Some(position)) => corrupt_positions.push(position),
                 (_, None) => {}
             }
-            if beyond.len() < PAGE_DAMAGED_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if corrupt_positions.len() < PAGE_CORRUPT_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        let mut last = whole.max(self.thinned_to()?);
-        for position in beyond.into_iter().rev() {
+        let mut last = last_intact.max(self.gaps_up_to()?);
+        for position in corrupt_positions.into_iter().rev() {
             if position.0 == last.0 + 1 {
                 last = position;
             }
@@ -43,10 +43,10 @@ impl Snapshot {
     }
 
     /// Up to where rows may have been deleted.
-    pub(crate) fn thinned_to(&self) -> Result<Position, ReadError> {
-        match self.meta(crate::MetaKey::THINNED_TO) {
+    pub(crate) fn gaps_up_to(&self) -> Result<Position, ReadError> {
+        match self.meta(crate::MetaKey::GAPS_UP_TO) {
             // It is noted, and the store is made anew.
-            Err(ReadError::Damaged(_)) => Ok(Position(0)),
+            Err(ReadError::Corrupt(_)) => Ok(Position(0)),
             row => Ok(row?.as_deref().and_then(parse_position_key).unwrap_or_default()),
         }
     }
@@ -107,8 +107,8 @@ impl Snapshot {
         let limits = PageLimits::rows(limit.saturating_sub(positions.len()));
         let page =
             self.page(Space::History, range, Direction::Forward, limits, parse_history_key, |key, _| Some(key))?;
-        match page.damaged.into_iter().next() {
-            Some(damage) => Err(damage.into()),
+        match page.corrupt.into_iter().next() {
+            Some(corruption) => Err(corruption.into()),
             None => {
                 positions.extend(page.rows.into_iter().map(|(_, position)| position));
                 Ok(positions)

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::process_tests::{check_whole, commit_numbered, engines, open};
+use super::process_tests::{assert_intact, commit_numbered, engines, open};
 use super::*;
 use crate::testing::record;
 
@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 4096;
 /// Not a test of its own: the process that is recorded. It notes each acknowledged commit in a file beside the
 /// store, so that acknowledgements stand between the writes.
 #[test]
-fn recorded_child() {
+fn child_process_records_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
     let dir = Path::new(&dir);
     let mut store = open(&dir.join("store"), engine.parse().unwrap()).unwrap();
@@ -44,21 +44,21 @@ struct Event {
 }
 
 /// Runs the child under the recorder; `None` where it cannot be built.
-fn recorded(dir: &Path, engine: EngineKind) -> Option<Vec<Event>> {
+fn record_trace(dir: &Path, engine: EngineKind) -> Option<Vec<Event>> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
     std::fs::write(&source, include_str!("power_cut_tests/record.c")).unwrap();
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([&library, &source]).arg("-ldl").status();
     if !built.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: recording a process takes a C compiler");
+        eprintln!("skipped: recording a process requires a C compiler");
         return None;
     }
     let watched = dir.join("watched");
     std::fs::create_dir(&watched).unwrap();
     let log = dir.join("events");
     let status = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "store::power_cut_tests::recorded_child", "--test-threads=1"])
+        .args(["--exact", "store::power_cut_tests::child_process_records_commits", "--test-threads=1"])
         .env(CHILD_DIR, &watched)
         .env(CHILD_ENGINE, engine.name())
         .env("RECORD_PREFIX", &watched)
@@ -140,7 +140,7 @@ fn replay(events: &[Event], obey_sync: impl Fn(&Path) -> bool) -> (BTreeMap<Path
             b'U' => {
                 files.remove(&event.path);
             }
-            kind => panic!("event of kind {kind}"),
+            kind => panic!("unknown event kind {kind}"),
         }
     }
     (files, acknowledged)
@@ -166,15 +166,15 @@ impl Random {
 }
 
 /// Writes the files as a cut could have left them.
-fn lay_out(dir: &Path, files: BTreeMap<PathBuf, FileState>, random: &mut Random) {
-    let keep = [0, 30, 70, 100][random.below(4)];
+fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut Random) {
+    let keep = [0, 30, 70, 100][rng.below(4)];
     for (path, file) in files {
         let mut bytes = file.durable;
         for (offset, data) in file.pending {
             let mut at = 0;
             while at < data.len() {
                 let end = data.len().min(at + PAGE_BYTES - (offset + at) % PAGE_BYTES);
-                if random.below(100) < keep {
+                if rng.below(100) < keep {
                     write_at(&mut bytes, offset + at, &data[at..end]);
                 }
                 at = end;
@@ -188,37 +188,37 @@ fn lay_out(dir: &Path, files: BTreeMap<PathBuf, FileState>, random: &mut Random)
 }
 
 /// Opens the store as a cut left it. Says what is wrong, if anything is.
-fn check_cut(
+fn check_power_cut(
     events: &[Event],
     engine: EngineKind,
-    random: &mut Random,
+    rng: &mut Random,
     obey_sync: impl Fn(&Path) -> bool,
 ) -> Result<(), String> {
     let (files, acknowledged) = replay(events, obey_sync);
     let dir = tempfile::tempdir().unwrap();
-    lay_out(dir.path(), files, random);
+    write_crash_image(dir.path(), files, rng);
     let store = open(&dir.path().join("store"), engine).map_err(|error| error.to_string())?;
-    let whole = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check_whole(&store, acknowledged)));
-    whole.map(|_| ()).map_err(|_| format!("not whole after {acknowledged} acknowledged commits"))
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_intact(&store, acknowledged)));
+    result.map(|_| ()).map_err(|_| format!("store is inconsistent after {acknowledged} acknowledged commits"))
 }
 
 #[test]
-fn power_cuts_lose_nothing_acknowledged() {
+fn power_failure_preserves_acknowledged_commits() {
     const CUTS: usize = 80;
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
-        let Some(events) = recorded(temp.path(), engine) else { return };
+        let Some(events) = record_trace(temp.path(), engine) else { return };
         let syncs = events.iter().filter(|event| event.kind == b'S').count();
         assert!(syncs as u64 > COMMITS, "{engine}: only {syncs} syncs");
         let spilled = events.iter().any(|event| event.path.starts_with("store/sled/blobs"));
         assert_eq!(spilled, engine == EngineKind::Sled);
-        let mut random = Random(0x1234_5678_9abc_def1);
+        let mut rng = Random(0x1234_5678_9abc_def1);
         for cut in 0..CUTS {
             // A quarter of the cuts hit the making of the store.
             let range = if cut % 4 == 0 { events.len() / 10 } else { events.len() };
-            let at = random.below(range) + 1;
-            if let Err(why) = check_cut(&events[..at], engine, &mut random, |_| true) {
-                panic!("{engine}: cut {cut} after event {at} of {}: {why}", events.len());
+            let at = rng.below(range) + 1;
+            if let Err(error) = check_power_cut(&events[..at], engine, &mut rng, |_| true) {
+                panic!("{engine}: cut {cut} after event {at} of {}: {error}", events.len());
             }
         }
     }
@@ -226,19 +226,19 @@ fn power_cuts_lose_nothing_acknowledged() {
 
 /// The test above can fail: on a disk that lies about flushing the data, acknowledged commits are lost.
 #[test]
-fn a_disk_that_lies_about_flushing_is_found_out() {
+fn ignored_fsync_is_detected() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
-        let Some(events) = recorded(temp.path(), engine) else { return };
-        let mut random = Random(0x0fed_cba9_8765_4321);
+        let Some(events) = record_trace(temp.path(), engine) else { return };
+        let mut rng = Random(0x0fed_cba9_8765_4321);
         let data = ["store/store.redb", "store/journal-a", "store/journal-b", "store/sled/db"];
-        let lied = |path: &Path| !data.iter().any(|data| path.starts_with(data));
+        let is_sync_obeyed = |path: &Path| !data.iter().any(|data| path.starts_with(data));
         let bad = (0..20)
             .filter(|_| {
-                let at = events.len() / 2 + random.below(events.len() / 2);
-                check_cut(&events[..at], engine, &mut random, lied).is_err()
+                let at = events.len() / 2 + rng.below(events.len() / 2);
+                check_power_cut(&events[..at], engine, &mut rng, is_sync_obeyed).is_err()
             })
             .count();
-        assert!(bad > 5, "{engine}: only {bad} of 20 cuts were noticed");
+        assert!(bad > 5, "{engine}: only {bad} of 20 power failures were detected");
     }
 }

@@ -9,7 +9,7 @@ use vatra_model::Seq;
 use vatra_model::view::SUMMARY_BYTES;
 
 use super::*;
-use crate::testing::{LOG, creating, editing, entry_bytes, record};
+use crate::testing::{LOG, create_commit, edit_commit, entry_bytes, record};
 use crate::{ReadOnlyReason, fsck};
 
 const CHILD_DIR: &str = "VATRA_STORE_TEST_DIR";
@@ -30,10 +30,10 @@ pub(super) fn open(dir: &Path, engine: EngineKind) -> Result<Store, OpenError> {
 /// Entry `seq` creates 1, 16 or 64 records; each third also edits the record it created first.
 pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitError> {
     let first = store.next_position();
-    let changes = [1, 16, 64][usize::try_from(seq % 3).expect("it is below 3")];
-    let mut commit = creating(2 * seq, first, changes);
+    let changes = [1, 16, 64][usize::try_from(seq % 3).expect("remainder should be below 3")];
+    let mut commit = create_commit(2 * seq, first, changes);
     if seq.is_multiple_of(3) {
-        let edit = editing(2 * seq + 1, Position(first.0 + changes), first);
+        let edit = edit_commit(2 * seq + 1, Position(first.0 + changes), first);
         commit.entries.extend(edit.entries);
         commit.stream.extend(edit.stream);
         commit.ids.extend(edit.ids);
@@ -43,7 +43,7 @@ pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitE
 }
 
 /// The numbered commits that are there; each must be whole.
-pub(super) fn check_whole(store: &Store, acknowledged: u64) -> u64 {
+pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
     let report = fsck::verify(&store.reader(), &mut ()).unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
     let reader = store.reader();
@@ -52,7 +52,7 @@ pub(super) fn check_whole(store: &Store, acknowledged: u64) -> u64 {
         assert_eq!(bytes, entry_bytes(2 * present));
         present += 1;
     }
-    assert!(present >= acknowledged, "{present} of {acknowledged} acknowledged commits are there");
+    assert!(present >= acknowledged, "only {present} of {acknowledged} acknowledged commits are stored");
     let entries = (0..present).map(|seq| 1 + u64::from(seq.is_multiple_of(3))).sum::<u64>();
     assert_eq!(reader.counts().unwrap().entries, entries);
     present
@@ -60,7 +60,7 @@ pub(super) fn check_whole(store: &Store, acknowledged: u64) -> u64 {
 
 /// Not a test of its own: the process that the tests below start, kill and lock out.
 #[test]
-fn writing_child() {
+fn child_process_writes_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
     let mut store = open(Path::new(&dir), engine.parse().unwrap()).unwrap();
     let mut seq = 0;
@@ -75,15 +75,15 @@ fn writing_child() {
     }
 }
 
-struct Writing {
+struct WriterProcess {
     child: Child,
     lines: BufReader<ChildStdout>,
 }
 
-impl Writing {
-    fn start(dir: &Path, engine: EngineKind) -> Writing {
+impl WriterProcess {
+    fn start(dir: &Path, engine: EngineKind) -> WriterProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "store::process_tests::writing_child", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "store::process_tests::child_process_writes_commits", "--nocapture", "--test-threads=1"])
             .env(CHILD_DIR, dir)
             .env(CHILD_ENGINE, engine.name())
             .stdout(Stdio::piped())
@@ -93,16 +93,16 @@ impl Writing {
         let mut line = String::new();
         while line.trim() != "open" {
             line.clear();
-            assert!(lines.read_line(&mut line).unwrap() > 0, "the child ended before it opened the store");
+            assert!(lines.read_line(&mut line).unwrap() > 0, "the child exited before it opened the store");
         }
-        Writing { child, lines }
+        WriterProcess { child, lines }
     }
 
     /// Lets it acknowledge so many commits, kills it, and says how many are acknowledged in all.
     fn kill_after(mut self, acknowledgements: u64) -> Option<u64> {
         let mut text = String::new();
         for _ in 0..acknowledgements {
-            assert!(self.lines.read_line(&mut text).unwrap() > 0, "the child ended by itself");
+            assert!(self.lines.read_line(&mut text).unwrap() > 0, "the child exited unexpectedly");
         }
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -115,32 +115,32 @@ impl Writing {
 }
 
 #[test]
-fn killing_the_writer_loses_nothing_acknowledged() {
+fn sigkill_preserves_acknowledged_commits() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
         let mut acknowledged = 0;
         for round in 0..12_u64 {
-            let writing = Writing::start(temp.path(), engine);
-            acknowledged = writing.kill_after(round * 7 % 30).unwrap_or(acknowledged);
+            let writer = WriterProcess::start(temp.path(), engine);
+            acknowledged = writer.kill_after(round * 7 % 30).unwrap_or(acknowledged);
             let started = Instant::now();
             let store = open(temp.path(), engine).unwrap();
             assert!(started.elapsed() < Duration::from_secs(5), "opening took {:?}", started.elapsed());
-            acknowledged = check_whole(&store, acknowledged);
+            acknowledged = assert_intact(&store, acknowledged);
         }
         assert!(acknowledged > 100, "{engine}: only {acknowledged} commits were written");
     }
 }
 
 #[test]
-fn a_second_process_is_refused_and_told_who_holds_the_store() {
+fn second_process_is_rejected_with_holder_pid() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
-        let writing = Writing::start(temp.path(), engine);
-        let pid = writing.child.id();
+        let writer = WriterProcess::start(temp.path(), engine);
+        let pid = writer.child.id();
         let error = open(temp.path(), engine).unwrap_err();
         assert!(matches!(error, OpenError::Locked { pid: Some(found), .. } if found == pid), "{error}");
-        assert!(error.to_string().ends_with(&format!("is open in another process, process {pid}")), "{error}");
-        writing.kill_after(1);
+        assert!(error.to_string().ends_with(&format!("is open in another process (pid {pid})")), "{error}");
+        writer.kill_after(1);
         open(temp.path(), engine).unwrap();
     }
 }
@@ -165,7 +165,7 @@ impl SmallDisk {
         if status.is_ok_and(|status| status.success()) {
             Some(SmallDisk { mount, _dir: dir })
         } else {
-            eprintln!("skipped: mounting a small file system takes root");
+            eprintln!("skipped: mounting a tmpfs requires root");
             None
         }
     }
@@ -178,7 +178,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_serves_reads_and_resumes_by_itself() {
+fn full_disk_rejects_writes_serves_reads_and_recovers() {
     for engine in engines() {
         // sled's files are large from the start, and it is stopped before the last 8 MiB.
         let (size, filler_bytes) = if engine == EngineKind::Sled { ("56m", 24 << 20) } else { ("16m", 8 << 20) };
@@ -195,16 +195,17 @@ fn a_full_disk_refuses_writes_serves_reads_and_resumes_by_itself() {
             }
         };
         assert!(matches!(error, CommitError::Full(_)), "{engine}: {error}");
-        assert_eq!(error.to_string(), "the store is full, so nothing was stored");
+        assert_eq!(error.to_string(), "commit failed: the store's disk is full");
         assert!(count > 20, "{engine}: {count}");
         assert!(matches!(store.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }));
-        assert_eq!(check_whole(&store, count), count, "{engine}: reads go on");
+        assert_eq!(assert_intact(&store, count), count, "{engine}: reads must continue");
         let again = commit_numbered(&mut store, count).unwrap_err();
         assert!(matches!(again, CommitError::Full(_)), "{engine}: {again}");
 
         drop(store);
-        let mut store = open(&dir, engine).unwrap_or_else(|error| panic!("{engine} opens while full: {error}"));
-        assert_eq!(check_whole(&store, count), count);
+        let mut store =
+            open(&dir, engine).unwrap_or_else(|error| panic!("{engine} failed to open on a full disk: {error}"));
+        assert_eq!(assert_intact(&store, count), count);
         while commit_numbered(&mut store, count).is_ok() {
             count += 1;
         }
@@ -217,44 +218,44 @@ fn a_full_disk_refuses_writes_serves_reads_and_resumes_by_itself() {
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(store.health(), Health::Writable);
-        assert_eq!(check_whole(&store, count + 1), count + 1);
+        assert_eq!(assert_intact(&store, count + 1), count + 1);
         drop(store);
-        assert_eq!(check_whole(&open(&dir, engine).unwrap(), count + 1), count + 1);
+        assert_eq!(assert_intact(&open(&dir, engine).unwrap(), count + 1), count + 1);
     }
 }
 
 #[test]
-fn bits_flipped_at_rest_are_never_served_and_never_silent() {
+fn bit_flips_at_rest_are_detected_and_never_served() {
     let temp = tempfile::tempdir().unwrap();
-    let whole = temp.path().join("whole");
-    let mut store = open(&whole, EngineKind::Redb).unwrap();
+    let intact = temp.path().join("whole");
+    let mut store = open(&intact, EngineKind::Redb).unwrap();
     for seq in 0..20 {
         commit_numbered(&mut store, seq).unwrap();
     }
     let last = store.next_position().0 - 1;
     drop(store);
-    let bytes = std::fs::read(whole.join("store.redb")).unwrap();
+    let bytes = std::fs::read(intact.join("store.redb")).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    let mut random = 99_u64;
-    let (mut missing, mut found_wrong) = (0, 0);
+    let mut rng = 99_u64;
+    let (mut missing, mut detected) = (0, 0);
     for round in 0..100 {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let bit = usize::try_from(random >> 20).unwrap() % (used * 8);
+        rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let bit = usize::try_from(rng >> 20).unwrap() % (used * 8);
         let dir = temp.path().join("flipped");
         std::fs::create_dir_all(&dir).unwrap();
-        std::fs::copy(whole.join("FORMAT"), dir.join("FORMAT")).unwrap();
+        std::fs::copy(intact.join("FORMAT"), dir.join("FORMAT")).unwrap();
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(dir.join("store.redb"), &flipped).unwrap();
         let Ok(store) = open(&dir, EngineKind::Redb) else { continue };
         let reader = store.reader();
-        let mut gone = 0;
+        let mut lost = 0;
         for seq in 0..40_u64 {
             match reader.entry(LOG, Seq(seq)) {
                 Ok(Some(served)) => assert_eq!(served, entry_bytes(seq), "round {round}: bit {bit} was served"),
-                Ok(None) if seq % 2 == 0 || seq % 6 == 1 => gone += 1,
+                Ok(None) if seq % 2 == 0 || seq % 6 == 1 => lost += 1,
                 Ok(None) => {}
-                Err(_) => gone += 1,
+                Err(_) => lost += 1,
             }
         }
         for position in 1..=last {
@@ -262,16 +263,16 @@ fn bits_flipped_at_rest_are_never_served_and_never_silent() {
                 Ok(Some(row)) => {
                     assert!(row.log == LOG && row.summary == [5; SUMMARY_BYTES], "round {round}: bit {bit}")
                 }
-                Ok(None) | Err(_) => gone += 1,
+                Ok(None) | Err(_) => lost += 1,
             }
             if let Ok(Some(id)) = reader.id(record(position)) {
                 assert_eq!(id.created, Position(position), "round {round}: bit {bit}");
             }
         }
         let clean = fsck::verify(&reader, &mut ()).is_ok_and(|report| report.is_clean());
-        missing += u32::from(gone > 0);
-        found_wrong += u32::from(!clean);
-        assert!(gone == 0 || !clean, "round {round}: bit {bit} took {gone} rows away and the check saw nothing");
+        missing += u32::from(lost > 0);
+        detected += u32::from(!clean);
+        assert!(lost == 0 || !clean, "round {round}: bit {bit} lost {lost} rows but fsck found nothing");
     }
-    assert!(missing > 5 && found_wrong >= missing, "{missing} stores lost rows, {found_wrong} were found out");
+    assert!(missing > 5 && detected >= missing, "{missing} stores lost rows, {detected} were detected");
 }

@@ -18,8 +18,8 @@ fn alert() -> Summary {
         owner: "LT".parse().unwrap(),
         item: None,
         is_expired: false,
-        texts: 0,
-        answers: 0,
+        text_hash: 0,
+        ack_hash: 0,
         is_sealed: false,
         is_exercise: false,
     }
@@ -39,13 +39,13 @@ fn contact() -> Summary {
 const VIEW: &[u8] = br#"{"class":"flash","title":"Grid down in \"Vilnius\"","body":"RELAY fault",
     "vulnerabilities":["CVE-2026-1"],"sectors":["energy"]}"#;
 
-fn passes(text: &str, summary: &Summary) -> bool {
+fn is_match(text: &str, summary: &Summary) -> bool {
     let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap());
     Filter::parse(pairs).unwrap().matches(summary, VIEW)
 }
 
 #[test]
-fn conditions_must_all_hold_and_alternatives_are_enough() {
+fn conditions_are_conjunctive_and_values_disjunctive() {
     for good in [
         "",
         "severity=severe",
@@ -59,7 +59,7 @@ fn conditions_must_all_hold_and_alternatives_are_enough() {
         "text=relay FAULT",
         "text=cve-2026-1",
     ] {
-        assert!(passes(good, &alert()), "{good}");
+        assert!(is_match(good, &alert()), "{good}");
     }
     for bad in [
         "severity=minor",
@@ -73,37 +73,37 @@ fn conditions_must_all_hold_and_alternatives_are_enough() {
         "record=contact",
         "text=kaunas",
     ] {
-        assert!(!passes(bad, &alert()), "{bad}");
+        assert!(!is_match(bad, &alert()), "{bad}");
     }
 }
 
 #[test]
-fn conditions_on_alerts_exclude_contacts() {
+fn alert_conditions_exclude_contacts() {
     let left = Summary { status: AlertStatus::Cancelled, ..contact() };
-    assert!(passes("status=left", &left) && !passes("status=left", &contact()));
+    assert!(is_match("status=left", &left) && !is_match("status=left", &contact()));
     assert!(Filter::parse([("status", "left")]).unwrap().has("status") && !Filter::default().has("status"));
-    assert!(passes("", &contact()) && passes("record=contact&owner=LT&text=grid", &contact()));
+    assert!(is_match("", &contact()) && is_match("record=contact&owner=LT&text=grid", &contact()));
     for bad in ["severity=unknown", "min_severity=unknown", "sector=energy", "kind=outage", "class=flash"] {
-        assert!(!passes(bad, &contact()), "{bad}");
+        assert!(!is_match(bad, &contact()), "{bad}");
     }
 }
 
 #[test]
-fn refusals_name_the_field() {
-    let refused = |name: &str, value: &str| Filter::parse([(name, value)]).unwrap_err();
-    assert_eq!(refused("colour", "red").field(), Some("colour"));
-    assert_eq!(refused("severity", "loud").field(), Some("severity"));
-    assert!(refused("severity", "loud").to_string().contains("extreme"));
-    assert!(refused("owner", "LT,lt").to_string().contains("lt"));
-    assert_eq!(refused("text", ""), FilterError::BadLength { field: "text" });
-    assert_eq!(refused("text", &"a".repeat(513)), FilterError::BadLength { field: "text" });
-    assert!(refused("record", "annex").to_string().contains("contact"));
+fn errors_name_invalid_field() {
+    let error_for = |name: &str, value: &str| Filter::parse([(name, value)]).unwrap_err();
+    assert_eq!(error_for("colour", "red").field(), Some("colour"));
+    assert_eq!(error_for("severity", "loud").field(), Some("severity"));
+    assert!(error_for("severity", "loud").to_string().contains("extreme"));
+    assert!(error_for("owner", "LT,lt").to_string().contains("lt"));
+    assert_eq!(error_for("text", ""), FilterError::BadLength { field: "text" });
+    assert_eq!(error_for("text", &"a".repeat(513)), FilterError::BadLength { field: "text" });
+    assert!(error_for("record", "annex").to_string().contains("contact"));
     let many = vec![("owner", "LT"); FILTER_CONDITIONS_MAX + 1];
     assert_eq!(Filter::parse(many), Err(FilterError::TooMany));
 }
 
 #[test]
-fn bytes_that_are_no_view_pass_no_text() {
+fn invalid_view_does_not_match_text_condition() {
     let filter = Filter::parse([("text", "a")]).unwrap();
     assert!(!filter.matches_view(b"a"));
     assert!(Filter::default().matches_view(b"a"));
@@ -111,7 +111,7 @@ fn bytes_that_are_no_view_pass_no_text() {
 
 proptest! {
     #[test]
-    fn every_word_alone_selects_itself(index in 0..Severity::ALL.len(), other in 0..Severity::ALL.len()) {
+    fn severity_conditions_select_expected_values(index in 0..Severity::ALL.len(), other in 0..Severity::ALL.len()) {
         let filter = Filter::parse([("severity", Severity::ALL[index].as_str())]).unwrap();
         let summary = Summary { severity: Severity::ALL[other], ..alert() };
         prop_assert_eq!(filter.matches_summary(&summary), index == other);
@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn adding_a_condition_never_passes_more(a in conditions(), b in conditions()) {
+    fn adding_condition_never_widens_filter(a in conditions(), b in conditions()) {
         let narrow = Filter::parse([(a.0, a.1.as_str()), (b.0, b.1.as_str())]).unwrap();
         let wide = Filter::parse([(a.0, a.1.as_str())]).unwrap();
         for summary in [alert(), contact()] {
@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_filter_or_refused(name in "[a-z_]{0,12}", value in any::<String>()) {
+    fn arbitrary_input_parses_or_error_names_field(name in "[a-z_]{0,12}", value in any::<String>()) {
         if let Err(error) = Filter::parse([(name.as_str(), value.as_str())]) {
             prop_assert_eq!(error.field(), Some(name.as_str()));
         }
@@ -147,14 +147,14 @@ fn conditions() -> impl Strategy<Value = (&'static str, String)> {
 }
 
 #[test]
-fn only_what_can_have_changed_counts_as_having_held() {
+fn earlier_match_is_assumed_only_for_changed_fields() {
     let (earlier, now) =
-        (Summary { texts: 1, ..alert() }, Summary { texts: 2, severity: Severity::Extreme, ..alert() });
+        (Summary { text_hash: 1, ..alert() }, Summary { text_hash: 2, severity: Severity::Extreme, ..alert() });
     let may_have_matched = |name: &str, value: &str| {
         let filter = Filter::parse([(name, value)]).unwrap();
         filter.may_have_matched(&earlier, &now, br#"{"class":"flash","external_id":"kev:1","title":"New words"}"#)
     };
     assert!(may_have_matched("text", "old words") && may_have_matched("external_id", "kev:*"));
-    assert!(!may_have_matched("external_id", "misp:*"), "an id never changes");
-    assert!(may_have_matched("class", "flash") && !may_have_matched("class", "bulk"), "each time has its own");
+    assert!(!may_have_matched("external_id", "misp:*"), "the external ID is immutable");
+    assert!(may_have_matched("class", "flash") && !may_have_matched("class", "bulk"), "uses the earlier class");
 }

@@ -10,56 +10,59 @@ use super::{StreamError, Subscription};
 use crate::event::{EncodedEvent, StoredEvent};
 
 /// A reader that is behind by more positions has a backlog.
-const BACKLOG: u64 = 16;
+const BACKLOG_THRESHOLD: u64 = 16;
 /// Alerts that are fetched ahead at once.
-const AT_ONCE: usize = 16;
+const FLASH_BATCH_SIZE: usize = 16;
 /// Alerts that may have overtaken at a time; further ones wait their turn.
-const OVERTAKEN_MAX: usize = 4_096;
+const DELIVERED_EARLY_MAX: usize = 4_096;
 
 #[derive(Default)]
-pub(super) struct Overtaking {
-    looked_to: Position,
+pub(super) struct FlashPriority {
+    scanned_to: Position,
     /// Where the events stand that were told early.
-    told: BTreeSet<Position>,
+    delivered_early: BTreeSet<Position>,
 }
 
 impl Subscription {
     /// New flash alerts overtake a backlog. Only a record's first event does, so that the events of each stay in order. It has the
     /// reader's cursor of that moment, so that nothing before it counts as heard.
     pub fn flash_first(mut self) -> Subscription {
-        self.overtaking = Some(Overtaking::default());
+        self.flash_priority = Some(FlashPriority::default());
         self
     }
 
-    pub(super) fn has_overtaken(&self, position: Position) -> bool {
-        self.overtaking.as_ref().is_some_and(|overtaking| overtaking.told.contains(&position))
+    pub(super) fn was_delivered_early(&self, position: Position) -> bool {
+        self.flash_priority.as_ref().is_some_and(|priority| priority.delivered_early.contains(&position))
     }
 
-    pub(super) async fn overtake(&mut self) {
-        let Some(overtaking) = &mut self.overtaking else { return };
+    pub(super) async fn prioritize_flash(&mut self) {
+        let Some(priority) = &mut self.flash_priority else { return };
         let (at, last) = (self.at, *self.shared.source.durable().borrow());
-        let after = overtaking.looked_to.max(self.held_to);
-        let is_under_way = self.held.front().is_some_and(|event| event.position() == at);
-        if after >= last || last.0 <= at.0 + BACKLOG || is_under_way || self.lost.is_some() {
+        let after = priority.scanned_to.max(self.scanned_to);
+        let has_early_event = self.buffer.front().is_some_and(|event| event.position() == at);
+        if after >= last || last.0 <= at.0 + BACKLOG_THRESHOLD || has_early_event || self.cursor_error.is_some() {
             return;
         }
-        overtaking.told = overtaking.told.split_off(&at);
-        if overtaking.told.len() >= OVERTAKEN_MAX {
+        priority.delivered_early = priority.delivered_early.split_off(&at);
+        if priority.delivered_early.len() >= DELIVERED_EARLY_MAX {
             return;
         }
-        let (shared, interest, unheard) = (self.shared.clone(), self.interest.clone(), self.unheard.clone());
-        let is_wanted =
-            move |position, summary: &Summary| position <= last && interest.fits(summary) && unheard.has(position);
-        let found = tokio::task::spawn_blocking(move || shared.source.new_flash(after, AT_ONCE, &is_wanted)).await;
+        let (shared, interest, undelivered) = (self.shared.clone(), self.interest.clone(), self.undelivered.clone());
+        let is_wanted = move |position, summary: &Summary| {
+            position <= last && interest.matches_summary(summary) && undelivered.contains(position)
+        };
+        let flash_events =
+            tokio::task::spawn_blocking(move || shared.source.new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted))
+                .await;
         // What cannot be read now comes in its turn.
-        let found = found.ok().and_then(Result::ok).unwrap_or_default();
-        overtaking.looked_to = found.get(AT_ONCE - 1).map_or(last, |event| event.position);
-        for event in found.into_iter().rev() {
+        let flash_events = flash_events.ok().and_then(Result::ok).unwrap_or_default();
+        priority.scanned_to = flash_events.get(FLASH_BATCH_SIZE - 1).map_or(last, |event| event.position);
+        for event in flash_events.into_iter().rev() {
             let position = event.position;
-            let early = EncodedEvent::of(&StoredEvent { position: at, ..event }, self.shared.store);
-            if let Some(early) = self.interest.answer(Arc::new(early)) {
-                overtaking.told.insert(position);
-                self.held.push_front(early);
+            let early = EncodedEvent::new(&StoredEvent { position: at, ..event }, self.shared.store);
+            if let Some(early) = self.interest.select(Arc::new(early)) {
+                priority.delivered_early.insert(position);
+                self.buffer.push_front(early);
             }
         }
     }
@@ -69,19 +72,19 @@ impl Subscription {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub async fn once_more(&self, record: RecordId) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
+    pub async fn redeliver(&self, record: RecordId) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
         let (shared, at) = (self.shared.clone(), self.at);
         let read = tokio::task::spawn_blocking(move || shared.source.latest(record))
             .await
-            .map_err(|_| StreamError::Broken { at })?;
+            .map_err(|_| StreamError::Internal { at })?;
         let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else { return Ok(None) };
         // Older ones of the record would follow it.
         if event.position > at {
             return Ok(None);
         }
         let event =
-            Arc::new(EncodedEvent::of(&StoredEvent { earlier: [event.summary, None], ..event }, self.shared.store));
+            Arc::new(EncodedEvent::new(&StoredEvent { earlier: [event.summary, None], ..event }, self.shared.store));
         let Some(now) = event.summary() else { return Ok(Some(event)) };
-        Ok(self.interest.answer(event.clone()).or_else(|| event.left(now.tlp <= self.interest.clearance)))
+        Ok(self.interest.select(event.clone()).or_else(|| event.left(now.tlp <= self.interest.clearance)))
     }
 }

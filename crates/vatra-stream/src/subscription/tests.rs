@@ -22,20 +22,20 @@ use crate::source::{EventBatch, EventSource};
 const STORE: StoreId = StoreId([7; 16]);
 
 /// A stream in memory; every seventh position is no event.
-struct Memory {
+struct MemorySource {
     severities: Mutex<Vec<Severity>>,
     durable: watch::Sender<Position>,
     pruned_to: Position,
-    broken_at: Option<Position>,
+    panic_at: Option<Position>,
 }
 
-impl Memory {
-    fn new() -> Memory {
-        Memory {
+impl MemorySource {
+    fn new() -> MemorySource {
+        MemorySource {
             severities: Mutex::default(),
             durable: watch::Sender::new(Position(0)),
             pruned_to: Position(0),
-            broken_at: None,
+            panic_at: None,
         }
     }
 
@@ -75,8 +75,8 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             owner: "LT".parse().unwrap(),
             item: None,
             is_expired: false,
-            texts: 0,
-            answers: 0,
+            text_hash: 0,
+            ack_hash: 0,
             is_sealed: false,
             is_exercise: false,
         }),
@@ -84,7 +84,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
     }
 }
 
-impl EventSource for Memory {
+impl EventSource for MemorySource {
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -94,7 +94,7 @@ impl EventSource for Memory {
     }
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
-        assert_ne!(self.broken_at, Some(after), "the source panics here");
+        assert_ne!(self.panic_at, Some(after), "injected panic");
         let all = self.severities.lock().unwrap_or_else(PoisonError::into_inner);
         let from = usize::try_from(after.0).unwrap();
         let to = (from + limit).min(all.len());
@@ -116,7 +116,7 @@ fn config() -> HubConfig {
     HubConfig { ring_events_max: 100, ..HubConfig::default() }
 }
 
-fn hub(source: Memory) -> (Hub, Arc<Memory>) {
+fn hub(source: MemorySource) -> (Hub, Arc<MemorySource>) {
     let source = Arc::new(source);
     (Hub::start(Arc::clone(&source) as Arc<dyn EventSource>, origin(), config()), source)
 }
@@ -147,8 +147,8 @@ fn expected(from: u64, to: u64) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn from_the_start_through_a_small_ring_nothing_is_missing() {
-    let (hub, source) = hub(Memory::new());
+async fn replay_larger_than_ring_delivers_every_event() {
+    let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 1000]);
     let mut subscription = open(&hub, Start::Beginning);
     assert_eq!(events_to(&mut subscription, 1000).await, expected(1, 1000));
@@ -157,8 +157,8 @@ async fn from_the_start_through_a_small_ring_nothing_is_missing() {
 }
 
 #[tokio::test]
-async fn now_means_after_the_last_durable_position() {
-    let (hub, source) = hub(Memory::new());
+async fn start_now_begins_after_last_durable_position() {
+    let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 500]);
     let mut subscription = open(&hub, Start::Now);
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(500)));
@@ -167,8 +167,8 @@ async fn now_means_after_the_last_durable_position() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_readers_with_interruptions_see_everything_once() {
-    let (hub, source) = hub(Memory::new());
+async fn reconnecting_subscribers_receive_each_event_once() {
+    let (hub, source) = hub(MemorySource::new());
     let readers: Vec<_> = (0..20)
         .map(|reader| {
             let hub = hub.clone();
@@ -195,8 +195,8 @@ async fn many_readers_with_interruptions_see_everything_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_filter_that_passes_nothing_still_advances_the_cursor() {
-    let (hub, source) = hub(Memory::new());
+async fn checkpoint_advances_cursor_when_nothing_matches() {
+    let (hub, source) = hub(MemorySource::new());
     let filter = Filter::parse([("severity", "extreme")]).unwrap();
     let mut subscription = hub.subscribe(&Start::Now, filter, Tlp::Red).unwrap();
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
@@ -210,8 +210,8 @@ async fn a_filter_that_passes_nothing_still_advances_the_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn labels_above_the_clearance_do_not_pass() {
-    let (hub, source) = hub(Memory::new());
+async fn events_above_clearance_are_not_delivered() {
+    let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 20]);
     let mut subscription = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear).unwrap();
     let seen = events_to(&mut subscription, 20).await;
@@ -219,8 +219,8 @@ async fn labels_above_the_clearance_do_not_pass() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_is_told_what_it_missed_and_comes_back_without_loss() {
-    let (hub, source) = hub(Memory::new());
+async fn lagged_subscriber_resumes_without_loss() {
+    let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 10]);
     let mut subscription = open(&hub, Start::Beginning);
     let seen = events_to(&mut subscription, 5).await;
@@ -241,8 +241,8 @@ async fn a_slow_reader_is_told_what_it_missed_and_comes_back_without_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_of_a_quiet_stream_is_not_slow() {
-    let (hub, _source) = hub(Memory::new());
+async fn idle_stream_does_not_trigger_lag_timeout() {
+    let (hub, _source) = hub(MemorySource::new());
     let mut subscription = open(&hub, Start::Now);
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
     tokio::time::advance(Duration::from_secs(3600)).await;
@@ -250,29 +250,29 @@ async fn a_reader_of_a_quiet_stream_is_not_slow() {
 }
 
 #[tokio::test]
-async fn a_reader_whose_place_means_nothing_here_is_told_so_and_misses_nothing() {
-    let (hub, source) = hub(Memory::new());
+async fn unusable_cursor_resets_to_oldest_event() {
+    let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 10]);
     let foreign = Cursor { store: StoreId([8; 16]), position: Position(1) };
     let malformed = "nonsense".parse::<ResumePoint>().unwrap_err();
-    for (start, why) in [
+    for (start, reason) in [
         (after(11), "the store ends at 10"),
         (Start::After(ResumePoint::Cursor(foreign)), "belongs to store 0808"),
-        (Start::Lost(malformed), "nonsense"),
+        (Start::InvalidCursor(malformed), "nonsense"),
     ] {
         let mut subscription = open(&hub, start);
         let item = subscription.next().await.unwrap().unwrap();
         let Item::Reset(reset) = &item else { panic!("unexpected {item:?}") };
         let line: Value = serde_json::from_slice(&reset.line()).unwrap();
-        assert!(line["data"]["reason"].as_str().unwrap().contains(why), "{line}");
+        assert!(line["data"]["reason"].as_str().unwrap().contains(reason), "{line}");
         assert_eq!(line["cursor"], format!("{STORE}.0"));
         assert_eq!(events_to(&mut subscription, 10).await, expected(1, 10));
     }
 }
 
 #[tokio::test]
-async fn places_are_bounded_and_given_back() {
-    let source = Arc::new(Memory::new());
+async fn subscriber_limit_is_enforced_and_slots_are_released() {
+    let source = Arc::new(MemorySource::new());
     let config = HubConfig { subscribers_max: 2, ..config() };
     let hub = Hub::start(source, origin(), config);
     let (first, _second) = (open(&hub, Start::Now), open(&hub, Start::Now));
@@ -280,12 +280,12 @@ async fn places_are_bounded_and_given_back() {
     assert_eq!(full, SubscribeError::Full { max: 2 });
     drop(first);
     let _third = open(&hub, Start::Now);
-    assert_eq!((hub.stats().subscribers, hub.stats().refused_count), (2, 1));
+    assert_eq!((hub.stats().subscribers, hub.stats().rejected_count), (2, 1));
 }
 
 #[tokio::test]
-async fn a_pruned_stream_says_so_and_goes_on() {
-    let (hub, source) = hub(Memory { pruned_to: Position(50), ..Memory::new() });
+async fn pruned_cursor_resets_to_oldest_retained_event() {
+    let (hub, source) = hub(MemorySource { pruned_to: Position(50), ..MemorySource::new() });
     source.push(&[Severity::Minor; 60]);
     let mut subscription = open(&hub, after(10));
     let item = subscription.next().await.unwrap().unwrap();
@@ -295,12 +295,12 @@ async fn a_pruned_stream_says_so_and_goes_on() {
 }
 
 #[tokio::test]
-async fn a_source_that_fails_ends_its_readers_and_only_them() {
-    let (hub, source) = hub(Memory { broken_at: Some(Position(0)), ..Memory::new() });
+async fn source_panic_ends_only_affected_subscriptions() {
+    let (hub, source) = hub(MemorySource { panic_at: Some(Position(0)), ..MemorySource::new() });
     source.push(&[Severity::Minor; 10]);
     let mut subscription = open(&hub, Start::Beginning);
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
-    assert!(matches!(subscription.next().await, Err(StreamError::Broken { at: Position(0) })));
+    assert!(matches!(subscription.next().await, Err(StreamError::Internal { at: Position(0) })));
     assert!(matches!(subscription.next().await, Ok(None)));
     let mut other = open(&hub, after(1));
     assert_eq!(events_to(&mut other, 10).await, expected(2, 10));
@@ -309,8 +309,8 @@ async fn a_source_that_fails_ends_its_readers_and_only_them() {
 }
 
 #[tokio::test]
-async fn closing_the_hub_ends_its_subscriptions() {
-    let (hub, _source) = hub(Memory::new());
+async fn dropping_hub_ends_subscriptions() {
+    let (hub, _source) = hub(MemorySource::new());
     let mut subscription = open(&hub, Start::Now);
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
     drop(hub);
@@ -319,14 +319,15 @@ async fn closing_the_hub_ends_its_subscriptions() {
 
 /// A source with the events of one record, each with the summary and the title that it left behind. As in a store, every
 /// event shows the record as it is now.
-struct OneRecord {
+struct SingleRecordSource {
     states: Mutex<Vec<(Summary, &'static str)>>,
     durable: watch::Sender<Position>,
 }
 
-impl OneRecord {
-    fn start() -> (Hub, Arc<OneRecord>) {
-        let source = Arc::new(OneRecord { states: Mutex::default(), durable: watch::Sender::new(Position(0)) });
+impl SingleRecordSource {
+    fn start() -> (Hub, Arc<SingleRecordSource>) {
+        let source =
+            Arc::new(SingleRecordSource { states: Mutex::default(), durable: watch::Sender::new(Position(0)) });
         (Hub::start(Arc::clone(&source) as Arc<dyn EventSource>, origin(), config()), source)
     }
 
@@ -334,14 +335,14 @@ impl OneRecord {
     fn change(&self, change: impl FnOnce(&mut Summary), title: &'static str) {
         let mut states = self.states.lock().unwrap();
         let mut next = states.last().map_or_else(|| stored(1, Severity::Severe).summary.unwrap(), |(last, _)| *last);
-        next.texts = u32::from(title.as_bytes()[0]);
+        next.text_hash = u32::from(title.as_bytes()[0]);
         change(&mut next);
         states.push((next, title));
         self.durable.send_replace(Position(states.len() as u64));
     }
 }
 
-impl EventSource for OneRecord {
+impl EventSource for SingleRecordSource {
     fn store_id(&self) -> StoreId {
         STORE
     }
@@ -354,12 +355,12 @@ impl EventSource for OneRecord {
         let states = self.states.lock().unwrap();
         let (now, title) = *states.last().unwrap();
         let from = usize::try_from(after.0).unwrap();
-        let event = |(place, (state, _)): (usize, &(Summary, &str))| StoredEvent {
-            event_type: if place == 0 { EventType::AlertCreated } else { EventType::AlertUpdated },
+        let event = |(index, (state, _)): (usize, &(Summary, &str))| StoredEvent {
+            event_type: if index == 0 { EventType::AlertCreated } else { EventType::AlertUpdated },
             summary: Some(now),
-            earlier: [place.checked_sub(1).map(|before| states[before].0).filter(|before| before != state), None],
+            earlier: [index.checked_sub(1).map(|before| states[before].0).filter(|before| before != state), None],
             view: Arc::from(format!("{{\"title\":\"{title}\"}}").into_bytes()),
-            ..stored(place as u64 + 1, now.severity)
+            ..stored(index as u64 + 1, now.severity)
         };
         let events: Vec<_> = states.iter().enumerate().skip(from).take(limit).map(event).collect();
         let end = events.last().map_or(after, |event| event.position);
@@ -372,28 +373,28 @@ impl EventSource for OneRecord {
 }
 
 /// The types and data of what a subscription tells up to a position.
-async fn told_to(subscription: &mut Subscription, last: u64) -> Vec<(String, Value)> {
-    let mut told = Vec::new();
+async fn receive_to(subscription: &mut Subscription, last: u64) -> Vec<(String, Value)> {
+    let mut received = Vec::new();
     while subscription.position() < Position(last) {
         if let Some(Item::Event(event)) = subscription.next().await.unwrap() {
             let mut line: Value = serde_json::from_slice(&event.line()).unwrap();
-            told.push((line["type"].as_str().unwrap().to_owned(), line["data"].take()));
+            received.push((line["type"].as_str().unwrap().to_owned(), line["data"].take()));
         }
     }
-    told
+    received
 }
 
-fn kinds(told: &[(String, Value)]) -> Vec<&str> {
-    told.iter().map(|(kind, _)| kind.strip_prefix("vatra.alert.").unwrap()).collect()
+fn kinds(received: &[(String, Value)]) -> Vec<&str> {
+    received.iter().map(|(kind, _)| kind.strip_prefix("vatra.alert.").unwrap()).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_shown_a_record_hears_that_it_left_the_filter() {
-    let (hub, source) = OneRecord::start();
-    let mut heard = BTreeMap::new();
+async fn record_leaving_filter_emits_left_event() {
+    let (hub, source) = SingleRecordSource::start();
+    let mut subscribers = BTreeMap::new();
     for filter in ["min_severity=severe", "status=active", "sector=energy", "text=grid", "severity=minor"] {
         let parsed = Filter::parse([filter.split_once('=').unwrap()]).unwrap();
-        heard.insert(filter, (hub.subscribe(&Start::Beginning, parsed, Tlp::Green).unwrap(), Vec::new()));
+        subscribers.insert(filter, (hub.subscribe(&Start::Beginning, parsed, Tlp::Green).unwrap(), Vec::new()));
     }
     type Change = fn(&mut Summary);
     let changes: [(&str, Change); 5] = [
@@ -405,32 +406,33 @@ async fn who_was_shown_a_record_hears_that_it_left_the_filter() {
     ];
     for (index, (title, change)) in changes.into_iter().enumerate() {
         source.change(change, title);
-        for (subscription, told) in heard.values_mut() {
-            let events = told_to(subscription, index as u64 + 1).await;
-            told.extend(kinds(&events).into_iter().map(|kind| (index + 1, kind.to_owned())));
+        for (subscription, received) in subscribers.values_mut() {
+            let events = receive_to(subscription, index as u64 + 1).await;
+            received.extend(kinds(&events).into_iter().map(|kind| (index + 1, kind.to_owned())));
         }
     }
-    let told = |filter: &str| heard[filter].1.iter().map(|(at, kind)| (*at, kind.as_str())).collect::<Vec<_>>();
-    assert_eq!(told("min_severity=severe"), [(1, "created"), (2, "left")]);
-    assert_eq!(told("status=active"), [(1, "created"), (2, "updated"), (3, "left")]);
-    assert_eq!(told("sector=energy"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "left")]);
-    assert_eq!(told("text=grid"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "updated"), (5, "left")]);
-    assert_eq!(told("severity=minor"), [(2, "updated"), (3, "updated"), (4, "updated"), (5, "updated")]);
+    let received =
+        |filter: &str| subscribers[filter].1.iter().map(|(at, kind)| (*at, kind.as_str())).collect::<Vec<_>>();
+    assert_eq!(received("min_severity=severe"), [(1, "created"), (2, "left")]);
+    assert_eq!(received("status=active"), [(1, "created"), (2, "updated"), (3, "left")]);
+    assert_eq!(received("sector=energy"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "left")]);
+    assert_eq!(received("text=grid"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "updated"), (5, "left")]);
+    assert_eq!(received("severity=minor"), [(2, "updated"), (3, "updated"), (4, "updated"), (5, "updated")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_see_a_record_no_longer_hears_its_id_alone() {
-    let (hub, source) = OneRecord::start();
+async fn record_exceeding_clearance_emits_only_its_id() {
+    let (hub, source) = SingleRecordSource::start();
     source.change(|_| {}, "secret");
     let mut clear = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear).unwrap();
     let mut green = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Green).unwrap();
-    assert_eq!(kinds(&told_to(&mut clear, 1).await), ["created"]);
+    assert_eq!(kinds(&receive_to(&mut clear, 1).await), ["created"]);
     source.change(|now| now.tlp = Tlp::Green, "secret");
     source.change(|now| now.severity = Severity::Extreme, "more secret");
-    let told = told_to(&mut clear, 3).await;
-    assert_eq!(kinds(&told), ["left"], "and nothing of what came after");
-    assert_eq!(told[0].1, serde_json::json!({"id": "03".repeat(16), "kind": "alert"}));
-    assert_eq!(kinds(&told_to(&mut green, 3).await), ["created", "updated", "updated"]);
+    let received = receive_to(&mut clear, 3).await;
+    assert_eq!(kinds(&received), ["left"], "later changes must not be delivered");
+    assert_eq!(received[0].1, serde_json::json!({"id": "03".repeat(16), "kind": "alert"}));
+    assert_eq!(kinds(&receive_to(&mut green, 3).await), ["created", "updated", "updated"]);
 }
 
 fn changes() -> impl Strategy<Value = Vec<(u8, usize)>> {
@@ -443,18 +445,18 @@ proptest! {
     /// Whenever a subscriber looks, however often it comes back with its cursor: what it holds at the end is what its filter
     /// passes.
     #[test]
-    fn a_board_that_follows_a_filter_is_right_at_the_end(changes in changes(), looks in changes_seen(), filter in 0..4_usize) {
+    fn subscriber_state_converges_to_filter_result(changes in changes(), polls in poll_schedule(), filter in 0..4_usize) {
         const TITLES: [&str; 3] = ["grid", "line", "water"];
         let filter = [("severity", "severe"), ("status", "active"), ("text", "grid"), ("sector", "energy")][filter];
         let filter = Filter::parse([filter]).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async move {
-            let (hub, source) = OneRecord::start();
-            let (mut holds, mut at, mut title) = (false, 0, "grid");
-            for (index, (what, value)) in changes.iter().enumerate() {
-                title = if *what == 4 { TITLES[*value] } else { title };
+            let (hub, source) = SingleRecordSource::start();
+            let (mut has_record, mut at, mut title) = (false, 0, "grid");
+            for (index, (field, value)) in changes.iter().enumerate() {
+                title = if *field == 4 { TITLES[*value] } else { title };
                 source.change(
-                    |now| match what {
+                    |now| match field {
                         0 => now.severity = [Severity::Severe, Severity::Minor, Severity::Extreme][*value],
                         1 => now.is_expired = value % 2 == 0,
                         2 => now.sectors = 1 << value,
@@ -464,22 +466,22 @@ proptest! {
                     title,
                 );
                 let is_last = index + 1 == changes.len();
-                if is_last || looks[index % looks.len()] {
+                if is_last || polls[index % polls.len()] {
                     let mut subscription = hub.subscribe(&after(at), filter.clone(), Tlp::Green).unwrap();
                     at = index as u64 + 1;
-                    for (kind, _) in told_to(&mut subscription, at).await {
-                        holds = kind != "vatra.alert.left";
+                    for (kind, _) in receive_to(&mut subscription, at).await {
+                        has_record = kind != "vatra.alert.left";
                     }
                 }
             }
             let (now, _) = *source.states.lock().unwrap().last().unwrap();
             let view = format!("{{\"title\":\"{title}\"}}");
-            assert_eq!(holds, now.tlp <= Tlp::Green && filter.matches(&now, view.as_bytes()));
+            assert_eq!(has_record, now.tlp <= Tlp::Green && filter.matches(&now, view.as_bytes()));
         });
     }
 }
 
-fn changes_seen() -> impl Strategy<Value = Vec<bool>> {
+fn poll_schedule() -> impl Strategy<Value = Vec<bool>> {
     prop::collection::vec(any::<bool>(), 1..8)
 }
 
@@ -487,14 +489,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn any_interleaving_of_pushes_and_reads_tells_every_match_in_order(
+    fn interleaved_pushes_and_reads_deliver_every_match_in_order(
         pushes in prop::collection::vec(prop::collection::vec(any::<bool>(), 1..150), 1..12),
         reads in prop::collection::vec(0..200_usize, 1..12),
         start in 0..40_u64,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async move {
-            let (hub, source) = hub(Memory::new());
+            let (hub, source) = hub(MemorySource::new());
             source.push(&[Severity::Severe; 40]);
             let filter = Filter::parse([("severity", "severe")]).unwrap();
             let mut subscription = hub.subscribe(&after(start), filter, Tlp::Red).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 
 const MTU: u64 = 1200;
 
-struct Line {
+struct Bottleneck {
     bytes_per_second: f64,
     round_trip: Duration,
     queue_bytes: f64,
@@ -18,140 +18,142 @@ struct Line {
 #[derive(Debug)]
 struct Outcome {
     /// Share of the line in bytes that arrived.
-    used: f64,
+    utilisation: f64,
     queued_max: Duration,
     /// Share of each sender.
     shares: Vec<f64>,
 }
 
 /// Sends for a while; `change` may alter the line on the way.
-fn run(mut line: Line, senders: usize, seconds: u64, change: impl Fn(u64, &mut Line)) -> Outcome {
+fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn(u64, &mut Bottleneck)) -> Outcome {
     let start = Instant::now();
     let end = start + Duration::from_secs(seconds);
-    let mut controls = vec![Control::new(start, MTU as u16); senders];
+    let mut controllers = vec![BdpController::new(start, MTU as u16); senders];
     let mut in_flight = vec![0; senders];
     // Newest first in a heap, so times are turned round: (nanoseconds to the end, sender, sent, arrived).
     let mut events = BinaryHeap::new();
     let (mut now, mut free_at, mut count) = (start, start, 0_u64);
     let (mut arrived, mut queued_max) = (vec![0_u64; senders], Duration::ZERO);
     while now < end {
-        change((now - start).as_secs(), &mut line);
+        change((now - start).as_secs(), &mut bottleneck);
         for sender in 0..senders {
-            while in_flight[sender] + MTU <= controls[sender].allowed() {
+            while in_flight[sender] + MTU <= controllers[sender].window() {
                 in_flight[sender] += MTU;
                 count += 1;
-                let waits = free_at.saturating_duration_since(now);
-                let is_lost = waits.as_secs_f64() * line.bytes_per_second > line.queue_bytes
-                    || (line.lost_one_in > 0 && ((count * 2_654_435_761) >> 7).is_multiple_of(line.lost_one_in));
+                let queue_delay = free_at.saturating_duration_since(now);
+                let is_lost = queue_delay.as_secs_f64() * bottleneck.bytes_per_second > bottleneck.queue_bytes
+                    || (bottleneck.lost_one_in > 0
+                        && ((count * 2_654_435_761) >> 7).is_multiple_of(bottleneck.lost_one_in));
                 if !is_lost {
-                    free_at = free_at.max(now) + Duration::from_secs_f64(MTU as f64 / line.bytes_per_second);
+                    free_at = free_at.max(now) + Duration::from_secs_f64(MTU as f64 / bottleneck.bytes_per_second);
                     if now > start + (end - start) / 2 {
-                        queued_max = queued_max.max(waits);
+                        queued_max = queued_max.max(queue_delay);
                     }
                 }
                 // A loss is noticed a little after what was sent next is acknowledged.
-                let told =
-                    free_at.max(now) + line.round_trip + if is_lost { line.round_trip / 8 } else { Duration::ZERO };
-                events.push((end.saturating_duration_since(told), sender, now, !is_lost));
+                let feedback_at = free_at.max(now)
+                    + bottleneck.round_trip
+                    + if is_lost { bottleneck.round_trip / 8 } else { Duration::ZERO };
+                events.push((end.saturating_duration_since(feedback_at), sender, now, !is_lost));
             }
         }
         let Some((left, sender, sent, has_arrived)) = events.pop() else { break };
         now = end - left;
         in_flight[sender] -= MTU;
         if has_arrived {
-            controls[sender].acknowledged(now, sent, MTU);
-            controls[sender].end_acks(now, false);
+            controllers[sender].acknowledged(now, sent, MTU);
+            controllers[sender].end_acks(now, false);
             if now > start + (end - start) / 2 {
                 arrived[sender] += MTU;
             }
         } else {
-            controls[sender].on_congestion_event(now, sent, false, MTU);
+            controllers[sender].on_congestion_event(now, sent, false, MTU);
         }
     }
     let total: u64 = arrived.iter().sum();
-    let possible = line.bytes_per_second * seconds as f64 / 2.0;
+    let possible = bottleneck.bytes_per_second * seconds as f64 / 2.0;
     let shares = arrived.iter().map(|bytes| *bytes as f64 / total as f64).collect();
-    Outcome { used: total as f64 / possible, queued_max, shares }
+    Outcome { utilisation: total as f64 / possible, queued_max, shares }
 }
 
-fn satellite() -> Line {
+fn satellite() -> Bottleneck {
     let round_trip = Duration::from_millis(600);
-    Line { bytes_per_second: 32_000.0, round_trip, queue_bytes: 65_536.0, lost_one_in: 66 }
+    Bottleneck { bytes_per_second: 32_000.0, round_trip, queue_bytes: 65_536.0, lost_one_in: 66 }
 }
 
 #[test]
-fn a_satellite_line_is_full_and_its_queue_short() {
+fn satellite_link_is_saturated_with_short_queue() {
     for lost_one_in in [0, 66, 20] {
-        let outcome = run(Line { lost_one_in, ..satellite() }, 1, 240, |_, _| {});
-        assert!(outcome.used > 0.9, "one in {lost_one_in} lost: {outcome:?}");
+        let outcome = run(Bottleneck { lost_one_in, ..satellite() }, 1, 240, |_, _| {});
+        assert!(outcome.utilisation > 0.9, "one in {lost_one_in} lost: {outcome:?}");
         assert!(outcome.queued_max < Duration::from_millis(500), "one in {lost_one_in} lost: {outcome:?}");
     }
 }
 
 #[test]
-fn two_links_share_a_line() {
+fn two_senders_share_bottleneck() {
     let outcome = run(satellite(), 2, 240, |_, _| {});
-    assert!(outcome.used > 0.9 && outcome.shares.iter().all(|share| *share > 0.1), "{outcome:?}");
+    assert!(outcome.utilisation > 0.9 && outcome.shares.iter().all(|share| *share > 0.1), "{outcome:?}");
     assert!(outcome.queued_max < Duration::from_millis(1_200), "{outcome:?}");
 }
 
 #[test]
-fn fast_lines_are_full_too() {
+fn fast_links_are_saturated() {
     for (megabytes, milliseconds) in [(1.25, 600), (12.5, 40), (125.0, 1)] {
-        let line = Line {
+        let bottleneck = Bottleneck {
             bytes_per_second: megabytes * 1e6,
             round_trip: Duration::from_millis(milliseconds),
             queue_bytes: 1e6,
             lost_one_in: 100,
         };
-        let outcome = run(line, 1, if milliseconds == 1 { 4 } else { 60 }, |_, _| {});
-        assert!(outcome.used > 0.85, "{megabytes} MB/s, {milliseconds} ms: {outcome:?}");
+        let outcome = run(bottleneck, 1, if milliseconds == 1 { 4 } else { 60 }, |_, _| {});
+        assert!(outcome.utilisation > 0.85, "{megabytes} MB/s, {milliseconds} ms: {outcome:?}");
     }
 }
 
 #[test]
-fn a_path_that_changes_is_learnt() {
-    let longer = run(satellite(), 1, 240, |second, line| {
-        line.round_trip = Duration::from_millis(if second < 60 { 100 } else { 600 });
+fn controller_adapts_to_rtt_and_bandwidth_changes() {
+    let longer = run(satellite(), 1, 240, |second, bottleneck| {
+        bottleneck.round_trip = Duration::from_millis(if second < 60 { 100 } else { 600 });
     });
-    assert!(longer.used > 0.85 && longer.queued_max < Duration::from_millis(700), "longer: {longer:?}");
-    let faster = run(satellite(), 1, 240, |second, line| {
-        line.bytes_per_second = if second < 60 { 32_000.0 } else { 320_000.0 };
+    assert!(longer.utilisation > 0.85 && longer.queued_max < Duration::from_millis(700), "longer: {longer:?}");
+    let faster = run(satellite(), 1, 240, |second, bottleneck| {
+        bottleneck.bytes_per_second = if second < 60 { 32_000.0 } else { 320_000.0 };
     });
-    assert!(faster.used > 0.85, "faster: {faster:?}");
+    assert!(faster.utilisation > 0.85, "faster: {faster:?}");
 }
 
 #[test]
-fn a_queue_of_a_few_packets_is_not_overrun_for_ever() {
-    let outcome = run(Line { queue_bytes: 3_000.0, lost_one_in: 0, ..satellite() }, 1, 240, |_, _| {});
-    assert!(outcome.used > 0.8, "{outcome:?}");
+fn throughput_stays_high_with_shallow_queue() {
+    let outcome = run(Bottleneck { queue_bytes: 3_000.0, lost_one_in: 0, ..satellite() }, 1, 240, |_, _| {});
+    assert!(outcome.utilisation > 0.8, "{outcome:?}");
 }
 
 #[test]
-fn a_quiet_link_makes_its_start_once_there_is_much_to_send() {
+fn app_limited_sender_keeps_initial_window() {
     let start = Instant::now();
-    let mut control = Control::new(start, MTU as u16);
+    let mut controller = BdpController::new(start, MTU as u16);
     for second in 1..=600 {
         let now = start + Duration::from_secs(second);
-        control.acknowledged(now, now - Duration::from_millis(600), 60 + second % 50);
-        control.end_acks(now, true);
-        assert!(control.allowed() >= PACKETS_START * MTU, "after {second} s: {control:?}");
+        controller.acknowledged(now, now - Duration::from_millis(600), 60 + second % 50);
+        controller.end_acks(now, true);
+        assert!(controller.window() >= INITIAL_WINDOW_PACKETS * MTU, "after {second} s: {controller:?}");
     }
 }
 
 #[test]
-fn what_a_line_carried_long_ago_is_forgotten() {
+fn stale_rate_samples_expire() {
     let start = Instant::now();
-    let mut control = Control::new(start, MTU as u16);
+    let mut controller = BdpController::new(start, MTU as u16);
     let mut send = |from_ms: u64, bytes: u64, is_app_limited: bool| {
         for step in 0..40 {
             let now = start + Duration::from_millis(from_ms + 10 * step);
-            control.acknowledged(now, now - Duration::from_millis(9), bytes);
-            control.end_acks(now, is_app_limited);
+            controller.acknowledged(now, now - Duration::from_millis(9), bytes);
+            controller.end_acks(now, is_app_limited);
         }
-        control.allowed()
+        controller.window()
     };
     assert!(send(10, 100_000, false) > 300_000, "10 MB/s");
-    assert!(send(20_000, 100, true) > 300_000, "it may still be the same");
+    assert!(send(20_000, 100, true) > 300_000, "the rate estimate must still be valid");
     assert!(send(60_000, 100, true) < 20_000);
 }

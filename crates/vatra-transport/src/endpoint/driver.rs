@@ -11,20 +11,20 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use vatra_model::NodeKey;
 
-use super::rejections::Refusals;
+use super::rejections::RejectionLimiter;
 use crate::address::DialAddress;
-use crate::config::{MeshLimits, NEWCOMER_WITHIN};
+use crate::config::{MeshLimits, PROVISIONAL_LINK_TIMEOUT};
 use crate::congestion;
-use crate::counters::count;
+use crate::counters::increment;
 use crate::dialer::{Destination, Dialer};
-use crate::events::{Announcement, DownReason, EventSenders, LinkEvent, LinkId};
-use crate::handle::{MeshState, Wanted};
+use crate::events::{DownReason, EventSenders, LinkEvent, LinkId, PendingEvent};
+use crate::handle::{DesiredState, MeshState};
 use crate::identity::Identity;
 use crate::lane::Lane;
-use crate::link::tasks::{PeerStream, Progress, Report, Reports, accept_streams, open_stream, run_inbound};
-use crate::link::{LaneOutlets, Link};
-use crate::liveness::{LOOK_EVERY, Look, Silence};
-use crate::selection::{Choice, Step};
+use crate::link::tasks::{PeerStream, Report, ReportSender, TaskEvent, accept_streams, open_stream, run_inbound};
+use crate::link::{LaneReceivers, Link};
+use crate::liveness::{CHECK_INTERVAL, LivenessAction, LivenessMonitor};
+use crate::selection::{Action, ConnectionSelector};
 use crate::takeovers::Takeovers;
 
 mod admission;
@@ -34,125 +34,125 @@ mod lookups;
 mod shutdown;
 
 use close::CloseCode;
-use dials::{Dials, Met, meet};
+use dials::{AuthenticatedConnection, Dials, accept_incoming};
 use lookups::Lookups;
 
 /// Events for the caller that wait for room. At this number nothing more is taken in.
-const ANNOUNCEMENTS_MAX: usize = 64;
+const PENDING_EVENTS_MAX: usize = 64;
 
 /// Reports of link tasks that wait to be taken.
 const REPORTS_MAX: usize = 256;
 
 /// A dial, or a connection of others that has not proven a key, that takes longer has failed.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(4);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time from a connection to a usable link.
-const FORM_WITHIN: Duration = Duration::from_secs(8);
+const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a wait lasts when nothing is due.
-const NOTHING_DUE: Duration = Duration::from_secs(3_600);
+const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
-pub(crate) struct Owner {
+pub(crate) struct Driver {
     listening: quinn::Endpoint,
     shared: Arc<MeshState>,
     limits: MeshLimits,
     senders: EventSenders,
     /// What was last put into effect.
-    wanted: Wanted,
+    desired: DesiredState,
     /// Peers that may connect: allowed and not cut off.
     admitted: BTreeSet<NodeKey>,
-    choice: Choice,
+    selector: ConnectionSelector,
     dialer: Dialer,
     dials: Dials,
     /// Connections of others that have not proven a key yet.
-    strangers: JoinSet<Option<Met>>,
+    handshakes: JoinSet<Option<AuthenticatedConnection>>,
     /// Who answered at addresses whose node the caller does not know.
-    answered: BTreeMap<DialAddress, NodeKey>,
+    learned: BTreeMap<DialAddress, NodeKey>,
     lookups: Lookups,
     takeovers: Takeovers,
-    held: BTreeMap<LinkId, Held>,
+    state: BTreeMap<LinkId, ConnectionState>,
     last_link: u64,
-    refusals: Refusals,
-    announcements: VecDeque<Announcement>,
-    report_sender: Reports,
+    rejections: RejectionLimiter,
+    pending_events: VecDeque<PendingEvent>,
+    report_sender: ReportSender,
     reports: mpsc::Receiver<Report>,
     /// When all connections were last looked at.
-    looked_at: Instant,
+    liveness_checked_at: Instant,
 }
 
 /// A connection and what hangs on it.
-struct Held {
+struct ConnectionState {
     connection: Connection,
     since: Instant,
     link: Arc<Link>,
-    outlets: LaneOutlets,
+    outlets: LaneReceivers,
     /// Ends all tasks of the link when dropped.
     tasks: JoinSet<()>,
     /// Streams that the peer has opened.
     streams: usize,
     /// Lanes whose streams are acknowledged, ours and the peer's, by number.
-    written: [bool; Lane::COUNT],
-    read: [bool; Lane::COUNT],
-    silence: Silence,
+    outbound_ready: [bool; Lane::COUNT],
+    inbound_ready: [bool; Lane::COUNT],
+    liveness: LivenessMonitor,
     /// Whether the caller was told of it and the peer behaved.
     healthy: bool,
 }
 
-impl Owner {
+impl Driver {
     pub(super) fn new(
         (listening, transport, identity): (quinn::Endpoint, Arc<TransportConfig>, Identity),
         shared: Arc<MeshState>,
         limits: MeshLimits,
         senders: EventSenders,
-    ) -> Owner {
+    ) -> Driver {
         let own = shared.node();
         let (report_sender, reports) = mpsc::channel(REPORTS_MAX);
-        Owner {
-            choice: Choice::new(own, FORM_WITHIN, limits.links_max),
+        Driver {
+            selector: ConnectionSelector::new(own, LINK_SETUP_TIMEOUT, limits.links_max),
             dialer: Dialer::new(own, limits.dials_in_flight_max, rand::random()),
-            dials: Dials::new(identity, transport, HANDSHAKE_WITHIN),
+            dials: Dials::new(identity, transport, HANDSHAKE_TIMEOUT),
             listening,
             shared,
             limits,
             senders,
-            wanted: Wanted::default(),
+            desired: DesiredState::default(),
             admitted: BTreeSet::new(),
-            strangers: JoinSet::new(),
-            answered: BTreeMap::new(),
+            handshakes: JoinSet::new(),
+            learned: BTreeMap::new(),
             lookups: Lookups::default(),
             takeovers: Takeovers::default(),
-            held: BTreeMap::new(),
+            state: BTreeMap::new(),
             last_link: 0,
-            refusals: Refusals::default(),
-            announcements: VecDeque::new(),
+            rejections: RejectionLimiter::default(),
+            pending_events: VecDeque::new(),
             report_sender,
             reports,
-            looked_at: Instant::now(),
+            liveness_checked_at: Instant::now(),
         }
     }
 
     pub(super) async fn run(mut self) {
         let links = self.senders.links.clone();
-        while !self.wanted.shutdown {
+        while !self.desired.shutdown {
             let deadline = self.deadline();
-            let has_room = self.announcements.len() < ANNOUNCEMENTS_MAX;
+            let has_capacity = self.pending_events.len() < PENDING_EVENTS_MAX;
             tokio::select! {
                 biased;
-                () = self.shared.until_changed() => self.apply_wanted(),
-                room = links.reserve(), if !self.announcements.is_empty() => match room {
-                    Ok(room) => {
-                        if let Some(announcement) = self.announcements.pop_front() {
-                            room.send(announcement);
+                () = self.shared.until_changed() => self.apply_desired_state(),
+                permit = links.reserve(), if !self.pending_events.is_empty() => match permit {
+                    Ok(permit) => {
+                        if let Some(pending) = self.pending_events.pop_front() {
+                            permit.send(pending);
                         }
                     }
                     Err(_) => break,
                 },
-                Some(report) = self.reports.recv(), if has_room => self.on_report(report),
-                Some(found) = self.lookups.next() => self.on_found(found),
-                Some(Ok(dialed)) = self.dials.tasks.join_next(), if has_room => self.on_dialed(dialed),
-                Some(Ok(met)) = self.strangers.join_next(), if has_room => {
-                    if let Some(met) = met {
-                        self.on_met(met, false);
+                Some(report) = self.reports.recv(), if has_capacity => self.on_report(report),
+                Some(lookup) = self.lookups.next() => self.on_resolved(lookup),
+                Some(Ok(dialed)) = self.dials.tasks.join_next(), if has_capacity => self.on_dialed(dialed),
+                Some(Ok(peer)) = self.handshakes.join_next(), if has_capacity => {
+                    if let Some(peer) = peer {
+                        self.on_authenticated(peer, false);
                     }
                 }
                 // It ends only with the endpoint, which we hold.
@@ -160,42 +160,42 @@ impl Owner {
                 () = tokio::time::sleep_until(deadline.into()) => {}
                 () = links.closed() => break,
             }
-            self.do_what_is_due();
+            self.handle_timers();
         }
         self.drain_and_close().await;
         self.shared.stopped.send_replace(true);
     }
 
     fn deadline(&self) -> Instant {
-        let newcomer = self.newcomers().map(|(_, until)| until).min();
-        let look = (!self.held.is_empty()).then(|| self.looked_at + LOOK_EVERY);
-        [self.dialer.deadline(), self.choice.deadline(), newcomer, look]
+        let provisional = self.provisional_links().map(|(_, until)| until).min();
+        let liveness_check = (!self.state.is_empty()).then(|| self.liveness_checked_at + CHECK_INTERVAL);
+        [self.dialer.deadline(), self.selector.deadline(), provisional, liveness_check]
             .into_iter()
             .flatten()
             .min()
-            .unwrap_or_else(|| Instant::now() + NOTHING_DUE)
+            .unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
     }
 
-    fn do_what_is_due(&mut self) {
+    fn handle_timers(&mut self) {
         let now = Instant::now();
-        let steps = self.choice.expire(now);
-        self.follow(steps);
+        let actions = self.selector.expire(now);
+        self.perform(actions);
         for attempt in self.dialer.due(now) {
             self.attempt(attempt);
         }
-        let late: Vec<LinkId> = self.newcomers().filter(|(_, until)| *until <= now).map(|(id, _)| id).collect();
+        let late: Vec<LinkId> = self.provisional_links().filter(|(_, until)| *until <= now).map(|(id, _)| id).collect();
         for id in late {
             self.end(id, DownReason::NotAdmitted);
         }
-        if now >= self.looked_at + LOOK_EVERY {
-            self.look_at_all(now);
+        if now >= self.liveness_checked_at + CHECK_INTERVAL {
+            self.check_liveness(now);
         }
     }
 
     /// Keys that nobody knows yet keep no peer out: the one that came first gives way.
-    fn make_room_for(&mut self, node: NodeKey) {
-        if self.admitted.contains(&node) && self.held.len() >= self.limits.links_max {
-            let first = self.newcomers().min_by_key(|(_, until)| *until);
+    fn evict_provisional_for(&mut self, node: NodeKey) {
+        if self.admitted.contains(&node) && self.state.len() >= self.limits.links_max {
+            let first = self.provisional_links().min_by_key(|(_, until)| *until);
             if let Some((id, _)) = first {
                 self.end(id, DownReason::NotAdmitted);
             }
@@ -203,26 +203,26 @@ impl Owner {
     }
 
     /// Looks whether the peers are still heard.
-    fn look_at_all(&mut self, now: Instant) {
-        let after = now.saturating_duration_since(std::mem::replace(&mut self.looked_at, now));
-        let (mut silent, mut has_asked) = (Vec::new(), false);
-        for (id, held) in &mut self.held {
+    fn check_liveness(&mut self, now: Instant) {
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
+        let (mut silent, mut has_probed) = (Vec::new(), false);
+        for (id, state) in &mut self.state {
             // Packets themselves are counted before it is known whose they are.
-            let (heard, present) = (held.connection.stats().frame_rx, held.connection.rtt());
-            let packets = heard.acks + heard.stream + heard.datagram + heard.ping;
-            held.link.set_rtt(present);
-            match held.silence.look(after, packets, held.connection.min_rtt(), present) {
-                Look::Wait => {}
-                Look::Ask => {
-                    ask_for_sign(&held.connection);
-                    has_asked = true;
+            let (frames, rtt) = (state.connection.stats().frame_rx, state.connection.rtt());
+            let packets = frames.acks + frames.stream + frames.datagram + frames.ping;
+            state.link.set_rtt(rtt);
+            match state.liveness.check(elapsed, packets, state.connection.min_rtt(), rtt) {
+                LivenessAction::Wait => {}
+                LivenessAction::Probe => {
+                    send_probe(&state.connection);
+                    has_probed = true;
                 }
-                Look::Silent(silence) => silent.push((*id, silence)),
+                LivenessAction::TimedOut(silence) => silent.push((*id, silence)),
             }
         }
-        for held in self.held.values_mut() {
-            if has_asked && held.silence.asks_along() {
-                ask_for_sign(&held.connection);
+        for state in self.state.values_mut() {
+            if has_probed && state.liveness.probe_early() {
+                send_probe(&state.connection);
             }
         }
         for (id, silence) in silent {
@@ -231,35 +231,40 @@ impl Owner {
     }
 
     /// Links whose keys the caller has not allowed yet, and how long they may last.
-    fn newcomers(&self) -> impl Iterator<Item = (LinkId, Instant)> {
-        let is_newcomer = |held: &&Held| !held.link.has_ended() && !self.admitted.contains(&held.link.node);
-        self.held.values().filter(is_newcomer).map(|held| (held.link.id, held.since + NEWCOMER_WITHIN))
+    fn provisional_links(&self) -> impl Iterator<Item = (LinkId, Instant)> {
+        let is_provisional =
+            |state: &&ConnectionState| !state.link.has_ended() && !self.admitted.contains(&state.link.node);
+        self.state.values().filter(is_provisional).map(|state| (state.link.id, state.since + PROVISIONAL_LINK_TIMEOUT))
     }
 
     /// Somebody opens a connection to us. Beyond the most that may do so at once we stay silent, so that they try again;
     /// beyond half of it they must first show that they are where they say.
     fn on_incoming(&mut self, incoming: Incoming) {
         let pending_max = self.limits.pending_incoming_max as usize;
-        if self.strangers.len() >= pending_max {
+        if self.handshakes.len() >= pending_max {
             incoming.ignore();
-        } else if self.strangers.len() * 2 >= pending_max && incoming.may_retry() {
+        } else if self.handshakes.len() * 2 >= pending_max && incoming.may_retry() {
             // It fails only where `may_retry` is false.
             drop(incoming.retry());
         } else {
-            self.strangers.spawn(meet(incoming, HANDSHAKE_WITHIN));
+            self.handshakes.spawn(accept_incoming(incoming, HANDSHAKE_TIMEOUT));
         }
     }
 
     /// A connection is there whose other end has proven its key.
-    fn on_met(&mut self, Met { connection, node }: Met, dialed_by_us: bool) {
+    fn on_authenticated(
+        &mut self,
+        AuthenticatedConnection { connection, node }: AuthenticatedConnection,
+        dialed_by_us: bool,
+    ) {
         let remote = connection.remote_address();
         // An IPv4 address as it is written, also where one socket serves both kinds.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-        if let Some(reason) = self.refusal_of(node) {
+        if let Some(reason) = self.reject_reason(node) {
             congestion::close(&connection, CloseCode::from(reason).into());
-            return self.refuse(node, remote, reason);
+            return self.reject(node, remote, reason);
         }
-        self.make_room_for(node);
+        self.evict_provisional_for(node);
         self.last_link += 1;
         let id = LinkId(self.last_link);
         let totals = self.shared.totals.clone();
@@ -271,93 +276,93 @@ impl Owner {
         tracing::debug!(%node, link = %id, %remote, dialed_by_us, "connected");
         let mut tasks = JoinSet::new();
         tasks.spawn(accept_streams(connection.clone(), id, self.report_sender.clone()));
-        let held = Held {
+        let state = ConnectionState {
             connection,
             since: now,
             link,
             outlets,
             tasks,
             streams: 0,
-            written: [false; Lane::COUNT],
-            read: [false; Lane::COUNT],
-            silence: Silence::new(dialed_by_us),
+            outbound_ready: [false; Lane::COUNT],
+            inbound_ready: [false; Lane::COUNT],
+            liveness: LivenessMonitor::new(dialed_by_us),
             healthy: false,
         };
-        self.held.insert(id, held);
+        self.state.insert(id, state);
         self.dialer.connected(node);
         self.shared.failed_dials().remove(&Destination::Node(node));
         let is_protected = self.protects_link(now, node, remote);
-        let steps = self.choice.established(now, id, node, dialed_by_us, is_protected);
-        self.note_takeover(now, node, remote, &steps);
-        self.follow(steps);
+        let actions = self.selector.established(now, id, node, dialed_by_us, is_protected);
+        self.record_takeover(now, node, remote, &actions);
+        self.perform(actions);
     }
 
-    fn on_report(&mut self, Report { link: id, what }: Report) {
-        let Some(held) = self.held.get_mut(&id) else { return };
+    fn on_report(&mut self, Report { link: id, event: what }: Report) {
+        let Some(state) = self.state.get_mut(&id) else { return };
         match what {
-            Progress::Opened(stream) => return self.on_stream(id, stream),
-            Progress::Written(lane) => held.written[lane.index()] = true,
-            Progress::Read(lane) if held.read[lane.index()] => {
+            TaskEvent::Opened(stream) => return self.on_stream(id, stream),
+            TaskEvent::OutboundReady(lane) => state.outbound_ready[lane.index()] = true,
+            TaskEvent::InboundReady(lane) if state.inbound_ready[lane.index()] => {
                 return self.end(id, DownReason::Protocol { detail: format!("lane {lane} was opened twice") });
             }
-            Progress::Read(lane) => held.read[lane.index()] = true,
-            Progress::KeyShared(holders) => return self.on_own_key_shared(id, holders),
-            Progress::Failed(DownReason::Lost { detail }) => return self.lose(id, detail),
-            Progress::Failed(reason) => return self.end(id, reason),
+            TaskEvent::InboundReady(lane) => state.inbound_ready[lane.index()] = true,
+            TaskEvent::KeyShared(holders) => return self.on_own_key_shared(id, holders),
+            TaskEvent::Failed(DownReason::Lost { detail }) => return self.on_lost(id, detail),
+            TaskEvent::Failed(reason) => return self.end(id, reason),
         }
-        if held.written == [true; Lane::COUNT] && held.read == [true; Lane::COUNT] {
-            let steps = self.choice.ready(Instant::now(), id);
-            self.follow(steps);
+        if state.outbound_ready == [true; Lane::COUNT] && state.inbound_ready == [true; Lane::COUNT] {
+            let actions = self.selector.ready(Instant::now(), id);
+            self.perform(actions);
         }
     }
 
     /// The peer opened a stream.
     fn on_stream(&mut self, id: LinkId, stream: PeerStream) {
-        let Some(held) = self.held.get_mut(&id) else { return };
-        held.streams += 1;
-        if held.streams > Lane::COUNT {
+        let Some(state) = self.state.get_mut(&id) else { return };
+        state.streams += 1;
+        if state.streams > Lane::COUNT {
             let detail = format!("the peer opened more than {} streams", Lane::COUNT);
             return self.end(id, DownReason::Protocol { detail });
         }
-        let (node, remote) = (held.link.node, held.link.remote);
+        let (node, remote) = (state.link.node, state.link.remote);
         let now = Instant::now();
-        let (accepted, steps) = self.choice.stream_arrived(id, self.protects_link(now, node, remote));
-        self.note_takeover(now, node, remote, &steps);
-        self.follow(steps);
-        let Some(held) = self.held.get_mut(&id).filter(|_| accepted) else { return };
+        let (accepted, steps) = self.selector.stream_arrived(id, self.protects_link(now, node, remote));
+        self.record_takeover(now, node, remote, &steps);
+        self.perform(steps);
+        let Some(state) = self.state.get_mut(&id).filter(|_| accepted) else { return };
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));
         let inlet_of = move |lane: Lane| inlets[lane.index()].clone();
         let (reports, bytes_max) = (self.report_sender.clone(), self.limits.frame_bytes_max);
-        held.tasks.spawn(run_inbound(held.link.clone(), inlet_of, stream, bytes_max, FORM_WITHIN, reports));
+        state.tasks.spawn(run_inbound(state.link.clone(), inlet_of, stream, bytes_max, LINK_SETUP_TIMEOUT, reports));
     }
 
     /// A stream or the connection failed. If the connection did, it knows best why.
-    fn lose(&mut self, id: LinkId, detail: String) {
-        let Some(held) = self.held.get(&id) else { return };
-        let ended = held.connection.close_reason();
-        let detail = ended.as_ref().map_or(detail, close::plain);
-        let steps = self.choice.closed(id, &detail);
-        self.follow(steps);
-        if let Some(held) = self.let_go(id, CloseCode::Done) {
-            tracing::debug!(node = %held.link.node, link = %id, %detail, "disconnected");
-            self.note_unformed(&held.link, ended.as_ref());
+    fn on_lost(&mut self, id: LinkId, detail: String) {
+        let Some(state) = self.state.get(&id) else { return };
+        let ended = state.connection.close_reason();
+        let detail = ended.as_ref().map_or(detail, close::describe_error);
+        let actions = self.selector.closed(id, &detail);
+        self.perform(actions);
+        if let Some(state) = self.remove_connection(id, CloseCode::Done) {
+            tracing::debug!(node = %state.link.node, link = %id, %detail, "disconnected");
+            self.record_setup_failure(&state.link, ended.as_ref());
         }
     }
 
     fn end(&mut self, link: LinkId, reason: DownReason) {
-        let steps = self.choice.end(link, reason);
-        self.follow(steps);
+        let actions = self.selector.end(link, reason);
+        self.perform(actions);
     }
 
-    fn follow(&mut self, steps: Vec<Step>) {
-        for step in steps {
-            match step {
-                Step::Open(id) => self.open_streams(id),
-                Step::Up(id) => self.up(id),
-                Step::Down(id, reason) => self.down(id, reason),
-                Step::Close(id, reason) => {
-                    if let Some(held) = self.let_go(id, CloseCode::from(&reason)) {
-                        tracing::debug!(node = %held.link.node, link = %id, ?reason, "closed");
+    fn perform(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Open(id) => self.open_streams(id),
+                Action::Up(id) => self.up(id),
+                Action::Down(id, reason) => self.down(id, reason),
+                Action::Close(id, reason) => {
+                    if let Some(state) = self.remove_connection(id, CloseCode::from(&reason)) {
+                        tracing::debug!(node = %state.link.node, link = %id, ?reason, "closed");
                     }
                 }
             }
@@ -365,50 +370,51 @@ impl Owner {
     }
 
     fn open_streams(&mut self, id: LinkId) {
-        let Some(held) = self.held.get_mut(&id) else { return };
-        for (lane, outlet) in Lane::ALL.into_iter().zip(std::mem::take(&mut held.outlets)) {
+        let Some(state) = self.state.get_mut(&id) else { return };
+        for (lane, outlet) in Lane::ALL.into_iter().zip(std::mem::take(&mut state.outlets)) {
             let Some(outlet) = outlet else { continue };
-            let (connection, link, reports) = (held.connection.clone(), held.link.clone(), self.report_sender.clone());
-            held.tasks.spawn(open_stream(connection, link, lane, outlet, FORM_WITHIN, reports));
+            let (connection, link, reports) =
+                (state.connection.clone(), state.link.clone(), self.report_sender.clone());
+            state.tasks.spawn(open_stream(connection, link, lane, outlet, LINK_SETUP_TIMEOUT, reports));
         }
     }
 
     fn up(&mut self, id: LinkId) {
-        let Some(held) = self.held.get_mut(&id) else { return };
-        held.healthy = true;
-        let link = held.link.clone();
+        let Some(state) = self.state.get_mut(&id) else { return };
+        state.healthy = true;
+        let link = state.link.clone();
         let (node, remote, dialed_by_us) = (link.node, link.remote, link.dialed_by_us);
         link.mark_up(SystemTime::now());
         self.shared.add_link(link.clone());
-        count(&self.shared.totals.links_up);
+        increment(&self.shared.totals.links_up);
         tracing::debug!(%node, link = %id, %remote, dialed_by_us, "link up");
-        let event = LinkEvent::Up { node, link: id, remote, dialed_by_us, rtt: held.connection.min_rtt() };
-        self.announcements.push_back(Announcement { event, starts: Some(link) });
-        self.dialer.encourage(Instant::now());
+        let event = LinkEvent::Up { node, link: id, remote, dialed_by_us, rtt: state.connection.min_rtt() };
+        self.pending_events.push_back(PendingEvent { event, starts: Some(link) });
+        self.dialer.reset_backoff(Instant::now());
     }
 
     fn down(&mut self, id: LinkId, reason: DownReason) {
-        let Some(held) = self.held.get_mut(&id) else { return };
-        held.healthy = !reason.is_misbehaviour();
-        held.link.mark_ended();
-        self.shared.remove_link(&held.link);
-        count(&self.shared.totals.links_down);
-        let node = held.link.node;
+        let Some(state) = self.state.get_mut(&id) else { return };
+        state.healthy = !reason.is_misbehaviour();
+        state.link.mark_ended();
+        self.shared.remove_link(&state.link);
+        increment(&self.shared.totals.links_down);
+        let node = state.link.node;
         tracing::debug!(%node, link = %id, %reason, "link down");
-        self.announcements.push_back(Announcement { event: LinkEvent::Down { node, link: id, reason }, starts: None });
+        self.pending_events.push_back(PendingEvent { event: LinkEvent::Down { node, link: id, reason }, starts: None });
     }
 
     /// Ends a connection and all that hangs on it.
-    fn let_go(&mut self, id: LinkId, code: CloseCode) -> Option<Held> {
-        let held = self.held.remove(&id)?;
-        held.link.mark_ended();
-        congestion::close(&held.connection, code.into());
-        self.dialer.disconnected(Instant::now(), held.link.node, held.healthy);
-        Some(held)
+    fn remove_connection(&mut self, id: LinkId, code: CloseCode) -> Option<ConnectionState> {
+        let state = self.state.remove(&id)?;
+        state.link.mark_ended();
+        congestion::close(&state.connection, code.into());
+        self.dialer.disconnected(Instant::now(), state.link.node, state.healthy);
+        Some(state)
     }
 }
 
 /// Sends a datagram, which the peer acknowledges. Where it finds no room, something else is on its way.
-fn ask_for_sign(connection: &Connection) {
+fn send_probe(connection: &Connection) {
     drop(connection.send_datagram(Bytes::from_static(&[0])));
 }

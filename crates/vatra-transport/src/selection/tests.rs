@@ -10,94 +10,98 @@ fn key(n: u8) -> NodeKey {
     NodeKey([n; 32])
 }
 
-fn choice(own: u8) -> Choice {
-    Choice::new(key(own), 5 * SECOND, 2)
+fn new_selector(own: u8) -> ConnectionSelector {
+    ConnectionSelector::new(key(own), 5 * SECOND, 2)
 }
 
 fn lost() -> DownReason {
     DownReason::Lost { detail: "gone".into() }
 }
 
-fn surplus(link: u64) -> Step {
-    Step::Close(LinkId(link), CloseReason::Surplus)
+fn close_duplicate(link: u64) -> Action {
+    Action::Close(LinkId(link), CloseReason::Duplicate)
 }
 
 #[test]
-fn the_smaller_key_chooses_the_first_connection_and_closes_the_rest() {
+fn smaller_key_selects_first_connection_and_closes_others() {
     let now = Instant::now();
-    let mut smaller = choice(1);
-    assert_eq!(smaller.established(now, LinkId(1), key(2), false, false), [Step::Open(LinkId(1))]);
-    assert_eq!(smaller.established(now, LinkId(2), key(2), true, false), [surplus(2)]);
-    assert_eq!(smaller.ready(now, LinkId(1)), [Step::Up(LinkId(1))]);
+    let mut smaller = new_selector(1);
+    assert_eq!(smaller.established(now, LinkId(1), key(2), false, false), [Action::Open(LinkId(1))]);
+    assert_eq!(smaller.established(now, LinkId(2), key(2), true, false), [close_duplicate(2)]);
+    assert_eq!(smaller.ready(now, LinkId(1)), [Action::Up(LinkId(1))]);
     assert_eq!(smaller.ready(now, LinkId(1)), []);
-    assert_eq!(smaller.established(now + SECOND, LinkId(3), key(2), false, false), [surplus(3)]);
+    assert_eq!(smaller.established(now + SECOND, LinkId(3), key(2), false, false), [close_duplicate(3)]);
     assert_eq!(smaller.stream_arrived(LinkId(2), false), (false, vec![]));
     assert_eq!(smaller.stream_arrived(LinkId(1), false), (true, vec![]));
 }
 
 #[test]
-fn the_larger_key_follows_the_streams() {
+fn larger_key_selects_connection_with_incoming_streams() {
     let now = Instant::now();
-    let mut larger = choice(3);
+    let mut larger = new_selector(3);
     assert_eq!(larger.established(now, LinkId(1), key(2), true, false), []);
     assert_eq!(larger.established(now, LinkId(2), key(2), false, false), []);
-    assert_eq!(larger.stream_arrived(LinkId(2), false), (true, vec![Step::Open(LinkId(2))]));
-    assert_eq!(larger.ready(now, LinkId(2)), [Step::Up(LinkId(2))]);
+    assert_eq!(larger.stream_arrived(LinkId(2), false), (true, vec![Action::Open(LinkId(2))]));
+    assert_eq!(larger.ready(now, LinkId(2)), [Action::Up(LinkId(2))]);
     assert_eq!(larger.closed(LinkId(1), "closed by peer"), []);
 
     // The chooser restarts: its streams on a new connection end the old link at once.
     assert_eq!(larger.established(now, LinkId(3), key(2), false, false), []);
     let replaced = DownReason::Replaced;
     let expected = vec![
-        Step::Down(LinkId(2), replaced.clone()),
-        Step::Close(LinkId(2), CloseReason::Down(replaced)),
-        Step::Open(LinkId(3)),
+        Action::Down(LinkId(2), replaced.clone()),
+        Action::Close(LinkId(2), CloseReason::Down(replaced)),
+        Action::Open(LinkId(3)),
     ];
     assert_eq!(larger.stream_arrived(LinkId(3), false), (true, expected));
-    assert_eq!(larger.stream_arrived(LinkId(2), false), (false, vec![]), "what is closing is never chosen again");
+    assert_eq!(
+        larger.stream_arrived(LinkId(2), false),
+        (false, vec![]),
+        "a closed connection must not be selected again"
+    );
 }
 
 #[test]
-fn a_peer_that_dials_long_after_the_race_has_lost_its_link() {
+fn incoming_connection_after_dial_race_replaces_link() {
     let now = Instant::now();
-    let mut smaller = choice(1);
+    let mut smaller = new_selector(1);
     smaller.established(now, LinkId(1), key(2), true, false);
     smaller.ready(now, LinkId(1));
-    let later = now + RACE_MAX;
-    assert_eq!(smaller.established(later, LinkId(2), key(2), true, false), [surplus(2)]);
+    let later = now + DIAL_RACE_MAX;
+    assert_eq!(smaller.established(later, LinkId(2), key(2), true, false), [close_duplicate(2)]);
     let replaced = DownReason::Replaced;
     let expected = [
-        Step::Down(LinkId(1), replaced.clone()),
-        Step::Close(LinkId(1), CloseReason::Down(replaced)),
-        Step::Open(LinkId(3)),
+        Action::Down(LinkId(1), replaced.clone()),
+        Action::Close(LinkId(1), CloseReason::Down(replaced)),
+        Action::Open(LinkId(3)),
     ];
     assert_eq!(smaller.established(later, LinkId(3), key(2), false, false), expected);
 }
 
 #[test]
-fn what_does_not_form_in_time_is_closed() {
+fn connection_is_closed_after_setup_timeout() {
     let now = Instant::now();
     for own in [1, 3] {
-        let mut choice = choice(own);
-        choice.established(now, LinkId(1), key(2), true, false);
-        assert_eq!(choice.deadline(), Some(now + 5 * SECOND));
-        assert_eq!(choice.expire(now + 4 * SECOND), []);
-        assert_eq!(choice.expire(now + 5 * SECOND), [Step::Close(LinkId(1), CloseReason::NotFormed)]);
-        assert_eq!((choice.deadline(), choice.expire(now + 6 * SECOND)), (None, vec![]));
-        assert_eq!(choice.closed(LinkId(1), "local"), []);
-        assert_eq!(choice.connected(), BTreeMap::new());
+        let mut selector = new_selector(own);
+        selector.established(now, LinkId(1), key(2), true, false);
+        assert_eq!(selector.deadline(), Some(now + 5 * SECOND));
+        assert_eq!(selector.expire(now + 4 * SECOND), []);
+        assert_eq!(selector.expire(now + 5 * SECOND), [Action::Close(LinkId(1), CloseReason::SetupTimeout)]);
+        assert_eq!((selector.deadline(), selector.expire(now + 6 * SECOND)), (None, vec![]));
+        assert_eq!(selector.closed(LinkId(1), "local"), []);
+        assert_eq!(selector.connected(), BTreeMap::new());
     }
 }
 
 #[test]
-fn links_are_bounded_on_both_sides_of_the_choice() {
+fn link_limit_applies_to_both_roles() {
     let now = Instant::now();
-    let too_many = |link| Step::Close(LinkId(link), CloseReason::TooManyLinks);
-    let mut smaller = choice(1);
+    let too_many = |link| Action::Close(LinkId(link), CloseReason::TooManyLinks);
+    let mut smaller = new_selector(1);
     smaller.established(now, LinkId(1), key(2), true, false);
     smaller.established(now, LinkId(2), key(3), true, false);
     assert_eq!(smaller.established(now, LinkId(3), key(4), true, false), [too_many(3)]);
-    let mut larger = choice(9);
+    let mut larger = new_selector(9);
     for link in 1..=3 {
         larger.established(now, LinkId(link), key(link as u8), true, false);
     }
@@ -107,39 +111,39 @@ fn links_are_bounded_on_both_sides_of_the_choice() {
 }
 
 #[test]
-fn an_end_is_told_once() {
+fn link_down_is_reported_once() {
     let now = Instant::now();
-    let mut choice = choice(1);
-    choice.established(now, LinkId(1), key(2), true, false);
-    choice.ready(now, LinkId(1));
-    choice.established(now, LinkId(2), key(3), true, false);
-    let steps = choice.end_node(key(2), &DownReason::Cut);
+    let mut selector = new_selector(1);
+    selector.established(now, LinkId(1), key(2), true, false);
+    selector.ready(now, LinkId(1));
+    selector.established(now, LinkId(2), key(3), true, false);
+    let actions = selector.end_node(key(2), &DownReason::Cut);
     assert_eq!(
-        steps,
-        [Step::Down(LinkId(1), DownReason::Cut), Step::Close(LinkId(1), CloseReason::Down(DownReason::Cut))]
+        actions,
+        [Action::Down(LinkId(1), DownReason::Cut), Action::Close(LinkId(1), CloseReason::Down(DownReason::Cut))]
     );
-    assert_eq!(choice.closed(LinkId(1), "local"), []);
-    assert_eq!(choice.end_node(key(3), &DownReason::Cut).len(), 1, "a forming link was never up");
-    assert_eq!(choice.end(LinkId(7), lost()), []);
+    assert_eq!(selector.closed(LinkId(1), "local"), []);
+    assert_eq!(selector.end_node(key(3), &DownReason::Cut).len(), 1, "a link in setup must not be reported as down");
+    assert_eq!(selector.end(LinkId(7), lost()), []);
 }
 
 /// A member may certify many nodes, and all of them may dial.
 #[test]
-fn others_leave_room_for_configured_peers() {
+fn link_slots_are_reserved_for_configured_peers() {
     let now = Instant::now();
     for own in [1, 90] {
-        let mut choice = Choice::new(key(own), 5 * SECOND, 3);
-        choice.keep_room_for([key(50), key(51)].into());
+        let mut selector = ConnectionSelector::new(key(own), 5 * SECOND, 3);
+        selector.reserve_for([key(50), key(51)].into());
         let mut is_linked = |node: u8| {
             let link = LinkId(node.into());
-            let mut steps = choice.established(now, link, key(node), false, false);
+            let mut actions = selector.established(now, link, key(node), false, false);
             if own > node {
-                steps.extend(choice.stream_arrived(link, false).1);
+                actions.extend(selector.stream_arrived(link, false).1);
             }
-            steps == [Step::Open(link)]
+            actions == [Action::Open(link)]
         };
         let linked: Vec<u8> = [60, 61, 62, 50, 63, 51, 64].into_iter().filter(|node| is_linked(*node)).collect();
-        assert_eq!(linked, [60, 50, 51], "of node {own}");
+        assert_eq!(linked, [60, 50, 51], "own key {own}");
     }
 }
 
@@ -155,12 +159,12 @@ proptest! {
     /// Whatever the order in which connections, streams and closings arrive at the two ends, the ends agree
     /// on one connection in the end, if any connection is left that both have seen.
     #[test]
-    fn both_ends_keep_the_same_connection(
+    fn both_nodes_select_same_connection(
         dialers in proptest::collection::vec(any::<bool>(), 1..5),
         order in proptest::collection::vec(any::<(u8, u8)>(), 0..200),
     ) {
         let now = Instant::now();
-        let mut ends = [choice(1), choice(2)];
+        let mut ends = [new_selector(1), new_selector(2)];
         let mut wires = vec![Wire::default(); dialers.len()];
         let settle = (0..200).map(|n| (n, 0_u8)).chain((0..200).map(|n| (n, 1)));
         let rounds = order.into_iter().chain(settle.clone().map(|(n, side)| (n as u8, side))).chain(settle.map(|(n, s)| (n as u8, s)));
@@ -181,13 +185,13 @@ proptest! {
             }
             for step in steps {
                 match step {
-                    Step::Open(link) => wires[link.0 as usize].opened[side] = true,
-                    Step::Close(link, _) => wires[link.0 as usize].closed[side] = true,
-                    Step::Up(_) | Step::Down(..) => {}
+                    Action::Open(link) => wires[link.0 as usize].opened[side] = true,
+                    Action::Close(link, _) => wires[link.0 as usize].closed[side] = true,
+                    Action::Up(_) | Action::Down(..) => {}
                 }
             }
         }
-        let chosen: Vec<Vec<LinkId>> = ends.iter().map(|end| end.chosen.values().copied().collect()).collect();
+        let chosen: Vec<Vec<LinkId>> = ends.iter().map(|end| end.selected.values().copied().collect()).collect();
         prop_assert_eq!(&chosen[0], &chosen[1]);
         prop_assert_eq!(chosen[0].len(), 1);
         let open: Vec<usize> = (0..wires.len()).filter(|&n| wires[n].closed == [false, false]).collect();

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use vatra_transport::{Lane, LinkEvent, MeshEvent, MeshLimits, SendError};
 
-use crate::harness::{Node, anywhere, config, eventually, ordered, pair, text_from};
+use crate::harness::{Node, config, ephemeral_address, eventually, ordered, pair, text_from};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_flow_on_all_lanes_both_ways() {
+async fn frames_flow_on_all_lanes_in_both_directions() {
     let (mut a, mut b) = pair(1, 2).await;
     for lane in Lane::ALL {
         for n in 0..3 {
@@ -43,7 +43,7 @@ async fn frames_flow_on_all_lanes_both_ways() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lane_keeps_its_order_and_loses_nothing() {
+async fn lane_delivers_all_frames_in_order() {
     let (a, mut b) = pair(3, 4).await;
     let (b_key, mesh) = (b.key(), a.mesh.clone());
     let sender = tokio::spawn(async move {
@@ -55,23 +55,23 @@ async fn a_lane_keeps_its_order_and_loses_nothing() {
         }
     });
     for n in 0_u32..20_000 {
-        let frame = b.events.bulk.recv().await.expect("the mesh runs");
+        let frame = b.events.bulk.recv().await.expect("transport should be running");
         assert_eq!(frame.bytes[..4], n.to_le_bytes());
         assert_eq!(frame.bytes.len(), 4 + (n % 900) as usize);
     }
-    sender.await.expect("all was sent");
+    sender.await.expect("sender task should finish");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flash_frame_passes_a_stalled_backlog_and_the_stall_does_not_look_like_death() {
+async fn stalled_bulk_lane_neither_blocks_flash_nor_fails_liveness() {
     let (mut a, mut b) = pair(5, 6).await;
     let full = Err(SendError::QueueFull { lane: Lane::Bulk });
     let frame = Bytes::from(vec![7; 700]);
     // Nobody reads at b: its receiver, the stream's window and a's queue fill up, one after the other.
-    let mut refused = 0;
-    while refused < 200 {
+    let mut shed = 0;
+    while shed < 200 {
         if a.mesh.send(b.key(), Lane::Bulk, frame.clone()) == full {
-            refused += 1;
+            shed += 1;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -80,26 +80,26 @@ async fn a_flash_frame_passes_a_stalled_backlog_and_the_stall_does_not_look_like
     assert_eq!(a.mesh.totals().lanes[Lane::Bulk.index()].shed, 200);
 
     let sent = Instant::now();
-    a.send(b.key(), Lane::Flash, "urgent").expect("the flash lane is empty");
+    a.send(b.key(), Lane::Flash, "urgent").expect("the flash lane should be empty");
     assert_eq!(text_from(&mut b.events.urgent).await, (Lane::Flash, "urgent".to_owned()));
     let took = sent.elapsed();
     assert!(took < Duration::from_millis(500), "a flash frame took {took:?}");
 
-    eventually("a dead link would have ended", || sent.elapsed() > Duration::from_secs(4)).await;
+    eventually("the liveness timeout has passed", || sent.elapsed() > Duration::from_secs(4)).await;
     assert_eq!(a.events.links.try_recv(), None);
 
     // Once b reads, the backlog flows again.
     let mut got = 0;
     while got < 2_000 {
-        b.events.bulk.recv().await.expect("the mesh runs");
+        b.events.bulk.recv().await.expect("transport should be running");
         got += 1;
     }
-    eventually("there is room again", || a.mesh.send(b.key(), Lane::Bulk, frame.clone()).is_ok()).await;
+    eventually("the queue has capacity again", || a.mesh.send(b.key(), Lane::Bulk, frame.clone()).is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frame_over_the_peers_limit_ends_the_link_with_a_reason() {
-    let mut strict = config(7, anywhere());
+async fn oversized_frame_closes_link_with_reason() {
+    let mut strict = config(7, ephemeral_address());
     strict.limits = MeshLimits { frame_bytes_max: 1_000, ..MeshLimits::default() };
     let (mut strict, mut loose) = (Node::with(strict).await, Node::new(8).await);
     strict.allow(&[loose.key()]);
@@ -112,25 +112,25 @@ async fn a_frame_over_the_peers_limit_ends_the_link_with_a_reason() {
     assert_eq!(strict.mesh.send(loose_key, Lane::Bulk, Bytes::from(vec![0; 1_001])), Err(too_large));
     assert_eq!(loose.mesh.send(strict_key, Lane::Bulk, Bytes::from(vec![0; 1_001])), Ok(()));
     let reason = strict.down(loose_key).await;
-    assert_eq!(reason, "the peer announced a frame of 1001 bytes on lane bulk, at most 1000 are allowed");
+    assert_eq!(reason, "the peer announced a frame of 1001 bytes on lane bulk, exceeding the limit of 1000");
     loose.down(strict_key).await;
     assert!(strict.events.bulk.try_recv().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_whole_is_read_by_urgency_with_a_turn_for_the_rest() {
+async fn recv_prioritises_urgent_frames_without_starving_bulk() {
     let (a, mut b) = pair(9, 10).await;
     for n in 0..100 {
-        a.send(b.key(), Lane::Flash, &format!("{n}")).expect("room");
+        a.send(b.key(), Lane::Flash, &format!("{n}")).expect("queue should have capacity");
     }
-    a.send(b.key(), Lane::Bulk, "bulk").expect("room");
-    eventually("all has arrived", || {
+    a.send(b.key(), Lane::Bulk, "bulk").expect("queue should have capacity");
+    eventually("all frames have arrived", || {
         b.mesh.links()[0].lanes.iter().map(|lane| lane.received_frames).sum::<u64>() == 101
     })
     .await;
     let mut lanes = Vec::new();
     for _ in 0..101 {
-        match b.events.recv().await.expect("the mesh runs") {
+        match b.events.recv().await.expect("transport should be running") {
             MeshEvent::Frame(frame) => lanes.push(frame.lane),
             MeshEvent::Link(event) => panic!("{event:?}"),
         }
@@ -139,14 +139,14 @@ async fn the_whole_is_read_by_urgency_with_a_turn_for_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shutdown_sends_what_is_queued_and_lets_the_peer_know() {
+async fn shutdown_flushes_queue_and_notifies_peer() {
     for (leaver, stayer) in [ordered(11, 12), {
         let (a, b) = ordered(11, 12);
         (b, a)
     }] {
         let (a, mut b) = pair(leaver, stayer).await;
         for n in 0..100 {
-            a.send(b.key(), Lane::Routine, &format!("last words {n}")).expect("room");
+            a.send(b.key(), Lane::Routine, &format!("last words {n}")).expect("queue should have capacity");
         }
         let begun = Instant::now();
         a.mesh.shutdown().await;
@@ -155,8 +155,8 @@ async fn a_shutdown_sends_what_is_queued_and_lets_the_peer_know() {
         let counted = b.mesh.totals().lanes[Lane::Routine.index()].received_frames;
         let a_key = a.key();
         let reason = b.down(a_key).await;
-        assert!(begun.elapsed() < Duration::from_secs(2), "told after {:?}: {reason}", begun.elapsed());
-        assert_eq!(counted, 101 - 1, "100 frames were read before the end");
+        assert!(begun.elapsed() < Duration::from_secs(2), "notified after {:?}: {reason}", begun.elapsed());
+        assert_eq!(counted, 101 - 1, "all 100 frames must be read before the link closes");
         let (mut a, mut last) = (a, None);
         while let Some(event) = a.events.links.recv().await {
             last = Some(event);
@@ -167,7 +167,7 @@ async fn a_shutdown_sends_what_is_queued_and_lets_the_peer_know() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_surface_only_between_up_and_down_as_the_caller_sees_them() {
+async fn frames_are_delivered_only_between_up_and_down_events() {
     let (mut a, mut b) = (Node::new(13).await, Node::new(14).await);
     let (a_key, b_key) = (a.key(), b.key());
     a.allow(&[b_key]);
@@ -179,14 +179,15 @@ async fn frames_surface_only_between_up_and_down_as_the_caller_sees_them() {
     }
     let sent = Instant::now();
     // They arrive at once, and wait, because b's caller has not taken the event.
-    eventually("the frames have had time", || sent.elapsed() > Duration::from_millis(500)).await;
+    eventually("the frames have had time to arrive", || sent.elapsed() > Duration::from_millis(500)).await;
     assert_eq!(b.mesh.totals().lanes[Lane::Control.index()].received_frames, 0);
     assert!(b.events.control.try_recv().is_none());
     b.up(a_key).await;
     assert_eq!(text_from(&mut b.events.control).await.1, "0");
 
     // The rest has been read from the stream and waits for the caller when the link ends.
-    eventually("all was read", || b.mesh.totals().lanes[Lane::Control.index()].received_frames == 10).await;
+    eventually("all frames have been read", || b.mesh.totals().lanes[Lane::Control.index()].received_frames == 10)
+        .await;
     b.allow(&[]);
     b.down(a_key).await;
     assert!(b.events.control.try_recv().is_none());

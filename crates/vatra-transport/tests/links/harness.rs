@@ -18,7 +18,7 @@ use vatra_transport::{
 };
 
 /// Longest wait for anything that must happen. Generous, because tests share a small machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node under test.
 pub(crate) struct Node {
@@ -40,22 +40,22 @@ pub(crate) fn config(seed: u8, listen: SocketAddr) -> MeshConfig {
     MeshConfig { identity: identity(seed), listen, limits: MeshLimits::default() }
 }
 
-pub(crate) fn anywhere() -> SocketAddr {
+pub(crate) fn ephemeral_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
 impl Node {
     pub(crate) async fn new(seed: u8) -> Node {
-        Node::with(config(seed, anywhere())).await
+        Node::with(config(seed, ephemeral_address())).await
     }
 
     pub(crate) async fn with(config: MeshConfig) -> Node {
-        let (mesh, events) = start(config).await.expect("the address is free");
+        let (mesh, events) = start(config).await.expect("address should be free");
         Node { mesh, events }
     }
 
     /// A node that starts again. Its port may stay taken for the moment that the old endpoint needs to go.
-    pub(crate) async fn again(seed: u8, address: SocketAddr) -> Node {
+    pub(crate) async fn restart(seed: u8, address: SocketAddr) -> Node {
         loop {
             match start(config(seed, address)).await {
                 Ok((mesh, events)) => return Node { mesh, events },
@@ -77,14 +77,17 @@ impl Node {
     }
 
     pub(crate) async fn link_event(&mut self) -> LinkEvent {
-        timeout(PATIENCE, self.events.links.recv()).await.expect("an event in time").expect("the mesh runs")
+        timeout(TEST_TIMEOUT, self.events.links.recv())
+            .await
+            .expect("timed out waiting for a link event")
+            .expect("transport should be running")
     }
 
     /// Waits for a link to the peer; anything else is a failure.
     pub(crate) async fn up(&mut self, peer: NodeKey) {
         match self.link_event().await {
             LinkEvent::Up { node, .. } if node == peer => {}
-            other => panic!("not up: {other:?}"),
+            other => panic!("expected link up, got {other:?}"),
         }
     }
 
@@ -93,8 +96,8 @@ impl Node {
         loop {
             match self.link_event().await {
                 LinkEvent::Down { node, reason, .. } if node == peer => return reason.to_string(),
-                LinkEvent::Refused { .. } => {}
-                other => panic!("not down: {other:?}"),
+                LinkEvent::Rejected { .. } => {}
+                other => panic!("expected link down, got {other:?}"),
             }
         }
     }
@@ -106,18 +109,21 @@ impl Node {
 
 /// Waits for a frame and returns its lane and text.
 pub(crate) async fn text_from(frames: &mut Frames) -> (Lane, String) {
-    let frame: Frame = timeout(PATIENCE, frames.recv()).await.expect("a frame in time").expect("the mesh runs");
-    (frame.lane, String::from_utf8(frame.into_bytes().to_vec()).expect("a text was sent"))
+    let frame: Frame = timeout(TEST_TIMEOUT, frames.recv())
+        .await
+        .expect("timed out waiting for a frame")
+        .expect("transport should be running");
+    (frame.lane, String::from_utf8(frame.into_bytes().to_vec()).expect("payload should be UTF-8"))
 }
 
 /// Checks something again and again until it holds.
-pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never came true: {what}"));
+    timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 /// Two nodes that allow each other; the first dials the second.
@@ -146,7 +152,7 @@ struct Loss {
 }
 
 impl Loss {
-    fn hits(&self) -> bool {
+    fn should_drop(&self) -> bool {
         let one_in = self.one_in.load(Ordering::Relaxed);
         let seen = self.seen.fetch_add(1, Ordering::Relaxed);
         one_in > 0 && seen.is_multiple_of(one_in)
@@ -155,26 +161,26 @@ impl Loss {
 
 impl Relay {
     pub(crate) async fn to(target: SocketAddr) -> Relay {
-        let front = Arc::new(UdpSocket::bind(anywhere()).await.expect("a free port"));
-        let address = front.local_addr().expect("it is bound");
+        let front = Arc::new(UdpSocket::bind(ephemeral_address()).await.expect("a free port"));
+        let address = front.local_addr().expect("socket should be bound");
         let lose: Arc<[Loss; 2]> = Arc::default();
         let mut tasks = JoinSet::new();
         let lost = lose.clone();
         tasks.spawn(async move {
             let mut backs: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
-            let mut answers = JoinSet::new();
+            let mut return_tasks = JoinSet::new();
             let mut buffer = vec![0; 65_536];
             loop {
-                let (length, client) = front.recv_from(&mut buffer).await.expect("loopback works");
+                let (length, client) = front.recv_from(&mut buffer).await.expect("loopback receive should succeed");
                 let back = match backs.entry(client) {
                     Entry::Occupied(back) => back.into_mut(),
-                    Entry::Vacant(place) => {
-                        let back = Arc::new(UdpSocket::bind(anywhere()).await.expect("a free port"));
-                        answers.spawn(answer(back.clone(), front.clone(), client, lost.clone()));
-                        place.insert(back)
+                    Entry::Vacant(slot) => {
+                        let back = Arc::new(UdpSocket::bind(ephemeral_address()).await.expect("a free port"));
+                        return_tasks.spawn(forward_responses(back.clone(), front.clone(), client, lost.clone()));
+                        slot.insert(back)
                     }
                 };
-                if !lost[0].hits() {
+                if !lost[0].should_drop() {
                     let _ = back.send_to(&buffer[..length], target).await;
                 }
             }
@@ -194,12 +200,12 @@ impl Relay {
     }
 }
 
-async fn answer(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr, lose: Arc<[Loss; 2]>) {
+async fn forward_responses(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr, lose: Arc<[Loss; 2]>) {
     let mut buffer = vec![0; 65_536];
     loop {
         // An error here reports that the target's port was closed for a moment.
         if let Ok((length, _)) = back.recv_from(&mut buffer).await
-            && !lose[1].hits()
+            && !lose[1].should_drop()
         {
             let _ = front.send_to(&buffer[..length], client).await;
         }

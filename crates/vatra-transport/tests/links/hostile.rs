@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use vatra_model::NodeKey;
 use vatra_transport::Lane;
 
-use crate::harness::{Node, PATIENCE, anywhere, identity, ordered, pair, text_from};
+use crate::harness::{Node, TEST_TIMEOUT, ephemeral_address, identity, ordered, pair, text_from};
 
 type Stream = (SendStream, RecvStream);
 
@@ -28,20 +28,24 @@ struct Hostile {
 impl Hostile {
     async fn dial(seed: u8, target: &Node) -> Hostile {
         let secret = [&hex("302e020100300506032b657004220420")[..], &[seed; 32]].concat();
-        let shown = [&hex("302a300506032b6570032100")[..], identity(seed).node().as_bytes()].concat();
-        let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("a key");
-        let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(shown)], signer));
+        let presented = [&hex("302a300506032b6570032100")[..], identity(seed).node().as_bytes()].concat();
+        let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
+        let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(presented)], signer));
         let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("TLS 1.3")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anyone))
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
         tls.alpn_protocols = vec![b"vatra".to_vec()];
-        let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("a suite for QUIC")));
-        let endpoint = Endpoint::client(anywhere()).expect("a free port");
-        let connecting = endpoint.connect_with(config, target.mesh.local_address(), "node").expect("an address");
-        Hostile { connection: connecting.await.expect("its key is sound"), _endpoint: endpoint }
+        let config =
+            ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("provider should support QUIC")));
+        let endpoint = Endpoint::client(ephemeral_address()).expect("a free port");
+        let connecting = endpoint.connect_with(config, target.mesh.local_address(), "node").expect("valid address");
+        Hostile {
+            connection: connecting.await.expect("handshake should succeed with a valid key"),
+            _endpoint: endpoint,
+        }
     }
 
     async fn open(&mut self, bytes: &[u8]) -> Option<Stream> {
@@ -51,7 +55,7 @@ impl Hostile {
     }
 
     async fn until_closed(&mut self) {
-        timeout(PATIENCE, self.connection.closed()).await.expect("closed in time");
+        timeout(TEST_TIMEOUT, self.connection.closed()).await.expect("connection should be closed in time");
     }
 }
 
@@ -62,9 +66,9 @@ fn hex(text: &str) -> Vec<u8> {
 
 /// Takes any server for who it is.
 #[derive(Debug)]
-struct Anyone;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -82,7 +86,7 @@ impl ServerCertVerifier for Anyone {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        unreachable!("QUIC speaks TLS 1.3 alone")
+        unreachable!("QUIC uses only TLS 1.3")
     }
 
     fn verify_tls13_signature(
@@ -103,8 +107,8 @@ impl ServerCertVerifier for Anyone {
     }
 }
 
-fn hello(version: u16, channel: u8) -> Vec<u8> {
-    [&4_u32.to_le_bytes()[..], &version.to_le_bytes(), &[channel, 0]].concat()
+fn hello(version: u16, lane: u8) -> Vec<u8> {
+    [&4_u32.to_le_bytes()[..], &version.to_le_bytes(), &[lane, 0]].concat()
 }
 
 /// Lets a hostile peer loose on a node that has an honest link, in both roles of the choice of connections.
@@ -119,7 +123,7 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
         hostile.until_closed().await;
         drop(streams);
 
-        assert_eq!(node.mesh.totals().links_up, 1, "only the honest link was ever up");
+        assert_eq!(node.mesh.totals().links_up, 1, "only the honest link may come up");
         assert_eq!(node.events.links.try_recv(), None);
         let (node_key, honest_key) = (node.key(), honest.key());
         node.send(honest_key, Lane::Flash, "still").expect("linked");
@@ -130,17 +134,17 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_of_another_version_is_turned_away() {
+async fn version_mismatch_closes_connection() {
     check(140, async |hostile| hostile.open(&hello(2, 0)).await.into_iter().collect()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_channel_that_does_not_exist_ends_the_connection() {
+async fn unknown_lane_closes_connection() {
     check(143, async |hostile| hostile.open(&hello(1, 99)).await.into_iter().collect()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_channel_opened_twice_ends_the_connection() {
+async fn duplicate_lane_closes_connection() {
     check(146, async |hostile| {
         let first = hostile.open(&hello(1, 0)).await;
         let second = hostile.open(&hello(1, 0)).await;
@@ -150,12 +154,12 @@ async fn a_channel_opened_twice_ends_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_streams_than_channels_end_the_connection() {
+async fn excess_streams_close_connection() {
     check(149, async |hostile| {
         let mut streams = Vec::new();
-        for channel in 0..7 {
+        for lane in 0..7 {
             // The last one finds the connection closed at times.
-            streams.extend(hostile.open(&hello(1, channel % 6)).await);
+            streams.extend(hostile.open(&hello(1, lane % 6)).await);
         }
         streams
     })
@@ -163,24 +167,24 @@ async fn more_streams_than_channels_end_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hello_of_four_gigabytes_ends_the_connection() {
+async fn oversized_hello_closes_connection() {
     check(152, async |hostile| hostile.open(&u32::MAX.to_le_bytes()).await.into_iter().collect()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_opens_nothing_does_not_hold_its_place() {
+async fn connection_without_streams_times_out() {
     check(155, async |_| Vec::new()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_before_the_link_is_up_reach_nobody() {
+async fn frames_before_link_is_up_are_not_delivered() {
     check(158, async |hostile| {
         let frame = [&hello(1, 1)[..], &3_u32.to_le_bytes(), b"bad"].concat();
         let mut streams: Vec<Stream> = hostile.open(&frame).await.into_iter().collect();
         // Only one stream of six is ever opened, so the link never comes up.
         if let Some((_, receive)) = streams.first_mut() {
-            let mut answer = [0; 8];
-            let _ = timeout(Duration::from_secs(1), receive.read_exact(&mut answer)).await;
+            let mut response = [0; 8];
+            let _ = timeout(Duration::from_secs(1), receive.read_exact(&mut response)).await;
         }
         streams
     })

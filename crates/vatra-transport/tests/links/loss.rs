@@ -19,7 +19,7 @@ async fn pair_over_relay(dialer: u8, other: u8) -> (Node, Node, Relay) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_path_is_noticed_and_taken_again() {
+async fn dead_path_is_detected_and_link_recovers() {
     let (smaller, larger) = ordered(60, 61);
     for (dialer, other) in [(smaller, larger), (larger, smaller)] {
         let (mut a, mut b, relay) = pair_over_relay(dialer, other).await;
@@ -36,7 +36,9 @@ async fn a_dead_path_is_noticed_and_taken_again() {
             relay.lose(false, false);
             tokio::join!(a.up(b_key), b.up(a_key));
             let back = healed_at.elapsed();
-            println!("lost to {to_b} from {from_b}: noticed {ours:?} / {theirs:?}, back after {back:?}");
+            println!(
+                "dropping outbound {to_b}, inbound {from_b}: detected {ours:?} / {theirs:?}, recovered after {back:?}"
+            );
             assert!(ours.0 < Duration::from_secs(3), "{ours:?}");
             assert!(theirs.0 < Duration::from_secs(3), "{theirs:?}");
             assert!(back < Duration::from_secs(3), "{back:?}");
@@ -47,7 +49,7 @@ async fn a_dead_path_is_noticed_and_taken_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_peer_is_noticed_and_linked_again_when_it_restarts() {
+async fn killed_peer_is_detected_and_relinks_after_restart() {
     let (smaller, larger) = ordered(62, 63);
     for (stayer, victim) in [(smaller, larger), (larger, smaller)] {
         let (mut a, b) = pair(stayer, victim).await;
@@ -55,10 +57,10 @@ async fn a_killed_peer_is_noticed_and_linked_again_when_it_restarts() {
         let begun = Instant::now();
         drop(b);
         let reason = a.down(b_key).await;
-        println!("noticed after {:?}: {reason}", begun.elapsed());
+        println!("detected after {:?}: {reason}", begun.elapsed());
         assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
 
-        let mut b = Node::again(victim, b_address).await;
+        let mut b = Node::restart(victim, b_address).await;
         let begun = Instant::now();
         b.allow(&[a.key()]);
         let a_key = a.key();
@@ -69,13 +71,13 @@ async fn a_killed_peer_is_noticed_and_linked_again_when_it_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_restarts_behind_a_silent_path_replaces_its_old_link() {
+async fn restarted_peer_replaces_its_stale_link() {
     let (smaller, larger) = ordered(64, 65);
     for (stayer, victim) in [(smaller, larger), (larger, smaller)] {
         // The victim dials through a relay that swallows its last word.
         let (mut b, mut a, relay) = pair_over_relay(victim, stayer).await;
         let (a_key, b_key) = (a.key(), b.key());
-        eventually("the race of dials is over", || {
+        eventually("the dial race is over", || {
             a.mesh.links()[0].since.elapsed().is_ok_and(|up| up > Duration::from_millis(4_200))
         })
         .await;
@@ -90,13 +92,13 @@ async fn a_peer_that_restarts_behind_a_silent_path_replaces_its_old_link() {
         let reason = a.down(b_key).await;
         a.up(b_key).await;
         println!("replaced after {:?}: {reason}", begun.elapsed());
-        assert_eq!(reason, "the peer came back on a new connection");
+        assert_eq!(reason, "the peer reconnected on a new connection");
         assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_that_loses_a_tenth_keeps_its_link_and_delivers_all() {
+async fn link_survives_ten_percent_packet_loss() {
     let (mut a, mut b, relay) = pair_over_relay(66, 67).await;
     relay.lose_one_in(10, 11);
     let begun = Instant::now();
@@ -114,7 +116,7 @@ async fn a_path_that_loses_a_tenth_keeps_its_link_and_delivers_all() {
 
 /// What waits to be sent must not keep the last word back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_is_told_at_once_on_a_link_that_is_full() {
+async fn cut_is_signalled_immediately_on_congested_link() {
     let (mut a, mut b, relay) = pair_over_relay(68, 69).await;
     let (a_key, b_key) = (a.key(), b.key());
     let frame = bytes::Bytes::from(vec![7; 60_000]);
@@ -127,8 +129,8 @@ async fn a_cut_is_told_at_once_on_a_link_that_is_full() {
         tokio::task::yield_now().await;
     }
     let cut = Instant::now();
-    a.mesh.cut(vatra_transport::Affected::All);
-    let (_, told) = tokio::join!(a.down(b_key), b.down(a_key));
-    assert_eq!(told, "the connection ended: a drill at the other node cuts this one off", "{:?}", cut.elapsed());
+    a.mesh.cut(vatra_transport::PeerSet::All);
+    let (_, reason) = tokio::join!(a.down(b_key), b.down(a_key));
+    assert_eq!(reason, "connection closed: the link was cut by a drill on the peer", "{:?}", cut.elapsed());
     assert!(cut.elapsed() < Duration::from_secs(1), "{:?}", cut.elapsed());
 }

@@ -7,11 +7,11 @@ use vatra_transport::{DialAddress, PeerAddress};
 use crate::harness::{Node, config, eventually};
 
 fn name(host: &str, port: u16) -> DialAddress {
-    format!("{host}:{port}").parse().expect("a name and a port")
+    format!("{host}:{port}").parse().expect("valid host name and port")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_looked_up_again_at_each_dial() {
+async fn host_name_is_resolved_on_each_dial() {
     let (mut a, mut b) = (Node::new(60).await, Node::new(61).await);
     let (a_key, b_key) = (a.key(), b.key());
     a.allow(&[b_key]);
@@ -22,13 +22,13 @@ async fn a_name_is_looked_up_again_at_each_dial() {
     tokio::join!(a.up(b_key), b.up(a_key));
     drop(b);
     a.down(b_key).await;
-    let mut b = Node::again(61, address).await;
+    let mut b = Node::restart(61, address).await;
     b.allow(&[a_key]);
     tokio::join!(a.up(b_key), b.up(a_key));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_without_an_address_is_told_and_holds_up_no_other_peer() {
+async fn unresolvable_name_is_reported_without_blocking_other_peers() {
     let (mut a, mut b) = (Node::new(62).await, Node::new(63).await);
     let (a_key, b_key, lost) = (a.key(), b.key(), crate::harness::identity(64).node());
     a.allow(&[b_key, lost]);
@@ -37,15 +37,16 @@ async fn a_name_without_an_address_is_told_and_holds_up_no_other_peer() {
     // RFC 2606 keeps this name free for ever.
     a.mesh.set_peers(vec![peer(lost, name("node.invalid", 4100)), peer(b_key, b.mesh.local_address().into())]);
     tokio::join!(a.up(b_key), b.up(a_key));
-    let told = || a.mesh.failed_dial(lost).is_some_and(|why| why.starts_with("the name node.invalid has no address"));
-    eventually("why it cannot be dialled", told).await;
+    let is_reported =
+        || a.mesh.failed_dial(lost).is_some_and(|reason| reason.starts_with("failed to resolve node.invalid"));
+    eventually("the lookup failure is reported", is_reported).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_link_over_ipv6() {
+async fn nodes_link_over_ipv6_loopback() {
     let listen = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
     if std::net::UdpSocket::bind(listen).is_err() {
-        println!("skipped: this machine has no IPv6");
+        println!("skipped: this host has no IPv6");
         return;
     }
     let (mut a, mut b) = (Node::new(65).await, Node::with(config(66, listen)).await);

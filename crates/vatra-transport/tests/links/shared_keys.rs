@@ -8,7 +8,7 @@ use crate::harness::{Node, eventually, identity, ordered};
 
 /// Whichever end has the smaller key and so decides about connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_with_one_key_take_the_link_ever_more_seldom_and_all_are_told() {
+async fn shared_key_takeovers_are_damped_and_reported_to_all_nodes() {
     let (smaller, larger) = ordered(70, 71);
     for (peer, shared) in [(smaller, larger), (larger, smaller)] {
         let mut peer = Node::new(peer).await;
@@ -20,34 +20,34 @@ async fn two_with_one_key_take_the_link_ever_more_seldom_and_all_are_told() {
             copy.dial(peer_key, peer.mesh.local_address());
         }
         let begun = Instant::now();
-        let mut places = copies.each_ref().map(|copy| copy.mesh.local_address());
-        places.sort();
+        let mut addresses = copies.each_ref().map(|copy| copy.mesh.local_address());
+        addresses.sort();
         let knows = |node: &Node, is_own: bool| {
             node.mesh.shared_keys().iter().any(|key| {
                 let mut holders = key.holders;
                 holders.sort();
-                key.node == shared_key && key.told_by.is_some() == is_own && holders == places
+                key.node == shared_key && key.reported_by.is_some() == is_own && holders == addresses
             })
         };
-        eventually("the peer knows both", || knows(&peer, false)).await;
+        eventually("the peer has detected both processes", || knows(&peer, false)).await;
         for copy in &copies {
-            eventually("the copies know of each other", || knows(copy, true)).await;
+            eventually("both processes have been notified", || knows(copy, true)).await;
         }
         let seconds = begun.elapsed().as_secs_f64();
         let links = peer.mesh.totals().links_up;
         // After a takeover the link stays for 1, 2, then at least 3 seconds.
         println!("{links} links in {seconds:.1} s");
         assert!((links as f64) < 4.0 + seconds / 3.0, "{links} links in {seconds:.1} s");
-        let mut told = 0;
+        let mut reports = 0;
         while let Some(event) = peer.events.links.try_recv() {
-            told += u32::from(matches!(event, LinkEvent::KeyShared { node, .. } if node == shared_key));
+            reports += u32::from(matches!(event, LinkEvent::KeyShared { node, .. } if node == shared_key));
         }
-        assert_eq!(told, 1, "told once, not at each takeover");
+        assert_eq!(reports, 1, "the shared key must be reported only once");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_moves_is_linked_at_once_and_not_taken_for_two() {
+async fn address_change_is_not_reported_as_shared_key() {
     let (mut peer, mut node) = (Node::new(72).await, Node::new(73).await);
     let (peer_key, key) = (peer.key(), node.key());
     peer.allow(&[key]);

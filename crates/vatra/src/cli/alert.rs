@@ -85,23 +85,27 @@ fn close(args: &CloseArgs, verb: &str, done: &str, target: &Target, out: &mut Pr
     }
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let answer = api.send(Method::POST, &format!("/api/v1/alerts/{id}/{verb}"), Some(&Value::Object(body)), &[])?;
-    print_written(&answer.body, &format!("{done} {id}"), out)?;
-    Ok(Exit::Done)
+    let response = api.send(Method::POST, &format!("/api/v1/alerts/{id}/{verb}"), Some(&Value::Object(body)), &[])?;
+    print_write_result(&response.body, &format!("{done} {id}"), out)?;
+    Ok(Exit::Success)
 }
 
 /// Tells that a write was taken: the node's answer as JSON, or one line.
-fn print_written(answer: &Value, done: &str, out: &mut Printer) -> anyhow::Result<()> {
-    if let Some(members) = answer.get("without_key") {
-        print::warning(&format!("{} cannot open it: held back, gone, or without a usable sealing key", flat(members)));
+fn print_write_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<()> {
+    if let Some(members) = response.get("without_key") {
+        print::warning(&format!(
+            "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, or has no usable \
+             sealing key",
+            flat(members)
+        ));
     }
     if out.is_json() {
-        out.json(answer)?;
+        out.json(response)?;
         return Ok(());
     }
-    match answer.get("position") {
-        Some(position) => out.line(&print::clean(&format!("{done} at position {position}")))?,
-        None => out.line(&print::clean(done))?,
+    match response.get("position") {
+        Some(position) => out.line(&print::sanitize(&format!("{summary} at position {position}")))?,
+        None => out.line(&print::sanitize(summary))?,
     }
     Ok(())
 }

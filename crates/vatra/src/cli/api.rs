@@ -16,11 +16,11 @@ pub(crate) use self::tls::TlsArgs;
 use super::exit::usage;
 
 /// Longest answer that is read whole.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A node that does not take the connection by then is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that is silent this long in the middle of an answer is unreachable.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most characters of a body that is no problem document, as shown.
 const BODY_CHARS_SHOWN_MAX: usize = 300;
 
@@ -28,7 +28,7 @@ const BODY_CHARS_SHOWN_MAX: usize = 300;
 #[derive(Debug, Error)]
 pub(crate) enum ApiError {
     /// No answer. Whether a write was taken is unknown; repeat it with the same idempotency key.
-    #[error("the node at {url} did not answer: {reason}")]
+    #[error("cannot reach the node at {url}: {reason}")]
     Unreachable {
         /// Address that was tried.
         url: String,
@@ -36,8 +36,8 @@ pub(crate) enum ApiError {
         reason: String,
     },
     /// Whoever answers at the address could not prove that it is the node; nothing was sent.
-    #[error("the node at {url} is not trusted: {reason}")]
-    Untrusted {
+    #[error("TLS handshake with the node at {url} failed: {reason}")]
+    Tls {
         /// Address that was tried.
         url: String,
         /// What is wrong with its certificate, or with ours.
@@ -47,7 +47,7 @@ pub(crate) enum ApiError {
     #[error("{0}")]
     Problem(Problem),
     /// The answer is not what the API promises: another program, or another version.
-    #[error("the node at {url} gave an answer that is not understood: {reason}")]
+    #[error("unexpected response from the node at {url}: {reason}")]
     Unexpected {
         /// Address that was asked.
         url: String,
@@ -61,16 +61,16 @@ impl ApiError {
     pub(crate) fn remedy(&self) -> Option<String> {
         match self {
             ApiError::Unreachable { .. } => {
-                Some("is the node running, and is this its [api] listen address?".to_owned())
+                Some("check that the node is running and that this is its [api] listen address".to_owned())
             }
-            ApiError::Untrusted { reason: rustls::Error::AlertReceived(_), .. } => {
-                Some("does the node want a certificate from its clients? Name yours with --cert FILE".to_owned())
+            ApiError::Tls { reason: rustls::Error::AlertReceived(_), .. } => {
+                Some("the node may require a client certificate; pass it with --cert FILE".to_owned())
             }
-            ApiError::Untrusted { reason: rustls::Error::InvalidMessage(_), .. } => {
-                Some("this port has no TLS: ask it with http://".to_owned())
+            ApiError::Tls { reason: rustls::Error::InvalidMessage(_), .. } => {
+                Some("this port does not use TLS; connect with http://".to_owned())
             }
-            ApiError::Untrusted { .. } => {
-                Some("name the authority that signed the node's certificate with --ca FILE".to_owned())
+            ApiError::Tls { .. } => {
+                Some("pass the CA certificate that signed the node's certificate with --ca FILE".to_owned())
             }
             ApiError::Problem(problem) => problem.remedy.clone(),
             ApiError::Unexpected { .. } => None,
@@ -114,7 +114,7 @@ impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text = match &self.detail {
             Some(detail) => detail,
-            None if self.title.is_empty() => "refused without a reason",
+            None if self.title.is_empty() => "request rejected, no reason given",
             None => &self.title,
         };
         match &self.field {
@@ -128,7 +128,7 @@ impl std::fmt::Display for Problem {
 
 /// An answer that was not refused.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     /// HTTP status, 200 to 299.
     pub(crate) status: u16,
     /// The body; null when there is none.
@@ -145,16 +145,16 @@ pub(crate) struct Api {
 
 impl Api {
     /// A client for the API at `url`, which is unreachable if it is silent for longer than `silence_max`. Nothing is sent yet.
-    pub(crate) fn new(url: &str, token: Option<&str>, silence_max: Duration, tls: &TlsArgs) -> anyhow::Result<Api> {
+    pub(crate) fn new(url: &str, token: Option<&str>, io_timeout: Duration, tls: &TlsArgs) -> anyhow::Result<Api> {
         let base = url.trim().trim_end_matches('/').to_owned();
-        let parsed: Uri = base.parse().map_err(|_| usage(format!("--api {url:?} is no URL")))?;
+        let parsed: Uri = base.parse().map_err(|_| usage(format!("invalid --api {url:?}: not a URL")))?;
         let is_encrypted = parsed.scheme_str() == Some("https");
         if !(is_encrypted || parsed.scheme_str() == Some("http")) || parsed.host().is_none() {
-            return Err(usage(format!("--api {url:?}: an API address is http://HOST:PORT or https://HOST:PORT")));
+            return Err(usage(format!("invalid --api {url:?}: expected http://HOST:PORT or https://HOST:PORT")));
         }
         let authorization = match token {
             Some(token) if token.is_empty() || !token.bytes().all(|b| b.is_ascii_graphic()) => {
-                return Err(usage("the token is empty or contains a space or a special character"));
+                return Err(usage("invalid API token: expected printable ASCII characters without spaces"));
             }
             Some(token) => Some(format!("Bearer {token}")),
             None => None,
@@ -165,9 +165,9 @@ impl Api {
             .proxy(None)
             .max_redirects(0)
             .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_await_100(Some(silence_max))
-            .timeout_per_read(Some(silence_max))
-            .timeout_per_write(Some(silence_max))
+            .timeout_await_100(Some(io_timeout))
+            .timeout_per_read(Some(io_timeout))
+            .timeout_per_write(Some(io_timeout))
             .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")));
         if is_encrypted {
             config = config.tls_config(tls.config()?);
@@ -192,28 +192,28 @@ impl Api {
         path: &str,
         body: Option<&Value>,
         headers: &[(&str, &str)],
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<ApiResponse, ApiError> {
         let bytes = body.map(|body| body.to_string().into_bytes());
-        let answer = self.exchange(method, path, "application/json", bytes, headers)?;
-        let status = answer.status().as_u16();
-        let bytes = self.read_whole(answer.into_body())?;
+        let response = self.exchange(method, path, "application/json", bytes, headers)?;
+        let status = response.status().as_u16();
+        let bytes = self.read_body(response.into_body())?;
         if bytes.is_empty() {
-            return Ok(Answer { status, body: Value::Null });
+            return Ok(ApiResponse { status, body: Value::Null });
         }
-        let body = serde_json::from_slice(&bytes).map_err(|error| self.unexpected(format!("no JSON: {error}")))?;
-        Ok(Answer { status, body })
+        let body = serde_json::from_slice(&bytes).map_err(|error| self.unexpected(format!("invalid JSON: {error}")))?;
+        Ok(ApiResponse { status, body })
     }
 
     /// Sends NDJSON; the answer is read by the caller, line by line.
     pub(crate) fn post_lines(&self, path: &str, lines: Vec<u8>) -> Result<impl Read + use<>, ApiError> {
-        let answer = self.exchange(Method::POST, path, "application/x-ndjson", Some(lines), &[])?;
-        Ok(answer.into_body().into_with_config().limit(ANSWER_BYTES_MAX).reader())
+        let response = self.exchange(Method::POST, path, "application/x-ndjson", Some(lines), &[])?;
+        Ok(response.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).reader())
     }
 
     /// Opens an endless answer; the caller reads it line by line.
     pub(crate) fn open_stream(&self, path: &str) -> Result<impl Read + use<>, ApiError> {
-        let answer = self.exchange(Method::GET, path, "", None, &[])?;
-        Ok(answer.into_body().into_with_config().limit(u64::MAX).reader())
+        let response = self.exchange(Method::GET, path, "", None, &[])?;
+        Ok(response.into_body().into_with_config().limit(u64::MAX).reader())
     }
 
     /// One request up to the answer's head; a refusal becomes a problem.
@@ -232,7 +232,7 @@ impl Api {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let answer = match body {
+        let response = match body {
             Some(bytes) => {
                 let request = request.header("content-type", content_type).body(bytes);
                 self.agent.run(request.map_err(|error| self.unexpected(error.to_string()))?)
@@ -242,13 +242,13 @@ impl Api {
                 self.agent.run(request.map_err(|error| self.unexpected(error.to_string()))?)
             }
         };
-        let answer = answer.map_err(|error| self.network(error))?;
-        if answer.status().is_success() { Ok(answer) } else { Err(self.refusal(answer)) }
+        let response = response.map_err(|error| self.transport_error(error))?;
+        if response.status().is_success() { Ok(response) } else { Err(self.error_from_response(response)) }
     }
 
-    fn refusal(&self, answer: ureq::http::Response<Body>) -> ApiError {
-        let status = answer.status();
-        let bytes = match self.read_whole(answer.into_body()) {
+    fn error_from_response(&self, response: ureq::http::Response<Body>) -> ApiError {
+        let status = response.status();
+        let bytes = match self.read_body(response.into_body()) {
             Ok(bytes) => bytes,
             Err(error) => return error,
         };
@@ -258,16 +258,16 @@ impl Api {
         }
     }
 
-    fn read_whole(&self, body: Body) -> Result<Vec<u8>, ApiError> {
-        let reader = body.into_with_config().limit(ANSWER_BYTES_MAX);
-        reader.read_to_vec().map_err(|error| self.network(error))
+    fn read_body(&self, body: Body) -> Result<Vec<u8>, ApiError> {
+        let reader = body.into_with_config().limit(RESPONSE_BYTES_MAX);
+        reader.read_to_vec().map_err(|error| self.transport_error(error))
     }
 
-    fn network(&self, error: ureq::Error) -> ApiError {
+    fn transport_error(&self, error: ureq::Error) -> ApiError {
         let error = match error {
-            ureq::Error::Rustls(reason) => return ApiError::Untrusted { url: self.base.clone(), reason },
+            ureq::Error::Rustls(reason) => return ApiError::Tls { url: self.base.clone(), reason },
             ureq::Error::Io(error) => match error.downcast::<rustls::Error>() {
-                Ok(reason) => return ApiError::Untrusted { url: self.base.clone(), reason },
+                Ok(reason) => return ApiError::Tls { url: self.base.clone(), reason },
                 Err(error) => ureq::Error::Io(error),
             },
             other => other,
@@ -284,8 +284,8 @@ impl Api {
     }
 
     /// An answer that broke off.
-    pub(crate) fn broken_off(&self, error: &std::io::Error) -> ApiError {
-        ApiError::Unreachable { url: self.base.clone(), reason: format!("its answer broke off: {error}") }
+    pub(crate) fn interrupted(&self, error: &std::io::Error) -> ApiError {
+        ApiError::Unreachable { url: self.base.clone(), reason: format!("response was interrupted: {error}") }
     }
 
     /// An answer that breaks the API's promises.
@@ -299,7 +299,7 @@ fn plain_problem(status: StatusCode, body: &[u8]) -> Problem {
     let text: String = String::from_utf8_lossy(body).chars().take(BODY_CHARS_SHOWN_MAX).collect();
     Problem {
         status: status.as_u16(),
-        title: status.canonical_reason().unwrap_or("refused").to_owned(),
+        title: status.canonical_reason().unwrap_or("request rejected").to_owned(),
         detail: (!text.trim().is_empty()).then(|| text.trim().to_owned()),
         ..Problem::default()
     }
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_names_field_and_detail() {
+    fn problem_displays_detail_and_status() {
         let body = json!({"type": "about:blank", "title": "Bad request", "status": 422,
             "detail": "title is 300 characters, at most 256", "field": "title", "remedy": "shorten it"});
         let problem = Problem::from_json(&body, 400);
@@ -357,20 +357,20 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_may_be_a_text_or_nothing() {
+    fn problem_accepts_string_or_empty_object() {
         assert_eq!(Problem::from_json(&json!("no such field"), 0).to_string(), "no such field");
-        assert_eq!(Problem::from_json(&json!({}), 503).to_string(), "refused without a reason (HTTP 503)");
+        assert_eq!(Problem::from_json(&json!({}), 503).to_string(), "request rejected, no reason given (HTTP 503)");
     }
 
     #[test]
-    fn queries_are_encoded() {
+    fn query_values_are_percent_encoded() {
         let text = query(&[("text", Some("a b&c/ї".to_owned())), ("owner", None), ("limit", Some("5".to_owned()))]);
         assert_eq!(text, "?text=a%20b%26c%2F%D1%97&limit=5");
     }
 
     #[test]
-    fn an_address_is_one_of_http() {
-        let new = |url, token| Api::new(url, token, SILENCE_MAX, &TlsArgs::default());
+    fn invalid_urls_and_tokens_are_rejected() {
+        let new = |url, token| Api::new(url, token, IO_TIMEOUT, &TlsArgs::default());
         for bad in ["127.0.0.1:4101", "", "http://", "ftp://x"] {
             assert!(new(bad, None).is_err(), "{bad:?} was accepted");
         }

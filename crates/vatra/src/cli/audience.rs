@@ -29,20 +29,20 @@ impl To {
 }
 
 pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let audiences = read(&target.connect()?)?;
+    let audiences = fetch(&target.connect()?)?;
     if out.is_json() {
         out.json(&audiences)?;
     } else if audiences.is_empty() {
-        out.line("this token reads no sealed record here")?;
+        out.line("this token cannot read any sealed records on this node")?;
     } else {
         let columns = ["audience", "alerts", "contacts", "digest"];
         out.table(&columns, audiences.iter().map(|item| columns.map(|field| text(item, field)).to_vec()).collect())?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The audiences that a node reads.
-pub(super) fn read(api: &Api) -> anyhow::Result<Vec<Value>> {
+pub(super) fn fetch(api: &Api) -> anyhow::Result<Vec<Value>> {
     Ok(list(&api.get("/api/v1/audiences")?, "items").to_vec())
 }
 
@@ -53,8 +53,8 @@ pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Resul
     }
     let readers: Vec<String> = list(preview, "readers").iter().map(|reader| text(reader, "code")).collect();
     let (count, members) = (readers.len(), &preview["members"]);
-    let others = if *members == count { "" } else { "; the others relay it unread" };
-    out.line(&print::clean(&format!("readable by {count} of {members} members: {}{others}", readers.join(", "))))?;
+    let others = if *members == count { "" } else { "; the others relay it encrypted" };
+    out.line(&print::sanitize(&format!("readable by {count} of {members} members: {}{others}", readers.join(", "))))?;
     list(preview, "warnings").iter().for_each(|warning| print::warning(&flat(warning)));
     Ok(())
 }

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{ArgMatches, Subcommand};
 use serde_json::json;
-use vatra_api::Act;
+use vatra_api::AuditEvent;
 use vatra_model::WallMs;
-use vatra_node::audit::{self, Line};
+use vatra_node::audit::{self, AuditLine};
 
 use super::exit::{Exit, usage};
 use super::input;
@@ -21,7 +21,7 @@ use super::target::Target;
 const FAULTS_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "--dir names the directory of a node, running or not, or that of a member's keys.")]
+#[command(after_help = "Use --dir to select a node directory (running or stopped) or a member's key directory.")]
 pub(crate) enum AuditCommand {
     /// List the latest acts.
     List {
@@ -47,105 +47,113 @@ pub(crate) enum AuditCommand {
     Export,
 }
 
-fn each_line(
+fn for_each_line(
     target: &Target,
     file: Option<PathBuf>,
     mut each: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let files = match (file, &target.dir) {
         (Some(file), _) => vec![file],
-        (None, Some(dir)) => audit::files(dir).with_context(|| format!("the audit log in {}", dir.display()))?,
-        (None, None) => return Err(usage("the audit log is read from files: name their directory with --dir DIR")),
+        (None, Some(dir)) => {
+            audit::files(dir).with_context(|| format!("failed to list the audit log files in {}", dir.display()))?
+        }
+        (None, None) => return Err(usage("no audit log selected; specify its directory with --dir DIR")),
     };
     files.iter().try_for_each(|file| audit::read(file, &mut each).with_context(|| file.display().to_string()))
 }
 
 pub(crate) fn run(command: AuditCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
-        AuditCommand::Export => each_line(target, None, |line| out.raw(line))?,
+        AuditCommand::Export => for_each_line(target, None, |line| out.raw(line))?,
         AuditCommand::Verify { file, head } => return verify(target, file, head, out),
         AuditCommand::List { since, text, limit } => {
             let (mut lines, wanted) = (VecDeque::new(), text.unwrap_or_default().to_lowercase());
-            let fits = |line: &Line| {
+            let is_match = |line: &AuditLine| {
                 Some(line.at) >= since
                     && [&line.by, &line.act]
                         .into_iter()
                         .chain(&line.subjects)
                         .any(|text| text.to_lowercase().contains(&wanted))
             };
-            each_line(target, None, |bytes| {
+            for_each_line(target, None, |bytes| {
                 let line = serde_json::from_slice(bytes)
-                    .inspect_err(|_| print::warning("a line is damaged; run `vatra audit verify`"));
-                lines.extend(line.ok().filter(fits));
+                    .inspect_err(|_| print::warning("skipped a corrupt line; run `vatra audit verify`"));
+                lines.extend(line.ok().filter(is_match));
                 lines.drain(..lines.len().saturating_sub(limit));
                 Ok(())
             })?;
-            let row = |line: Line| {
+            let row = |line: AuditLine| {
                 vec![
                     line.n.to_string(),
                     format!("{:.19}", line.at.to_string()),
                     line.by,
                     line.act,
                     line.outcome,
-                    print::shortened(&line.subjects.join(" "), 200),
+                    print::truncate(&line.subjects.join(" "), 200),
                 ]
             };
             if out.is_json() {
                 out.json(&lines)?;
             } else {
-                out.table(&["n", "at", "by", "act", "outcome", "subjects"], lines.into_iter().map(row).collect())?;
+                out.table(
+                    &["n", "time", "actor", "action", "outcome", "subjects"],
+                    lines.into_iter().map(row).collect(),
+                )?;
             }
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn verify(target: &Target, file: Option<PathBuf>, mut head: Option<String>, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (mut first, mut last, mut faults) = (None, None::<Line>, Vec::new());
-    each_line(target, file, |bytes| {
-        match serde_json::from_slice::<Line>(bytes) {
+    let (mut first, mut last, mut faults) = (None, None::<AuditLine>, Vec::new());
+    for_each_line(target, file, |bytes| {
+        match serde_json::from_slice::<AuditLine>(bytes) {
             Ok(line) => {
-                faults.extend(line.fault(last.as_ref()));
+                faults.extend(line.chain_error(last.as_ref()));
                 head.take_if(|head| *head == line.hash);
                 (first, last) = (first.or(Some(line.n)), Some(line));
             }
-            Err(_) => faults.push(format!("the line after {} cannot be read", last.as_ref().map_or(0, |last| last.n))),
+            Err(_) => {
+                faults.push(format!("cannot parse the line after line {}", last.as_ref().map_or(0, |last| last.n)))
+            }
         }
         faults.truncate(FAULTS_MAX);
         Ok(())
     })?;
-    let (first, last) = first.zip(last).context("the log has no line that can be read")?;
-    faults.extend(head.map(|head| format!("no line has the hash {head}: the log was cut short or written anew")));
+    let (first, last) = first.zip(last).context("audit log has no readable lines")?;
+    faults.extend(head.map(|head| format!("no line has the hash {head}: the log was truncated or rewritten")));
     if out.is_json() {
         out.json(
             &json!({"holds": faults.is_empty(), "first": first, "last": last.n, "head": last.hash, "faults": faults}),
         )?;
     } else if faults.is_empty() {
-        out.line(&format!("lines {first} to {} hold\nhead {}", last.n, last.hash))?;
+        out.line(&format!("lines {first} to {} verified\nhead {}", last.n, last.hash))?;
     }
     if first > 1 {
         print::warning(&format!(
-            "lines before {first} are gone; a node deletes the oldest only when its log reaches 1 GiB"
+            "lines before {first} are missing; a node deletes the oldest lines only when its audit log reaches \
+                 1 GiB"
         ));
     }
     faults.iter().for_each(|fault| print::error(fault));
-    Ok(if faults.is_empty() { Exit::Done } else { Exit::Refused })
+    Ok(if faults.is_empty() { Exit::Success } else { Exit::Failure })
 }
 
 /// Logs a command that has worked on keys, charters, tokens, peers or stores, in each node's or member's directory that it names.
-pub(super) fn note_command(mut matches: &ArgMatches, code: ExitCode) {
+pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     let mut words = Vec::new();
     while let Some((word, inner)) = matches.subcommand() {
         words.push(word);
         matches = inner;
     }
-    let has_authority = match words[..] {
+    let is_audited = match words[..] {
         [.., "run" | "show" | "check" | "list" | "reload"] => false,
         ["charter" | "join" | "member" | "node" | "peer" | "token", ..] => true,
         ["fsck"] => matches.get_flag("repair"),
         _ => false,
     };
-    if !has_authority || code == Exit::Usage.into() {
+    if !is_audited || code == Exit::Usage.into() {
         return;
     }
     let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
@@ -164,23 +172,22 @@ pub(super) fn note_command(mut matches: &ArgMatches, code: ExitCode) {
         .unwrap_or_default();
     let outcome = if code == ExitCode::SUCCESS {
         "done"
-    } else if code == Exit::Partly.into() {
+    } else if code == Exit::Partial.into() {
         "partly"
     } else {
         "failed"
     };
-    let act = [Act {
-        by: format!("user {name}uid {}", rustix::process::getuid().as_raw()),
-        act: words.join(" "),
+    let act = [AuditEvent {
+        actor: format!("user {name}uid {}", rustix::process::getuid().as_raw()),
+        action: words.join(" "),
         outcome,
         subjects,
     }];
     let cloned = ["from", "to"].into_iter().filter(|_| words == ["node", "clone"]);
-    let named = ["dir", "member", "out"].into_iter().chain(cloned).flat_map(values).map(Path::new);
-    for dir in BTreeSet::from_iter(named.filter(|dir| dir.join("node.toml").exists() || dir.join("root.key").exists()))
-    {
+    let dirs = ["dir", "member", "out"].into_iter().chain(cloned).flat_map(values).map(Path::new);
+    for dir in BTreeSet::from_iter(dirs.filter(|dir| dir.join("node.toml").exists() || dir.join("root.key").exists())) {
         if let Err(error) = audit::append(dir, input::now(), &act, true) {
-            print::warning(&format!("this was not written to the audit log in {}: {error}", dir.display()));
+            print::warning(&format!("failed to record this command in the audit log in {}: {error}", dir.display()));
         }
     }
 }

@@ -16,7 +16,7 @@ use vatra_store::{OpenError, StoreLock};
 
 use super::exit::Exit;
 use super::input;
-use super::node::address_text;
+use super::node::parse_socket_address;
 use super::print::{self, Printer};
 use super::target::Target;
 use crate::founding::MemberKeys;
@@ -63,7 +63,7 @@ pub(crate) struct CloneArgs {
     mesh: SocketAddr,
     /// TCP address that the new node serves its API on.
     // The global --api is a text, and one option has one type.
-    #[arg(long, value_name = "ADDR", value_parser = address_text)]
+    #[arg(long, value_name = "ADDR", value_parser = parse_socket_address)]
     api: String,
 }
 
@@ -72,37 +72,37 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
     let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
     let manifest = if is_running {
         // The node says nothing while it copies.
-        target.connect_within(Duration::from_secs(3_600))?.send(Method::POST, "/api/v1/snapshot", None, &[])?;
+        target.connect_with_timeout(Duration::from_secs(3_600))?.send(Method::POST, "/api/v1/snapshot", None, &[])?;
         maintenance::back_up_snapshot(&config, &args.to, input::now())?
     } else {
         maintenance::back_up(&config, &args.to, input::now())?
     };
     if out.is_json() {
         out.json(&manifest)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     out.line(&format!("backed up the store of {} of {} to {}", manifest.name, manifest.member, args.to.display()))?;
-    print::hint("it holds no key: keep node.key and node.toml safe as well");
-    Ok(Exit::Done)
+    print::hint("the backup contains no keys; also keep copies of node.key and node.toml in a safe place");
+    Ok(Exit::Success)
 }
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    let done = maintenance::put_back(&config, &args.from, input::now())?;
+    let restored = maintenance::restore(&config, &args.from, input::now())?;
     if out.is_json() {
-        out.json(&json!({"store": config.store.path, "entries": done.entries, "kept": done.kept}))?;
-        return Ok(Exit::Done);
+        out.json(&json!({"store": config.store.path, "entries": restored.entries, "kept": restored.kept}))?;
+        return Ok(Exit::Success);
     }
-    out.line(&format!("restored: the store of {} has {} entries", config.name, done.entries))?;
-    if let Some(kept) = &done.kept {
-        out.line(&format!("kept:     the store that was there, at {}", kept.display()))?;
+    out.line(&format!("restored: the store of {} has {} entries", config.name, restored.entries))?;
+    if let Some(kept) = &restored.kept {
+        out.line(&format!("previous: the old store was moved to {}", kept.display()))?;
     }
     let dir = args.dir.display();
     print::hint(&format!(
-        "start the node: it opens a new incarnation and fetches back what peers hold of it; `vatra doctor --dir {dir}` \
-         explains it"
+        "start the node: it opens a new incarnation and recovers its later entries from its peers; check \
+             progress with `vatra doctor --dir {dir}`"
     ));
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -111,7 +111,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     let code = member.public.code;
     anyhow::ensure!(
         code == source.member,
-        "{} has the keys of {code}, but the node is of {}",
+        "{} contains the keys of {code}, but the source node belongs to {}",
         args.member.display(),
         source.member
     );
@@ -119,42 +119,43 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         site: args.site.clone().unwrap_or_else(|| source.site.clone()),
         node: args.node.clone(),
         mesh: args.mesh,
-        api: args.api.parse().context("the parser allows only addresses")?,
+        api: args.api.parse().context("invalid --api address")?,
         peers: source.mesh.peers,
         charter: None,
         purpose: source.key.purpose(),
         engine: source.store.engine,
     };
-    anyhow::ensure!(args.node != source.name, "--node {}: the first node has this name already", args.node);
+    anyhow::ensure!(args.node != source.name, "--node {}: the source node has this name; choose another", args.node);
     // Every address of a machine is another one on another machine.
     let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
-    anyhow::ensure!(!is_taken, "--mesh {}: the first node listens there; give the new one another address", args.mesh);
+    anyhow::ensure!(!is_taken, "--mesh {}: the source node listens on this address; choose another", args.mesh);
     plan.check(&args.to)?;
     let (charter, entries) = maintenance::clone_store(&source, &args.to.join("store"))?;
     plan.charter = Some(charter.encode());
     let certificate = plan.create(&args.to, (member.public.code, &member.root), input::now())?;
-    sealing::add(&args.to, &sealing::of_node(&source.dir)?)?;
-    let acquainted = acquaint(args, &source, &certificate)?;
+    sealing::add(&args.to, &sealing::node_keys(&source.dir)?)?;
+    let peered = configure_peers(args, &source, &certificate)?;
     let key = certificate.certificate().key;
     if out.is_json() {
         out.json(&json!({"dir": args.to, "node": args.node, "member": code, "key": key, "entries": entries}))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&format!("node {} of {code}, key {key}, starts with {entries} entries of {}", args.node, source.name))?;
-    if acquainted {
-        out.line(&format!("{} and {} are each other's peers now", source.name, args.node))?;
+    out.line(&format!("created node {} of {code}, key {key}, with {entries} entries from {}", args.node, source.name))?;
+    if peered {
+        out.line(&format!("added {} and {} as each other's peers", source.name, args.node))?;
     }
     let to = args.to.display();
     print::hint(&format!(
-        "hand over what `vatra node show --dir {to}` prints; the peers of {} are its peers",
+        "give the output of `vatra node show --dir {to}` to the other operators; the new node has the same \
+             peers as {}",
         source.name
     ));
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Gives the new node the peers of the first one, and makes the two each other's peers where their addresses say
 /// how they are reached. Says whether they are.
-fn acquaint(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCertificate) -> anyhow::Result<bool> {
+fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCertificate) -> anyhow::Result<bool> {
     let mut peers: Vec<PeerAddition> = source
         .peers
         .iter()

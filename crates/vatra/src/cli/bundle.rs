@@ -94,12 +94,12 @@ pub(crate) fn run(command: BundleCommand, target: &Target, out: &mut Printer) ->
 
 fn frontier(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if stdout().is_terminal() && !out.is_json() {
-        return Err(usage("the frontier file is binary: send it to a file, as `vatra bundle frontier > FILE`"));
+        return Err(usage("the frontier file is binary; redirect it to a file: `vatra bundle frontier > FILE`"));
     }
     let bytes = target.connect()?.get_bytes("/api/v1/bundle/frontier", RECEIPT_BYTES_MAX as u64)?;
     if out.is_json() {
         return inspect::show_receipt(&bytes, None, out);
     }
     out.raw(&bytes)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

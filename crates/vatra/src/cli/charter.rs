@@ -17,13 +17,13 @@ use super::exit::{Exit, usage};
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::charter_changes::retention;
+use crate::founding::charter_changes::describe_retention;
 use crate::founding::{
-    CharterDraft, MemberKeys, PublicMember, charter_of, fingerprint_of, install_charter, is_draft, is_request,
-    note_signature, revoked,
+    CharterDraft, MemberKeys, PublicMember, current_charter, describe_revocation, fingerprint_of, install_charter,
+    is_draft, is_request, record_signature,
 };
 
-pub(super) use self::revoke::{Found, RevokedNode, revocation_of};
+pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CharterCommand {
@@ -115,7 +115,7 @@ pub(crate) struct SignArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "With --dir a draft that has enough signatures is put into force at that node, from where it spreads."
+    after_help = "With --dir, a draft that has enough signatures is installed on that node, which replicates it to the others."
 )]
 pub(crate) struct VerifyArgs {
     /// Charter or draft file.
@@ -168,10 +168,11 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     let mut draft = match (&args.federation, &args.from, &target.dir) {
         (Some(name), _, _) => CharterDraft::first(name),
         (None, Some(path), _) => CharterDraft::after(read_charter(path)?),
-        (None, None, Some(dir)) => CharterDraft::after(charter_of(dir)?),
+        (None, None, Some(dir)) => CharterDraft::after(current_charter(dir)?),
         (None, None, None) => {
             return Err(usage(
-                "name the node whose charter is to go on: --dir DIR; or give --from CHARTER, or --federation NAME",
+                "no charter selected; use --dir DIR or --from CHARTER to extend a charter, or --federation NAME \
+                     to start a new one",
             ));
         }
     };
@@ -180,8 +181,8 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     }
     draft.write_new(&args.out)?;
     print::hint(&format!(
-        "send a copy of {0} to each member that is to sign it: `vatra charter show {0}`, `vatra charter sign {0} --member KEYS`, \
-         and back to you",
+        "send a copy of {0} to each signer, who reviews it with `vatra charter show {0}`, signs it with `vatra \
+             charter sign {0} --member KEYS` and returns it to you",
         args.out.display()
     ));
     print_draft(&draft, out)
@@ -208,7 +209,7 @@ fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let member = MemberKeys::load(&args.member)?;
     let votes = draft.sign(&member)?;
-    note_signature(&args.member, &draft.to_sign()?, args.force)?;
+    record_signature(&args.member, &draft.to_sign()?, args.force)?;
     draft.replace(&args.draft)?;
     if out.is_json() {
         out.json(&json!({"epoch": draft.epoch_number(), "have": votes.have, "need": votes.need}))?;
@@ -216,7 +217,7 @@ fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         print_changes(&draft, out)?;
         out.line(&format!("{} signed epoch {}: {votes}", member.public.code, draft.epoch_number()))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -224,17 +225,17 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         return verify_draft(args, target, out);
     }
     if !args.copies.is_empty() || args.out.is_some() {
-        return Err(usage("a finished charter takes no copies and is written nowhere; give a draft"));
+        return Err(usage("signed copies and --out apply only to a draft, but this file is a finished charter"));
     }
     let charter = read_charter(&args.file)?;
     let current = charter.current();
     if out.is_json() {
         out.json(&json!({"epoch": current.epoch, "federation": current.federation, "holds": true}))?;
     } else {
-        let name = print::clean(&current.federation);
-        out.line(&format!("the charter of {name} holds: {} epochs, each with enough signatures", current.epoch))?;
+        let name = print::sanitize(&current.federation);
+        out.line(&format!("charter of {name} is valid: {} epochs, each with enough signatures", current.epoch))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -247,30 +248,31 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
         Ok(charter) => charter,
         Err(_) if votes.have < votes.need => {
             let signers = codes(&draft.signers()?);
-            anyhow::bail!("epoch {} is not in force: {votes}; {signers} signed", draft.epoch_number());
+            anyhow::bail!("epoch {} needs more signatures: {votes}; signed by {signers}", draft.epoch_number());
         }
         Err(error) => return Err(error),
     };
     if let Some(path) = &args.out {
         write_new(path, &charter.encode(), 0o644)?;
     }
-    let mut exit = Exit::Done;
+    let mut exit = Exit::Success;
     if let Some(dir) = &target.dir {
         if install_charter(dir, &charter)? {
             exit = reload::apply(target)?;
-            print::note(&format!("it is in force at {} and spreads from there", dir.display()));
+            print::note(&format!("installed in {}; the node replicates it to the federation", dir.display()));
         } else {
-            print::note(&format!("{} had it already", dir.display()));
+            print::note(&format!("already installed in {}", dir.display()));
         }
     }
     if out.is_json() {
         out.json(&json!({"epoch": draft.epoch_number(), "have": votes.have, "need": votes.need, "holds": true}))?;
     } else {
-        out.line(&format!("epoch {} holds: {votes}", draft.epoch_number()))?;
+        out.line(&format!("epoch {} is valid: {votes}", draft.epoch_number()))?;
     }
     if args.out.is_none() && target.dir.is_none() {
         print::hint(
-            "--dir DIR puts it into force at a node, from where it spreads to all; --out FILE writes the charter",
+            "add --dir DIR to install the charter on a node, which replicates it to all others, or --out FILE \
+                 to save it",
         );
     }
     Ok(exit)
@@ -282,8 +284,11 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         Some(file) if is_draft(file)? => return print_draft(&CharterDraft::read(file)?, out),
         Some(file) => read_charter(file)?,
         None => {
-            let dir = target.dir.as_ref().ok_or_else(|| usage("give a file, or the node to ask with --dir DIR"))?;
-            charter_of(dir)?
+            let dir = target
+                .dir
+                .as_ref()
+                .ok_or_else(|| usage("no charter selected; specify a file, or a node with --dir DIR"))?;
+            current_charter(dir)?
         }
     };
     let current = charter.current();
@@ -294,17 +299,17 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             "members": members_json(&current.members), "revoked": revoked_json(&charter.revocations()),
             "groups": current.groups, "retention": current.retention,
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let name = print::clean(&current.federation);
+    let name = print::sanitize(&current.federation);
     out.line(&format!("charter of {name}, epoch {}, hash {}", current.epoch, hex::encode(charter.hash())))?;
     for (name, members) in &current.groups {
         out.line(&format!("group @{name}: {members}"))?;
     }
-    out.line(&retention(current))?;
+    out.line(&describe_retention(current))?;
     print_members(&current.members, out)?;
     print_revoked(&charter.revocations(), out)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// What somebody who asks to join says of itself, with the fingerprint of the keys that are in the file.
@@ -315,13 +320,13 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
             "code": member.code, "name": member.name, "root": member.root, "sealing": member.sealing,
             "addresses": member.addresses, "fingerprint": fingerprint,
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&format!("{} asks to join: {}", member.code, print::clean(&member.name)))?;
+    out.line(&format!("join request from {}: {}", member.code, print::sanitize(&member.name)))?;
     out.line(&format!("fingerprint  {fingerprint}"))?;
-    out.line(&format!("addresses    {}", print::clean(&member.addresses.join(", "))))?;
-    print::hint("take it in only if the other end reads out the same fingerprint by telephone");
-    Ok(Exit::Done)
+    out.line(&format!("addresses    {}", print::sanitize(&member.addresses.join(", "))))?;
+    print::hint("admit this member only after confirming the fingerprint by telephone");
+    Ok(Exit::Success)
 }
 
 fn print_draft(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -338,26 +343,29 @@ fn print_draft(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<Exit> 
             "changes": draft.changes(),
             "have": votes.map(|votes| votes.have), "need": votes.map(|votes| votes.need),
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let name = print::clean(draft.federation());
+    let name = print::sanitize(draft.federation());
     match votes {
-        None => out.line(&format!("draft of epoch {} of {name}: no full member yet", draft.epoch_number()))?,
+        None => out.line(&format!("draft of epoch {} of {name}: no full members yet", draft.epoch_number()))?,
         Some(votes) => {
-            let voters = codes(&draft.voters_codes());
-            out.line(&format!("draft of epoch {} of {name}: {votes}, from {voters}", draft.epoch_number()))?;
+            let voters = codes(&draft.voter_codes());
+            out.line(&format!(
+                "draft of epoch {} of {name}: {votes}; eligible signers: {voters}",
+                draft.epoch_number()
+            ))?;
             out.line(&format!("signed by {}", codes(&draft.signers()?)))?;
         }
     }
     print_changes(draft, out)?;
-    out.line("the members would be:")?;
+    out.line("proposed members:")?;
     print_members(draft.members(), out)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn codes(members: &[MemberCode]) -> String {
     let codes: Vec<String> = members.iter().map(ToString::to_string).collect();
-    if codes.is_empty() { "nobody".to_owned() } else { codes.join(", ") }
+    if codes.is_empty() { "no members".to_owned() } else { codes.join(", ") }
 }
 
 /// What a signature of the draft agrees to.
@@ -367,17 +375,17 @@ fn print_changes(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<()> 
     }
     let changes = draft.changes();
     if changes.is_empty() {
-        out.line("it changes nothing")?;
+        out.line("no changes")?;
     }
     for change in changes {
-        out.line(&format!("  - {}", print::clean(&change)))?;
+        out.line(&format!("  - {}", print::sanitize(&change)))?;
     }
     Ok(())
 }
 
 fn print_revoked(revocations: &[Revocation], out: &mut Printer) -> anyhow::Result<()> {
     for revocation in revocations {
-        out.line(&print::clean(&revoked(revocation)))?;
+        out.line(&print::sanitize(&describe_revocation(revocation)))?;
     }
     Ok(())
 }

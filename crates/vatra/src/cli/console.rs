@@ -25,10 +25,10 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
     let address = format!("{}/#login={}", api.base().trim_end_matches('/'), text(&offer, "code"));
     if out.is_json() {
         out.json(&json!({"address": address, "valid_for_seconds": offer["valid_for_seconds"]}))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     out.line(&address)?;
-    print::hint("the address signs in one browser, once, within a minute");
+    print::hint("this URL signs in one browser and expires in one minute");
     if !args.no_open && print::stderr_is_terminal() {
         // Where there is no desktop the address is there to be copied.
         let _ = Command::new("xdg-open")
@@ -38,5 +38,5 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
             .stderr(Stdio::null())
             .spawn();
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

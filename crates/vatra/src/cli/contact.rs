@@ -16,7 +16,7 @@ use super::audience::To;
 use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
-use super::status::{flat, standing, text};
+use super::status::{effective_status, flat, text};
 use super::target::Target;
 
 /// Most contacts that one request asks for.
@@ -103,16 +103,16 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
         contact.insert("external_id".to_owned(), json!(id));
     }
     if contact.is_empty() {
-        return Err(usage("give at least --name, or --file"));
+        return Err(usage("no contact fields given; specify at least --name, or use --file"));
     }
     args.to.add_to(&mut contact);
     // A repeat by anything between here and the node makes no second contact.
     let key = uuid::Uuid::new_v4().to_string();
     let headers = [("idempotency-key", key.as_str())];
-    let answer = target.connect()?.send(Method::POST, "/api/v1/contacts", Some(&Value::Object(contact)), &headers)?;
-    let id = answer.body.get("id").and_then(Value::as_str).unwrap_or("?");
-    let is_new = answer.body.get("created").and_then(Value::as_bool).unwrap_or(answer.status == 201);
-    tell(&answer.body, &if is_new { format!("added {id}") } else { format!("already there: {id}") }, out)
+    let response = target.connect()?.send(Method::POST, "/api/v1/contacts", Some(&Value::Object(contact)), &headers)?;
+    let id = response.body.get("id").and_then(Value::as_str).unwrap_or("?");
+    let is_new = response.body.get("created").and_then(Value::as_bool).unwrap_or(response.status == 201);
+    print_result(&response.body, &if is_new { format!("added {id}") } else { format!("already exists: {id}") }, out)
 }
 
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -126,11 +126,11 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     loop {
         let parameters = query(&[("limit", Some(PAGE_ITEMS_MAX.to_string())), ("cursor", cursor)]);
         let mut page = api.get(&format!("{path}{parameters}"))?;
-        let Some(Value::Array(found)) = page.get_mut("items").map(Value::take) else {
-            return Err(api.unexpected("a list without items".to_owned()).into());
+        let Some(Value::Array(contacts)) = page.get_mut("items").map(Value::take) else {
+            return Err(api.unexpected("list has no `items` field".to_owned()).into());
         };
-        let is_empty = found.is_empty();
-        items.extend(found);
+        let is_empty = contacts.is_empty();
+        items.extend(contacts);
         cursor = next_page(&page);
         if cursor.is_none() || is_empty || items.len() >= LIST_ITEMS_MAX {
             break;
@@ -138,15 +138,15 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     }
     if out.is_json() {
         out.json(&json!({"items": items, "next": cursor, "total": items.len()}))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.table(&["id", "owner", "status", "name", "role", "phones", "e-mails"], items.iter().map(row).collect())?;
+    out.table(&["id", "owner", "status", "name", "role", "phones", "emails"], items.iter().map(row).collect())?;
     print::note(&format!("{} contacts", items.len()));
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Whether a key's time has passed by this machine's clock.
-fn has_ended(key: &Value) -> bool {
+fn has_expired(key: &Value) -> bool {
     let expires = key.get("expires").and_then(|expires| WallMs::deserialize(expires).ok());
     expires.is_some_and(|expires| expires <= input::now())
 }
@@ -160,8 +160,8 @@ fn row(contact: &Value) -> Vec<String> {
     vec![
         text(contact, "id"),
         text(contact, "owner"),
-        standing(contact) + if keys.iter().any(has_ended) { ", key ended" } else { "" },
-        print::shortened(&text(contact, "name"), 30),
+        effective_status(contact) + if keys.iter().any(has_expired) { ", key expired" } else { "" },
+        print::truncate(&text(contact, "name"), 30),
         text(contact, "role"),
         elements("phones", "number"),
         elements("emails", "address"),
@@ -173,23 +173,23 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
     let contact = api.get(&format!("/api/v1/contacts/{}", api.contact_id(id)?))?;
     if out.is_json() {
         out.json(&contact)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&print::bold(&print::clean(&text(&contact, "name"))))?;
+    out.line(&print::bold(&print::sanitize(&text(&contact, "name"))))?;
     for (name, value) in contact.as_object().into_iter().flatten() {
         if name == "name" || value.is_null() || value.as_array().is_some_and(Vec::is_empty) {
             continue;
         }
         let value = match value {
             Value::Array(items) => {
-                let ended = |item| if name == "keys" && has_ended(item) { " (ended)" } else { "" };
-                items.iter().map(|item| flat(item) + ended(item)).collect::<Vec<_>>().join("; ")
+                let suffix = |item| if name == "keys" && has_expired(item) { " (expired)" } else { "" };
+                items.iter().map(|item| flat(item) + suffix(item)).collect::<Vec<_>>().join("; ")
             }
             value => flat(value),
         };
-        out.line(&format!("  {name:<16}{}", print::clean(&value)))?;
+        out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -198,28 +198,28 @@ fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
     let id = api.contact_id(args.id)?;
-    let answer = api.send(Method::PATCH, &format!("/api/v1/contacts/{id}"), Some(&Value::Object(patch)), &[])?;
-    tell(&answer.body, &format!("updated {id}"), out)
+    let response = api.send(Method::PATCH, &format!("/api/v1/contacts/{id}"), Some(&Value::Object(patch)), &[])?;
+    print_result(&response.body, &format!("updated {id}"), out)
 }
 
 fn remove(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.contact_id(id)?;
-    let answer = api.send(Method::DELETE, &format!("/api/v1/contacts/{id}"), None, &[])?;
-    tell(&answer.body, &format!("removed {id}"), out)
+    let response = api.send(Method::DELETE, &format!("/api/v1/contacts/{id}"), None, &[])?;
+    print_result(&response.body, &format!("removed {id}"), out)
 }
 
 fn read_base(file: Option<&PathBuf>) -> anyhow::Result<Map<String, Value>> {
     file.map_or_else(|| Ok(Map::new()), |path| input::read_object(path))
 }
 
-fn tell(answer: &Value, done: &str, out: &mut Printer) -> anyhow::Result<Exit> {
+fn print_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
     if out.is_json() {
-        out.json(answer)?
+        out.json(response)?
     } else {
-        out.line(&print::clean(done))?
+        out.line(&print::sanitize(summary))?
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 #[cfg(test)]
@@ -227,9 +227,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_has_ended_is_marked() {
+    fn expired_key_is_marked() {
         let contact = |expires: &str| json!({"status": "active", "keys": [{"kind": "openpgp", "expires": expires}]});
-        assert_eq!(row(&contact("2020-01-01T00:00:00Z"))[2], "active, key ended");
+        assert_eq!(row(&contact("2020-01-01T00:00:00Z"))[2], "active, key expired");
         assert_eq!(row(&contact("2999-01-01T00:00:00Z"))[2], "active");
         assert_eq!(row(&json!({"status": "active", "expired": true}))[2], "expired");
     }

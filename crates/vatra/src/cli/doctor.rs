@@ -8,15 +8,16 @@ use vatra_node::health;
 
 use super::api::ApiError;
 use super::exit::{Exit, usage};
-use super::print::{self, Printer, health, wrapped};
-use super::status::{moment, text};
+use super::print::{self, Printer, health, wrap};
+use super::status::{format_time, text};
 use super::target::Target;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-Exit codes: 0 when nothing needs a person; 1 when something does, when the node is stopped, or when it was only just \
-started and has no link yet; 4 when the node does not answer and no --dir is given. With --stopped a stopped node needs \
-nobody.")]
+#[command(
+    after_help = "Exit codes: 0 if no action is needed; 1 if action is needed, if the node is stopped, or if it has just started \
+     and has no link yet; 4 if the node is unreachable and --dir is not given. With --stopped, a stopped node does \
+     not count as a problem."
+)]
 pub(crate) struct DoctorArgs {
     /// Look at the directory alone, without asking the node; it must not run.
     #[arg(long)]
@@ -28,13 +29,13 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
     let (diagnosis, source) = examine(args, target)?;
     let is_healthy = diagnosis.get("healthy").and_then(Value::as_bool).unwrap_or(false);
     let findings = diagnosis.get("findings").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let is_as_wanted = args.stopped && findings.iter().all(|finding| text(finding, "severity") == "note");
-    let exit = if is_healthy || is_as_wanted { Exit::Done } else { Exit::Refused };
+    let is_expected_stop = args.stopped && findings.iter().all(|finding| text(finding, "severity") == "note");
+    let exit = if is_healthy || is_expected_stop { Exit::Success } else { Exit::Failure };
     if out.is_json() {
         out.json(&diagnosis)?;
         return Ok(exit);
     }
-    out.line(&health(exit == Exit::Done, &heading(&diagnosis, findings, source)))?;
+    out.line(&health(exit == Exit::Success, &heading(&diagnosis, findings, source)))?;
     for finding in findings {
         out.line("")?;
         for line in finding_lines(finding) {
@@ -45,23 +46,23 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
 }
 
 /// A node that says nothing for so long is ill: its directory then tells more.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Where a diagnosis came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum DiagnosisSource {
     Node,
     Directory,
 }
 
-fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, Source)> {
-    let silence = if args.stopped {
+fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, DiagnosisSource)> {
+    let api_error = if args.stopped {
         None
     } else {
-        match target.connect_within(SILENCE_MAX).and_then(|api| Ok(api.get("/api/v1/doctor")?)) {
-            Ok(diagnosis) => return Ok((diagnosis, Source::Node)),
+        match target.connect_with_timeout(DIAGNOSIS_TIMEOUT).and_then(|api| Ok(api.get("/api/v1/doctor")?)) {
+            Ok(diagnosis) => return Ok((diagnosis, DiagnosisSource::Node)),
             Err(error) => {
-                let is_of_no_use = match error.downcast_ref() {
+                let is_unavailable = match error.downcast_ref() {
                     Some(ApiError::Unreachable { .. }) => true,
                     // It is stopping, or has too much to do.
                     Some(ApiError::Problem(problem)) => problem.status == 503,
@@ -69,65 +70,66 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, Source)
                 };
                 // Without a token it cannot be asked. If it answers a probe, nothing is wrong but that.
                 let lacks_token = error.downcast_ref::<std::io::Error>().is_some();
-                if lacks_token && answers(target) {
+                if lacks_token && is_responding(target) {
                     return Err(error);
                 }
-                let is_silent = is_of_no_use || lacks_token;
-                if target.dir.is_none() || !is_silent {
+                let should_inspect_dir = is_unavailable || lacks_token;
+                if target.dir.is_none() || !should_inspect_dir {
                     return Err(error);
                 }
                 Some(format!("{error:#}"))
             }
         }
     };
-    let dir = target.dir.as_ref().ok_or_else(|| usage("--stopped looks at a directory: name it with --dir DIR"))?;
-    Ok((serde_json::to_value(health::examine(dir, silence.as_deref())?)?, Source::Directory))
+    let dir =
+        target.dir.as_ref().ok_or_else(|| usage("--stopped requires a node directory; specify it with --dir DIR"))?;
+    Ok((serde_json::to_value(health::diagnose_offline(dir, api_error.as_deref())?)?, DiagnosisSource::Directory))
 }
 
 /// Whether anybody answers where the node's API is.
-fn answers(target: &Target) -> bool {
+fn is_responding(target: &Target) -> bool {
     let api = target.connect_without_token();
     api.is_ok_and(|api| !matches!(api.get("/livez"), Err(ApiError::Unreachable { .. })))
 }
 
-fn heading(diagnosis: &Value, findings: &[Value], source: Source) -> String {
+fn heading(diagnosis: &Value, findings: &[Value], source: DiagnosisSource) -> String {
     let count = |severity: &str| findings.iter().filter(|finding| text(finding, "severity") == severity).count();
-    let who = print::clean(&format!("{} of {}", text(diagnosis, "name"), text(diagnosis, "member")));
+    let node_name = print::sanitize(&format!("{} of {}", text(diagnosis, "name"), text(diagnosis, "member")));
     let has = |code: &str| findings.iter().any(|finding| text(finding, "code") == code);
     let state = match source {
-        Source::Node => "running",
-        Source::Directory if has(health::RUNNING) => "running",
-        Source::Directory if has(health::SILENT) => "not answering",
-        Source::Directory => "not running",
+        DiagnosisSource::Node => "running",
+        DiagnosisSource::Directory if has(health::RUNNING) => "running",
+        DiagnosisSource::Directory if has(health::SILENT) => "not responding",
+        DiagnosisSource::Directory => "not running",
     };
     match (count("critical"), count("warning")) {
-        (0, 0) if text(diagnosis, "state") == "starting" => format!("STARTING  {who}, {state}: it has no link yet"),
+        (0, 0) if text(diagnosis, "state") == "starting" => format!("STARTING  {node_name}, {state}: no links yet"),
         (0, 0) if text(diagnosis, "state") == "stopped" => {
-            format!("STOPPED  {who}, {state}: nothing in its directory needs you")
+            format!("STOPPED  {node_name}, {state}: no problems found in the node directory")
         }
-        (0, 0) => format!("HEALTHY  {who}, {state}: nothing needs you"),
-        (critical, warnings) => format!("UNHEALTHY  {who}, {state}: {critical} critical, {warnings} warnings"),
+        (0, 0) => format!("HEALTHY  {node_name}, {state}: no problems found"),
+        (critical, warnings) => format!("UNHEALTHY  {node_name}, {state}: {critical} critical, {warnings} warnings"),
     }
 }
 
 fn finding_lines(finding: &Value) -> Vec<String> {
     let severity = text(finding, "severity");
-    let label = print::gravity(&severity, &format!("{:<8}", severity.to_uppercase()));
+    let label = print::issue_severity(&severity, &format!("{:<8}", severity.to_uppercase()));
     let since = match finding.get("since").and_then(Value::as_str) {
-        Some(since) => format!(" (since {})", moment(since)),
+        Some(since) => format!(" (since {})", format_time(since)),
         None => String::new(),
     };
-    let what = print::clean(&format!("{}{since}", text(finding, "what")));
-    let code = print::clean(&text(finding, "code"));
-    let mut lines = wrapped(&format!("{code}: {what}"), WIDTH);
+    let message = print::sanitize(&format!("{}{since}", text(finding, "message")));
+    let code = print::sanitize(&text(finding, "code"));
+    let mut lines = wrap(&format!("{code}: {message}"), WIDTH);
     if let Some(first) = lines.first_mut() {
         *first = format!("{label} {first}");
     }
     for line in lines.iter_mut().skip(1) {
         line.insert_str(0, INDENT);
     }
-    let remedy = format!("-> {}", print::clean(&text(finding, "remedy")));
-    lines.extend(wrapped(&remedy, WIDTH).into_iter().map(|line| format!("{INDENT}{line}")));
+    let remedy = format!("-> {}", print::sanitize(&text(finding, "remedy")));
+    lines.extend(wrap(&remedy, WIDTH).into_iter().map(|line| format!("{INDENT}{line}")));
     lines
 }
 
@@ -142,33 +144,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_heading_says_at_once_how_it_is() {
+    fn heading_summarises_node_health() {
         let node = json!({"name": "kyiv-1", "member": "UA"});
         let note = json!({"severity": "note"});
         assert_eq!(
-            heading(&node, std::slice::from_ref(&note), Source::Node),
-            "HEALTHY  kyiv-1 of UA, running: nothing needs you"
+            heading(&node, std::slice::from_ref(&note), DiagnosisSource::Node),
+            "HEALTHY  kyiv-1 of UA, running: no problems found"
         );
         let findings = [note, json!({"severity": "critical"}), json!({"severity": "warning"})];
         assert_eq!(
-            heading(&node, &findings, Source::Directory),
+            heading(&node, &findings, DiagnosisSource::Directory),
             "UNHEALTHY  kyiv-1 of UA, not running: 1 critical, 1 warnings"
         );
         let with_state = |state: &str| json!({"name": "kyiv-1", "member": "UA", "state": state});
         let heading_of = |state, source| heading(&with_state(state), &[], source);
-        assert_eq!(heading_of("starting", Source::Node), "STARTING  kyiv-1 of UA, running: it has no link yet");
-        assert!(heading_of("stopped", Source::Directory).starts_with("STOPPED  kyiv-1 of UA, not running:"));
+        assert_eq!(heading_of("starting", DiagnosisSource::Node), "STARTING  kyiv-1 of UA, running: no links yet");
+        assert!(heading_of("stopped", DiagnosisSource::Directory).starts_with("STOPPED  kyiv-1 of UA, not running:"));
         let running = [json!({"severity": "warning", "code": "node-running"})];
         assert_eq!(
-            heading(&node, &running, Source::Directory),
+            heading(&node, &running, DiagnosisSource::Directory),
             "UNHEALTHY  kyiv-1 of UA, running: 0 critical, 1 warnings"
         );
     }
 
     #[test]
-    fn a_finding_fits_a_hundred_columns_and_drives_no_terminal() {
+    fn finding_is_wrapped_and_stripped_of_escapes() {
         let finding = json!({
-            "severity": "warning", "code": "peer-clock", "what": format!("{} \u{1b}[2J end", "word ".repeat(50)),
+            "severity": "warning", "code": "peer-clock", "message": format!("{} \u{1b}[2J end", "word ".repeat(50)),
             "remedy": "check NTP", "since": "2026-11-27T08:00:12.345Z",
         });
         let lines = finding_lines(&finding);

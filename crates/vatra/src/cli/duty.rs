@@ -11,8 +11,8 @@ use super::alert::short_minutes;
 use super::api::query;
 use super::exit::Exit;
 use super::input;
-use super::print::{self, Printer, shortened};
-use super::status::{moment, text};
+use super::print::{self, Printer, truncate};
+use super::status::{format_time, text};
 use super::target::Target;
 
 /// Lines of a list on the screen; the rest is counted.
@@ -20,7 +20,7 @@ const LINES_MAX: usize = 12;
 /// Columns of a title.
 const TITLE_CHARS: usize = 46;
 /// The same beside the members that lack the alert.
-const TITLE_CHARS_BESIDE: usize = 32;
+const TITLE_CHARS_NARROW: usize = 32;
 /// Columns of the name of whoever has an alert.
 const CLAIMANT_CHARS: usize = 14;
 
@@ -41,16 +41,16 @@ pub(crate) enum DutyCommand {
 }
 
 /// One of the lists: its field, its heading on the screen and in the hand-over.
-struct List {
+struct Section {
     field: &'static str,
     heading: &'static str,
 }
 
-const LISTS: [List; 4] = [
-    List { field: "unanswered", heading: "Waits for our answer" },
-    List { field: "changed_since_answer", heading: "Became graver after we acknowledged it" },
-    List { field: "not_reached", heading: "Has not reached everybody: tell them by telephone" },
-    List { field: "new", heading: "New" },
+const SECTIONS: [Section; 4] = [
+    Section { field: "unanswered", heading: "Awaiting our response" },
+    Section { field: "changed_since_answer", heading: "Severity raised since acknowledgement" },
+    Section { field: "not_reached", heading: "Not delivered to all members (notify by telephone)" },
+    Section { field: "new", heading: "New" },
 ];
 
 pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
     } else {
         show(&duty, out)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn items<'a>(duty: &'a Value, field: &str) -> &'a [Value] {
@@ -80,63 +80,66 @@ fn missing(alert: &Value) -> String {
 }
 
 /// Who of this site has an alert.
-fn taken_by(alert: &Value) -> String {
+fn assignee(alert: &Value) -> String {
     let by = alert.pointer("/claim/by").and_then(Value::as_str).unwrap_or_default();
-    shortened(by, CLAIMANT_CHARS)
+    truncate(by, CLAIMANT_CHARS)
 }
 
 fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
-    out.line(&format!("since {}", moment(&text(duty, "since"))))?;
-    for List { field, heading } in LISTS {
+    out.line(&format!("since {}", format_time(&text(duty, "since"))))?;
+    for Section { field, heading } in SECTIONS {
         let alerts = items(duty, field);
         if alerts.is_empty() {
             continue;
         }
         out.line("")?;
         out.line(&print::bold(&format!("{heading}: {}", count(alerts))))?;
-        let names_missing = field == "not_reached";
+        let shows_missing = field == "not_reached";
         let row = |alert: &Value| {
             let mut row =
                 ["severity", "owner", "received_at", "code", "title"].map(|field| text(alert, field)).to_vec();
             row[2] = short_minutes(&row[2]);
-            row[4] = shortened(&row[4], if names_missing { TITLE_CHARS_BESIDE } else { TITLE_CHARS });
-            row.extend(names_missing.then(|| missing(alert)));
-            row.push(taken_by(alert));
+            row[4] = truncate(&row[4], if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS });
+            row.extend(shows_missing.then(|| missing(alert)));
+            row.push(assignee(alert));
             row
         };
-        let mut headings = vec!["severity", "of", "here since", "code", "title"];
-        headings.extend(names_missing.then_some("not at"));
-        headings.push("taken by");
+        let mut headings = vec!["severity", "owner", "received", "code", "title"];
+        headings.extend(shows_missing.then_some("not delivered to"));
+        headings.push("assigned to");
         out.table(&headings, alerts.iter().take(LINES_MAX).map(row).collect())?;
         if alerts.len() > LINES_MAX {
-            out.line(&format!("and {} more: --json has all", alerts.len() - LINES_MAX))?;
+            out.line(&format!("and {} more; use --json to list all", alerts.len() - LINES_MAX))?;
         }
     }
-    if LISTS.iter().all(|list| items(duty, list.field).is_empty()) {
-        out.line("nothing new, nothing waits for an answer, and all alerts in force have reached everybody")?;
+    if SECTIONS.iter().all(|list| items(duty, list.field).is_empty()) {
+        out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
     }
     out.line("")?;
     out.line(&print::bold("On call now"))?;
     let row = |call: &Value| {
-        let reach = if call["unreachable"] == true { "out of reach" } else { "" };
+        let reach = if call["unreachable"] == true { "unreachable" } else { "" };
         vec![
             text(call, "member"),
-            number(call),
+            phone_number(call),
             text(call, "local_time"),
-            who(call),
-            moment(&text(call, "as_of")),
+            contact_name(call),
+            format_time(&text(call, "as_of")),
             reach.to_owned(),
         ]
     };
-    out.table(&["member", "call", "there", "who", "entry of", ""], items(duty, "on_call").iter().map(row).collect())?;
+    out.table(
+        &["member", "phone", "local time", "contact", "as of", ""],
+        items(duty, "on_call").iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
-fn number(call: &Value) -> String {
+fn phone_number(call: &Value) -> String {
     items(call, "phones").first().map_or_else(|| "no number".to_owned(), |phone| text(phone, "number"))
 }
 
-fn who(call: &Value) -> String {
+fn contact_name(call: &Value) -> String {
     match call.get("person").and_then(Value::as_str) {
         Some(person) => format!("{person} ({})", text(call, "name")),
         None => text(call, "name"),
@@ -145,51 +148,58 @@ fn who(call: &Value) -> String {
 
 /// The hand-over as Markdown, which reads as plain text too.
 fn handover(duty: &Value) -> String {
-    let mut page =
-        format!("# Hand-over, {} UTC\n\nSince {} UTC.\n", moment(&text(duty, "at")), moment(&text(duty, "since")));
-    for List { field, heading } in LISTS {
+    let mut page = format!(
+        "# Shift handover, {} UTC\n\nSince {} UTC.\n",
+        format_time(&text(duty, "at")),
+        format_time(&text(duty, "since"))
+    );
+    for Section { field, heading } in SECTIONS {
         let alerts = items(duty, field);
-        let _ = write!(
-            page,
-            "\n## {heading}: {}\n\n",
-            if alerts.is_empty() { "nothing".to_owned() } else { count(alerts) }
-        );
+        let _ =
+            write!(page, "\n## {heading}: {}\n\n", if alerts.is_empty() { "none".to_owned() } else { count(alerts) });
         for alert in alerts {
-            let lacks = missing(alert);
-            let lacks = if lacks.is_empty() { lacks } else { format!("; not at {lacks}") };
-            let taken = alert.pointer("/claim/by").and_then(Value::as_str);
-            let taken = taken.map_or_else(String::new, |by| format!("; {} has it", unmarked(by)));
+            let undelivered = missing(alert);
+            let undelivered =
+                if undelivered.is_empty() { undelivered } else { format!("; not delivered to {undelivered}") };
+            let assigned = alert.pointer("/claim/by").and_then(Value::as_str);
+            let assigned = assigned.map_or_else(String::new, |by| format!("; assigned to {}", escape_markdown(by)));
             let _ = writeln!(
                 page,
-                "- {} {} of {}: {}{lacks}{taken}",
+                "- {} {} of {}: {}{undelivered}{assigned}",
                 text(alert, "code"),
                 text(alert, "severity"),
                 text(alert, "owner"),
-                unmarked(&text(alert, "title"))
+                escape_markdown(&text(alert, "title"))
             );
         }
     }
     page.push_str("\n## On call now\n\n");
     for call in items(duty, "on_call") {
-        let there = call.get("local_time").and_then(Value::as_str);
-        let there = there.map_or_else(String::new, |time| format!(", {time} there"));
-        let reach = if call["unreachable"] == true { "; OUT OF REACH" } else { "" };
-        let _ = writeln!(page, "- {}: {} {}{there}{reach}", text(call, "member"), number(call), unmarked(&who(call)));
+        let local_time = call.get("local_time").and_then(Value::as_str);
+        let local_time = local_time.map_or_else(String::new, |time| format!(", local time {time}"));
+        let reach = if call["unreachable"] == true { "; UNREACHABLE" } else { "" };
+        let _ = writeln!(
+            page,
+            "- {}: {} {}{local_time}{reach}",
+            text(call, "member"),
+            phone_number(call),
+            escape_markdown(&contact_name(call))
+        );
     }
-    page.push_str("\n## Said\n\n\n");
+    page.push_str("\n## Notes\n\n\n");
     page
 }
 
 /// A text of somebody else's, in which Markdown finds no links and no markup.
-fn unmarked(text: &str) -> String {
-    let mut marked = String::new();
-    for character in print::clean(text).chars() {
+fn escape_markdown(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in print::sanitize(text).chars() {
         if "\\`*_[]<>|#~".contains(character) {
-            marked.push('\\');
+            escaped.push('\\');
         }
-        marked.push(character);
+        escaped.push(character);
     }
-    marked
+    escaped
 }
 
 #[cfg(test)]
@@ -199,15 +209,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shift_begins_some_time_ago_or_at_a_time() {
+    fn since_accepts_duration_or_timestamp() {
         assert_eq!(input::past("2026-12-17T22:00"), input::past("2026-12-17T22:00:00Z"));
-        let hour = input::past("1h").expect("a duration").0;
+        let hour = input::past("1h").expect("valid duration").0;
         assert!(input::now().0 - hour >= 3_600_000);
         assert!(input::past("yesterday").is_err());
     }
 
     #[test]
-    fn a_hand_over_names_who_must_be_told_by_telephone() {
+    fn handover_lists_undelivered_members_and_phone_numbers() {
         let alert = json!({
             "code": "108M-SBXH", "severity": "severe", "owner": "UA", "title": "Substation\u{7} tripped", "missing": ["PL"],
             "claim": {"by": "Olena"},
@@ -219,7 +229,7 @@ mod tests {
         });
         let page = handover(&duty);
         assert!(page.contains("- 108M-SBXH severe of UA: Substation"), "{page}");
-        assert!(page.contains("not at PL; Olena has it") && !page.contains('\u{7}'), "{page}");
-        assert!(page.contains("- PL: +48 22 000 000 Duty desk, 07:00 there; OUT OF REACH"), "{page}");
+        assert!(page.contains("not delivered to PL; assigned to Olena") && !page.contains('\u{7}'), "{page}");
+        assert!(page.contains("- PL: +48 22 000 000 Duty desk, local time 07:00; UNREACHABLE"), "{page}");
     }
 }

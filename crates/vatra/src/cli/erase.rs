@@ -13,7 +13,8 @@ use crate::cli::status::{list, text};
 #[derive(Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
-    after_help = "It cannot be undone. Backups, bundles and what other programs have fetched are out of its reach."
+    after_help = "Erasure cannot be undone. It does not affect backups, bundles, or copies that other systems have already \
+         fetched."
 )]
 pub(crate) struct EraseArgs {
     /// The whole id of the alert or contact, as `show` gives it.
@@ -41,19 +42,22 @@ pub(crate) fn run(args: EraseArgs, api: &Api, out: &mut Printer) -> anyhow::Resu
         (None, Some(id)) => {
             api.send(Method::POST, &format!("/api/v1/erasures/{id}"), Some(&json!({"reason": args.reason})), &[])?.body
         }
-        _ => return Err(usage("give `erase ID --reason TEXT` or `erase status ID`")),
+        _ => return Err(usage("expected `erase ID --reason TEXT` or `erase status ID`")),
     };
     if out.is_json() {
         out.json(&erasure)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let (id, members) = (text(&erasure, "id"), list(&erasure, "members"));
     out.line(&format!("{id} is erased; {} of {} members have confirmed", erasure["confirmed"], members.len()))?;
     for member in members {
-        out.line(&print::health(member["confirmed"] == true, &print::clean(&format!("  {}", text(member, "text")))))?;
+        out.line(&print::health(
+            member["confirmed"] == true,
+            &print::sanitize(&format!("  {}", text(member, "text"))),
+        ))?;
     }
     if args.id.is_some() {
-        print::hint(&format!("follow it with `vatra erase status {id}`"));
+        print::hint(&format!("track confirmations with `vatra erase status {id}`"));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -11,11 +11,11 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
-use vatra_api::{Control, ExerciseStatus};
+use vatra_api::{ControlCommand, ExerciseStatus};
 use vatra_model::WallMs;
 use vatra_model::view::AlertView;
 
-use self::script::{Script, Step, Time};
+use self::script::{ExerciseTime, Script, Step};
 use super::api::{Api, next_page, query};
 use super::exit::Exit;
 use super::input;
@@ -36,7 +36,7 @@ pub(crate) enum ExerciseCommand {
         until: WallMs,
     },
     /// End it for all: it takes no more alerts.
-    Stop(Which),
+    Stop(ExerciseName),
     /// List exercises; with a script, show what was played and what comes next.
     Status {
         /// Only this one.
@@ -48,11 +48,11 @@ pub(crate) enum ExerciseCommand {
     /// Play this member's part of a script. At the controller it starts the clock; it can be ended and run again.
     Run(player::RunArgs),
     /// Stop the script's clock.
-    Pause(Which),
+    Pause(ExerciseName),
     /// Let the clock go on.
     Resume {
         #[command(flatten)]
-        which: Which,
+        which: ExerciseName,
         /// So many times as fast as real time; as before unless it is given.
         #[arg(long, value_name = "N")]
         speed: Option<u32>,
@@ -60,14 +60,14 @@ pub(crate) enum ExerciseCommand {
     /// Leave out an inject or a cut.
     Skip {
         #[command(flatten)]
-        which: Which,
+        which: ExerciseName,
         /// Its id in the script.
         step: String,
     },
     /// Write the after-action report.
     Report {
         #[command(flatten)]
-        which: Which,
+        which: ExerciseName,
         /// Its script, for the targets.
         #[arg(long, value_name = "FILE")]
         script: Option<PathBuf>,
@@ -78,41 +78,44 @@ pub(crate) enum ExerciseCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct ExerciseName {
     /// Name of the exercise.
     name: String,
 }
 
 /// What a node holds of an exercise.
-struct Played {
+struct ExerciseState {
     exercise: ExerciseStatus,
     /// The oldest first.
     alerts: Vec<AlertView>,
 }
 
-impl Played {
-    fn read(api: &Api, name: &str) -> anyhow::Result<Played> {
+impl ExerciseState {
+    fn read(api: &Api, name: &str) -> anyhow::Result<ExerciseState> {
         let exercise = find(api, name)?;
         let mut alerts: Vec<AlertView> = serde_json::from_value(all_pages(api, "/api/v1/alerts", Some(name))?.into())?;
         alerts.retain(|alert| alert.id != exercise.announcement && exercise.members.contains(alert.owner));
         alerts.sort_by_key(|alert| alert.issued_at);
-        Ok(Played { exercise, alerts })
+        Ok(ExerciseState { exercise, alerts })
     }
 
-    fn time(&self, at: WallMs) -> Time {
-        Time(self.exercise.clock(at).0)
+    fn time(&self, at: WallMs) -> ExerciseTime {
+        ExerciseTime(self.exercise.clock(at).0)
     }
 
     /// The alert with which a step was played.
     fn alert(&self, step: &Step) -> Option<&AlertView> {
-        self.alerts.iter().find(|alert| step.has_made(alert))
+        self.alerts.iter().find(|alert| step.matches(alert))
     }
 
     fn is_skipped(&self, step: &Step) -> bool {
-        self.exercise.orders.iter().any(|(_, order)| matches!(order, Control::Skip { step: id } if *id == step.id))
+        self.exercise
+            .orders
+            .iter()
+            .any(|(_, command)| matches!(command, ControlCommand::Skip { step: id } if *id == step.id))
     }
 
-    fn is_open(&self, step: &Step) -> bool {
+    fn is_pending(&self, step: &Step) -> bool {
         self.alert(step).is_none() && !self.is_skipped(step)
     }
 
@@ -125,13 +128,13 @@ impl Played {
                 let acknowledged = alert
                     .responses
                     .iter()
-                    .filter(|(member, answer)| **member != alert.owner && answer.acknowledged.is_some());
+                    .filter(|(member, response)| **member != alert.owner && response.acknowledged.is_some());
                 format!("{} of {} acknowledged", acknowledged.count(), self.exercise.members.members().len() - 1)
             }
             None if self.is_skipped(step) => "skipped".to_owned(),
             None if step.at > now && self.exercise.running => format!("in {}", step.at.since(now)),
             None if step.at > now => "not played".to_owned(),
-            None => "due, has not come".to_owned(),
+            None => "overdue".to_owned(),
         }
     }
 }
@@ -141,7 +144,7 @@ fn all_pages(api: &Api, path: &str, exercise: Option<&str>) -> anyhow::Result<Ve
     loop {
         let mut page =
             api.get(&format!("{path}{}", query(&[("exercise", exercise.map(str::to_owned)), ("cursor", cursor)])))?;
-        items.append(page["items"].as_array_mut().context("the node's answer has no items")?);
+        items.append(page["items"].as_array_mut().context("list has no `items` field")?);
         cursor = next_page(&page);
         if cursor.is_none() {
             return Ok(items);
@@ -149,23 +152,23 @@ fn all_pages(api: &Api, path: &str, exercise: Option<&str>) -> anyhow::Result<Ve
     }
 }
 
-fn all(api: &Api) -> anyhow::Result<Vec<ExerciseStatus>> {
+fn list_exercises(api: &Api) -> anyhow::Result<Vec<ExerciseStatus>> {
     Ok(serde_json::from_value(all_pages(api, "/api/v1/exercises", None)?.into())?)
 }
 
 fn find(api: &Api, name: &str) -> anyhow::Result<ExerciseStatus> {
-    Ok(ExerciseStatus::find(&all(api)?, name)?.clone())
+    Ok(ExerciseStatus::find(&list_exercises(api)?, name)?.clone())
 }
 
 fn post(api: &Api, path: &str, body: &Value) -> anyhow::Result<Value> {
     Ok(api.send(Method::POST, &format!("/api/v1/{path}"), Some(body), &[])?.body)
 }
 
-fn control(api: &Api, name: &str, order: &Control) -> anyhow::Result<ExerciseStatus> {
+fn control(api: &Api, name: &str, command: &ControlCommand) -> anyhow::Result<ExerciseStatus> {
     Ok(serde_json::from_value(post(
         api,
         &format!("exercises/{}/control", super::api::percent_encode(name)),
-        &json!(order),
+        &json!(command),
     )?)?)
 }
 
@@ -175,15 +178,15 @@ fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
         .orders
         .iter()
         .rev()
-        .find_map(|(_, order)| if let Control::Run { speed } = order { Some(*speed) } else { None })
+        .find_map(|(_, command)| if let ControlCommand::Run { speed } = command { Some(*speed) } else { None })
 }
 
 fn describe_clock(exercise: &ExerciseStatus) -> String {
     match exercise.clock(input::now()) {
-        _ if !exercise.running => "over".to_owned(),
-        (0, 0) => "running; its clock has not started".to_owned(),
-        (time, 0) => format!("paused at {}", Time(time)),
-        (time, speed) => format!("at {}, speed {speed}", Time(time)),
+        _ if !exercise.running => "ended".to_owned(),
+        (0, 0) => "running; clock not started".to_owned(),
+        (time, 0) => format!("paused at {}", ExerciseTime(time)),
+        (time, speed) => format!("at {}, speed {speed}", ExerciseTime(time)),
     }
 }
 
@@ -193,25 +196,25 @@ pub(crate) fn run(command: ExerciseCommand, target: &Target, out: &mut Printer) 
         ExerciseCommand::Start { name, members, until } => {
             serde_json::from_value(post(api, "exercises", &json!({"name": name, "members": members, "until": until}))?)?
         }
-        ExerciseCommand::Stop(which) => control(api, &which.name, &Control::Stop {})?,
-        ExerciseCommand::Pause(which) => control(api, &which.name, &Control::Pause {})?,
+        ExerciseCommand::Stop(which) => control(api, &which.name, &ControlCommand::Stop {})?,
+        ExerciseCommand::Pause(which) => control(api, &which.name, &ControlCommand::Pause {})?,
         ExerciseCommand::Skip { which, step } => {
-            print::hint("see with `vatra exercise status NAME --script FILE` that the script has this step");
-            control(api, &which.name, &Control::Skip { step })?
+            print::hint("confirm that the script has this step with `vatra exercise status NAME --script FILE`");
+            control(api, &which.name, &ControlCommand::Skip { step })?
         }
         ExerciseCommand::Resume { which, speed } => control(
             api,
             &which.name,
-            &Control::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
+            &ControlCommand::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
         )?,
         ExerciseCommand::Status { name: None, .. } => {
-            let all = all(api)?;
+            let all = list_exercises(api)?;
             return show(&all, &json!(all), out);
         }
         ExerciseCommand::Status { name: Some(name), script: None } => find(api, &name)?,
         ExerciseCommand::Status { name: Some(name), script: Some(path) } => {
-            let played = Played::read(api, &name)?;
-            return show_steps(&played, &Script::read(&path, &played.exercise)?, out);
+            let state = ExerciseState::read(api, &name)?;
+            return show_steps(&state, &Script::read(&path, &state.exercise)?, out);
         }
         ExerciseCommand::Run(args) => return player::run(&args, api, out),
         ExerciseCommand::Report { which, script, out: file } => {
@@ -222,42 +225,42 @@ pub(crate) fn run(command: ExerciseCommand, target: &Target, out: &mut Printer) 
 }
 
 fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow::Result<Exit> {
-    let row = |one: &ExerciseStatus| {
+    let row = |exercise: &ExerciseStatus| {
         vec![
-            one.name.clone(),
-            one.controller.to_string(),
-            one.members.to_string(),
-            format!("{:.16}Z", one.until.to_string()),
-            describe_clock(one),
+            exercise.name.clone(),
+            exercise.controller.to_string(),
+            exercise.members.to_string(),
+            format!("{:.16}Z", exercise.until.to_string()),
+            describe_clock(exercise),
         ]
     };
     match exercises {
         _ if out.is_json() => out.json(json)?,
-        [] => out.line("this member takes part in no exercise")?,
+        [] => out.line("this member is not a participant in any exercise")?,
         _ => {
             out.table(&["exercise", "controller", "members", "until", "state"], exercises.iter().map(row).collect())?
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn show_steps(played: &Played, script: &Script, out: &mut Printer) -> anyhow::Result<Exit> {
-    const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "what"];
+fn show_steps(progress: &ExerciseState, script: &Script, out: &mut Printer) -> anyhow::Result<Exit> {
+    const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "message"];
     let rows = Vec::from_iter(script.steps.iter().map(|step| {
         vec![
             step.id.clone(),
             step.at.to_string(),
             step.member.to_string(),
-            played.state(step),
+            progress.state(step),
             step.alert.title.clone(),
         ]
     }));
-    let mut json = json!(played.exercise);
+    let mut json = json!(progress.exercise);
     json["steps"] = rows.iter().map(|row| Value::from_iter(COLUMNS.into_iter().zip(row.clone()))).collect();
-    show(std::slice::from_ref(&played.exercise), &json, out)?;
+    show(std::slice::from_ref(&progress.exercise), &json, out)?;
     if !out.is_json() {
         out.line("")?;
         out.table(&COLUMNS, rows)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -11,24 +11,24 @@ use super::print;
 /// The exit codes as `--help` and the manual pages show them.
 pub(crate) const HELP: &str = "\
 Exit codes:
-  0  done
-  1  refused or failed; nothing was changed unless the message says so
-  2  usage: the arguments are wrong, nothing was tried
-  3  partly done: some items were taken, the others are named on stderr
-  4  unreachable: the node did not answer";
+  0  success
+  1  rejected or failed; nothing was changed unless the message says so
+  2  usage error; nothing was attempted
+  3  partial success; the failed items are listed on stderr
+  4  node unreachable";
 
 /// How a command ended. The numbers are part of the command line's contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
     /// All that was asked for.
-    Done = 0,
+    Success = 0,
     /// Refused by the node, or failed here.
-    Refused = 1,
+    Failure = 1,
     /// The arguments are wrong.
     Usage = 2,
     /// Some items were taken, others refused.
-    Partly = 3,
+    Partial = 3,
     /// The node did not answer.
     Unreachable = 4,
 }
@@ -53,7 +53,7 @@ pub(crate) fn usage(message: impl Into<String>) -> anyhow::Error {
 pub(crate) fn report(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
         // The reader of our output has seen enough, as `head` does.
-        return Exit::Done;
+        return Exit::Success;
     }
     let exit = classify(error);
     print::error(&format!("{error:#}"));
@@ -61,7 +61,7 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
         print::hint(&remedy);
     }
     if exit == Exit::Usage {
-        print::hint("try --help");
+        print::hint("for usage, run the command with --help");
     }
     exit
 }
@@ -72,7 +72,7 @@ fn classify(error: &anyhow::Error) -> Exit {
     }
     match error.downcast_ref::<ApiError>() {
         Some(ApiError::Unreachable { .. }) => Exit::Unreachable,
-        _ => Exit::Refused,
+        _ => Exit::Failure,
     }
 }
 

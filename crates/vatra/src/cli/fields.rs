@@ -16,20 +16,20 @@ use super::input;
 #[command(next_help_heading = "Alert fields")]
 pub(crate) struct AlertFields {
     /// What the alert is about.
-    #[arg(long, value_parser = word(AlertKind::ALL, AlertKind::as_str))]
+    #[arg(long, value_parser = enum_parser(AlertKind::ALL, AlertKind::as_str))]
     kind: Option<AlertKind>,
     /// Headline, at most 256 characters.
     #[arg(long, value_name = "TEXT")]
     title: Option<String>,
     /// How bad it is.
-    #[arg(long, value_parser = word(Severity::ALL, Severity::as_str))]
+    #[arg(long, value_parser = enum_parser(Severity::ALL, Severity::as_str))]
     severity: Option<Severity>,
     /// Sectors concerned, as energy,transport.
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
-          value_parser = word(Sector::ALL, Sector::as_str))]
+          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     sectors: Vec<Sector>,
     /// TLP 2.0 label.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
     /// Urgency lane: flash, priority, routine or bulk; by default it follows the severity.
     #[arg(long)]
@@ -47,10 +47,10 @@ pub(crate) struct AlertFields {
     #[arg(long = "translation", value_name = "LANG=TITLE", value_parser = input::pair)]
     translations: Vec<(String, Value)>,
     /// How soon to act (CAP).
-    #[arg(long, value_parser = word(Urgency::ALL, Urgency::as_str))]
+    #[arg(long, value_parser = enum_parser(Urgency::ALL, Urgency::as_str))]
     urgency: Option<Urgency>,
     /// How certain it is (CAP).
-    #[arg(long, value_parser = word(Certainty::ALL, Certainty::as_str))]
+    #[arg(long, value_parser = enum_parser(Certainty::ALL, Certainty::as_str))]
     certainty: Option<Certainty>,
     /// Confidence in percent.
     #[arg(long, value_name = "0-100", value_parser = clap::value_parser!(u8).range(..=100))]
@@ -72,7 +72,7 @@ pub(crate) struct AlertFields {
     classification: Vec<String>,
     /// Handling caveats, as no-public-reference.
     #[arg(long, value_name = "CAVEAT", value_delimiter = ',',
-          value_parser = word(Handling::ALL, Handling::as_str))]
+          value_parser = enum_parser(Handling::ALL, Handling::as_str))]
     handling: Vec<Handling>,
     /// A reference: a URL, or {"source":..,"url":..,"id":..}.
     #[arg(long = "reference", value_name = "URL|JSON", value_parser = url_or_object)]
@@ -97,7 +97,7 @@ pub(crate) struct AlertFields {
     related: Vec<RecordId>,
     /// Actions wanted, as acknowledge-by,patch.
     #[arg(long = "action", value_name = "ACTION", value_delimiter = ',',
-          value_parser = word(Action::ALL, Action::as_str))]
+          value_parser = enum_parser(Action::ALL, Action::as_str))]
     actions: Vec<Action>,
 }
 
@@ -150,8 +150,8 @@ impl AlertFields {
             ("actions", json!(self.actions)),
         ];
         for (name, list) in lists {
-            let given = list.as_array().is_some_and(|items| !items.is_empty());
-            insert(&mut fields, name, given.then_some(list));
+            let is_set = list.as_array().is_some_and(|items| !items.is_empty());
+            insert(&mut fields, name, is_set.then_some(list));
         }
         if !self.translations.is_empty() {
             fields.insert("translations".to_owned(), translations(&self.translations)?);
@@ -170,13 +170,13 @@ impl CreationFields {
 }
 
 /// An argument that is one of a vocabulary's words; help and completions list them.
-pub(crate) fn word<T>(all: &'static [T], as_str: fn(T) -> &'static str) -> impl TypedValueParser<Value = T>
+pub(crate) fn enum_parser<T>(all: &'static [T], as_str: fn(T) -> &'static str) -> impl TypedValueParser<Value = T>
 where
     T: Copy + FromStr + Send + Sync + 'static,
     T::Err: std::error::Error + Send + Sync + 'static,
 {
-    let words = all.iter().map(|&word| PossibleValue::new(as_str(word)));
-    PossibleValuesParser::new(words).try_map(|text| text.parse::<T>())
+    let values = all.iter().map(|&value| PossibleValue::new(as_str(value)));
+    PossibleValuesParser::new(values).try_map(|text| text.parse::<T>())
 }
 
 /// Sets a field if there is a value for it.
@@ -186,15 +186,15 @@ pub(crate) fn insert(fields: &mut Map<String, Value>, name: &str, value: Option<
     }
 }
 
-fn translations(given: &[(String, Value)]) -> anyhow::Result<Value> {
+fn translations(pairs: &[(String, Value)]) -> anyhow::Result<Value> {
     let mut by_language = Map::new();
-    for (language, value) in given {
+    for (language, value) in pairs {
         let translation = match value {
             Value::String(title) => json!({"title": title}),
             object => object.clone(),
         };
         if by_language.insert(language.clone(), translation).is_some() {
-            return Err(usage(format!("--translation {language} is given twice")));
+            return Err(usage(format!("--translation {language} is specified more than once")));
         }
     }
     Ok(Value::Object(by_language))
@@ -204,8 +204,8 @@ fn translations(given: &[(String, Value)]) -> anyhow::Result<Value> {
 pub(crate) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(object)) => Ok(Value::Object(object)),
-        Ok(_) => Err("a JSON object is expected".to_owned()),
-        Err(error) => Err(format!("a JSON object is expected: {error}")),
+        Ok(_) => Err("expected a JSON object".to_owned()),
+        Err(error) => Err(format!("expected a JSON object: {error}")),
     }
 }
 
@@ -225,18 +225,18 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         fields: AlertFields,
     }
 
     fn parse(arguments: &[&str]) -> Result<Map<String, Value>, String> {
-        let line = Line::try_parse_from([&["x"], arguments].concat()).map_err(|error| error.to_string())?;
+        let line = TestCli::try_parse_from([&["x"], arguments].concat()).map_err(|error| error.to_string())?;
         line.fields.to_json().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn options_become_fields_and_absent_ones_stay_absent() {
+    fn only_specified_options_become_fields() {
         let fields = parse(&[
             "--kind=outage",
             "--title=t",
@@ -256,9 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_refused_with_what_is_allowed() {
-        let refused = parse(&["--severity=huge"]).unwrap_err();
-        assert!(refused.contains("unknown, minor, moderate, severe, extreme"), "{refused}");
+    fn invalid_values_are_rejected_with_allowed_values() {
+        let message = parse(&["--severity=huge"]).unwrap_err();
+        assert!(message.contains("unknown, minor, moderate, severe, extreme"), "{message}");
         assert!(parse(&["--class=urgent"]).unwrap_err().contains("flash, priority, routine or bulk"));
         assert!(parse(&["--confidence=101"]).is_err());
         assert!(parse(&["--indicator=[]"]).is_err());

@@ -6,7 +6,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, Checked, Repaired};
+use vatra_node::maintenance::{self, FsckOutcome, RepairOutcome};
 use vatra_store::Space;
 
 use super::exit::Exit;
@@ -27,19 +27,19 @@ pub(crate) struct FsckArgs {
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
-    if !args.repair || checked.is_clean() || checked.is_mendable() {
-        return tell(&checked, None, out);
+    if !args.repair || checked.is_clean() || checked.is_repairable() {
+        return print_report(&checked, None, out);
     }
     let repaired = with_progress("entries", |progress| maintenance::repair(&config, vatra_node::wall(), progress))?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
-    tell(&checked, Some(&repaired), out)
+    print_report(&checked, Some(&repaired), out)
 }
 
-fn tell(checked: &Checked, repaired: Option<&Repaired>, out: &mut Printer) -> anyhow::Result<Exit> {
-    let report = &checked.report;
-    let is_clean = checked.is_clean();
+fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mut Printer) -> anyhow::Result<Exit> {
+    let report = &result.report;
+    let is_clean = result.is_clean();
     let findings: Vec<String> =
-        report.findings.iter().map(ToString::to_string).chain(checked.wider.iter().cloned()).collect();
+        report.findings.iter().map(ToString::to_string).chain(result.global_findings.iter().cloned()).collect();
     for finding in &findings {
         print::error(finding);
     }
@@ -51,36 +51,41 @@ fn tell(checked: &Checked, repaired: Option<&Repaired>, out: &mut Printer) -> an
         let rows: serde_json::Map<_, _> =
             Space::ALL.iter().map(|space| (space.to_string(), json!(report.rows_of(*space)))).collect();
         out.json(&json!({
-            "clean": is_clean, "mendable": checked.is_mendable(), "rows": rows, "entries": checked.entries, "findings": findings,
-            "findings_count": report.findings_count + checked.wider.len() as u64,
+            "clean": is_clean, "repairable": result.is_repairable(), "rows": rows, "entries": result.entries, "findings": findings,
+            "findings_count": report.findings_count + result.global_findings.len() as u64,
             "repaired": repaired.map(|repaired| json!({
                 "entries": repaired.entries, "lost": repaired.lost, "kept": repaired.kept,
             })),
         }))?;
     } else {
-        if let Some(Repaired { kept, entries, lost }) = repaired {
-            out.line(&format!("made anew from {entries} entries; the store as it was is kept at {}", kept.display()))?;
+        if let Some(RepairOutcome { kept, entries, lost }) = repaired {
+            out.line(&format!(
+                "rebuilt the store from {entries} entries; the old store is kept at {}",
+                kept.display()
+            ))?;
             if *lost > 0 {
                 out.line(&format!(
-                    "{lost} entries could not be read: a running node fetches them from peers that have them"
+                    "{lost} entries were unreadable; once started, the node fetches them from peers that have them"
                 ))?;
             }
         }
         let rows: u64 = Space::ALL.iter().map(|space| report.rows_of(*space)).sum();
-        let verdict = if is_clean { "clean" } else { "damaged" };
-        out.line(&format!("{verdict}: {rows} rows, {} entries with their signatures", checked.entries))?;
-        if checked.is_mendable() {
-            out.line("only entries are damaged: a running node fetches them again from its peers")?;
+        let verdict = if is_clean { "clean" } else { "corrupt" };
+        out.line(&format!("{verdict}: checked {rows} rows and the signatures of {} entries", result.entries))?;
+        if result.is_repairable() {
+            out.line("only entries are corrupt; start the node to restore them from its peers")?;
         } else if !is_clean {
-            out.line("more than entries is damaged: `vatra fsck --repair` makes the store anew from its entries")?;
+            out.line(
+                "data other than entries is corrupt; run `vatra fsck --repair` to rebuild the store from its entries",
+            )?;
         }
     }
-    Ok(if is_clean { Exit::Done } else { Exit::Refused })
+    Ok(if is_clean { Exit::Success } else { Exit::Failure })
 }
 
 /// Runs something with a bar that shows how much of what is done.
-fn with_progress<T>(what: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let bar = progress(what);
+fn with_progress<T>(unit: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let bar = progress_bar(unit);
     let result = work(&mut |done, total| {
         bar.set_length(total);
         bar.set_position(done);
@@ -89,13 +94,13 @@ fn with_progress<T>(what: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> a
     result
 }
 
-fn progress(what: &str) -> ProgressBar {
+fn progress_bar(unit: &str) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
     let bar = ProgressBar::new(0);
     if let Ok(style) =
-        ProgressStyle::with_template(&format!("{{bar:40}} {{human_pos}}/{{human_len}} {what}, {{eta}} to go"))
+        ProgressStyle::with_template(&format!("{{bar:40}} {{human_pos}}/{{human_len}} {unit}, {{eta}} remaining"))
     {
         bar.set_style(style);
     }

@@ -8,7 +8,7 @@ use vatra_model::schema::enums::Tlp;
 use super::api::Api;
 use super::audience::To;
 use super::exit::Exit;
-use super::fields::word;
+use super::fields::enum_parser;
 use super::print::{self, Printer};
 use super::status::{flat, list, text};
 
@@ -17,21 +17,21 @@ pub(crate) enum InboxCommand {
     /// List submissions: those that wait, and those of the last week.
     List,
     /// Show what a release would publish.
-    Show(Which),
+    Show(SubmissionId),
     /// Publish a submission's drafts as alerts of this member.
     Release {
         #[command(flatten)]
-        which: Which,
+        which: SubmissionId,
         #[command(flatten)]
         to: To,
         /// Label of what has none.
-        #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+        #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
         unlabelled_tlp: Option<Tlp>,
     },
     /// Drop a submission.
     Reject {
         #[command(flatten)]
-        which: Which,
+        which: SubmissionId,
         /// What the tool is told.
         #[arg(long)]
         reason: String,
@@ -39,7 +39,7 @@ pub(crate) enum InboxCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct SubmissionId {
     /// The submission's id, or its beginning.
     id: String,
 }
@@ -47,15 +47,18 @@ pub(crate) struct Which {
 pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let inbox = api.get("/api/v1/inbox")?;
     let items = list(&inbox, "items");
-    let path = |Which { id }| match &Vec::from_iter(
-        items.iter().map(|item| text(item, "id")).filter(|known| known.starts_with(&id)),
+    let path = |SubmissionId { id }| match &Vec::from_iter(
+        items.iter().map(|item| text(item, "id")).filter(|candidate| candidate.starts_with(&id)),
     )[..]
     {
-        [whole] => Ok(format!("/api/v1/inbox/{whole}")),
-        found => Err(anyhow::anyhow!("{} submissions begin with {id:?}; see `vatra inbox list`", found.len())),
+        [full_id] => Ok(format!("/api/v1/inbox/{full_id}")),
+        matches => Err(anyhow::anyhow!(
+            "{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`",
+            matches.len()
+        )),
     };
-    let post = |path: String, body| api.send(Method::POST, &path, Some(&body), &[]).map(|answer| answer.body);
-    let answer = match command {
+    let post = |path: String, body| api.send(Method::POST, &path, Some(&body), &[]).map(|response| response.body);
+    let response = match command {
         InboxCommand::List => json!(items),
         InboxCommand::Show(which) => api.get(&path(which)?)?,
         InboxCommand::Release { which, to, unlabelled_tlp } => {
@@ -63,29 +66,29 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
         }
         InboxCommand::Reject { which, reason } => post(path(which)? + "/reject", json!({"reason": reason}))?,
     };
-    match &answer {
-        _ if out.is_json() => out.json(&answer)?,
+    match &response {
+        _ if out.is_json() => out.json(&response)?,
         Value::Array(items) if items.is_empty() => out.line("the inbox is empty")?,
         Value::Array(items) => {
             let columns = [("id", 8), ("at", 16), ("by", 16), ("state", 8), ("tlp", 12), ("drafts", 4), ("title", 80)];
             let row = |item| columns.map(|(field, chars)| format!("{:.chars$}", text(item, field))).to_vec();
             out.table(&columns.map(|(field, _)| field), items.iter().map(row).collect())?;
         }
-        _ if answer.get("decision").is_some() => {
-            out.line(&print::clean(&text(&answer, "decision")))?;
-            list(&answer, "alerts").iter().try_for_each(|alert| out.line(&flat(alert)))?;
+        _ if response.get("decision").is_some() => {
+            out.line(&print::sanitize(&text(&response, "decision")))?;
+            list(&response, "alerts").iter().try_for_each(|alert| out.line(&flat(alert)))?;
         }
-        _ => show(&answer, out)?,
+        _ => show(&response, out)?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn show(found: &Value, out: &mut Printer) -> anyhow::Result<()> {
-    let rest = json!({"cancels": found["withdrawn"], "leaves out": found["left_out"]});
-    for fields in list(found, "drafts").iter().chain([&rest]).filter_map(Value::as_object) {
-        let said =
+fn show(submission: &Value, out: &mut Printer) -> anyhow::Result<()> {
+    let rest = json!({"cancels": submission["withdrawn"], "not mapped": submission["left_out"]});
+    for fields in list(submission, "drafts").iter().chain([&rest]).filter_map(Value::as_object) {
+        let present =
             fields.iter().filter(|(_, value)| ![json!(null), json!([]), json!({}), json!(false)].contains(value));
-        let rows = Vec::from_iter(said.map(|(field, value)| vec![field.clone(), flat(value)]));
+        let rows = Vec::from_iter(present.map(|(field, value)| vec![field.clone(), flat(value)]));
         if !rows.is_empty() {
             out.table(&["field", "value"], rows)?;
         }

@@ -21,9 +21,9 @@ const DURATION_DAYS_MAX: u64 = 3660;
 /// Reads one JSON object from a file, or from standard input when the name is `-`.
 pub(crate) fn read_object(path: &Path) -> anyhow::Result<Map<String, Value>> {
     let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
-    match serde_json::from_slice(&bytes).with_context(|| format!("{}: not valid JSON", path.display()))? {
+    match serde_json::from_slice(&bytes).with_context(|| format!("{}: invalid JSON", path.display()))? {
         Value::Object(object) => Ok(object),
-        _ => anyhow::bail!("{}: a JSON object is expected, not another value", path.display()),
+        _ => anyhow::bail!("{}: expected a JSON object", path.display()),
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
         file.take(bytes_max + 1).read_to_end(&mut bytes)
     };
     let length = read.with_context(|| path.display().to_string())?;
-    anyhow::ensure!(length as u64 <= bytes_max, "{}: larger than {bytes_max} bytes", path.display());
+    anyhow::ensure!(length as u64 <= bytes_max, "{}: input exceeds the limit of {bytes_max} bytes", path.display());
     Ok(bytes)
 }
 
@@ -46,10 +46,11 @@ pub(crate) fn time(text: &str) -> Result<WallMs, String> {
     if let Some(at) = WallMs::parse(text) {
         return Ok(at);
     }
-    let ahead = humantime::parse_duration(text)
-        .map_err(|_| "a time is RFC 3339, as 2026-11-24T02:30:00Z, or a duration from now, as 48h".to_owned())?;
+    let ahead = humantime::parse_duration(text).map_err(|_| {
+        "expected an RFC 3339 time, such as 2026-11-24T02:30:00Z, or a duration from now, such as 48h".to_owned()
+    })?;
     if ahead.as_secs() > DURATION_DAYS_MAX * 24 * 60 * 60 {
-        return Err(format!("a duration from now is at most {DURATION_DAYS_MAX} days"));
+        return Err(format!("duration exceeds the maximum of {DURATION_DAYS_MAX} days"));
     }
     let ahead_ms = u64::try_from(ahead.as_millis()).map_err(|error| error.to_string())?;
     Ok(WallMs(now().0.saturating_add(ahead_ms)))
@@ -62,7 +63,7 @@ pub(crate) fn past(text: &str) -> Result<WallMs, String> {
         return Ok(WallMs(now().0.saturating_sub(ago_ms)));
     }
     let at = WallMs::parse(text).or_else(|| WallMs::parse(&format!("{text}:00Z")));
-    at.ok_or_else(|| "give how long ago, as 8h, or a time in UTC, as 2026-12-17T22:00".to_owned())
+    at.ok_or_else(|| "expected a duration ago, such as 8h, or a UTC time, such as 2026-12-17T22:00".to_owned())
 }
 
 /// The wall clock of this machine.
@@ -76,31 +77,31 @@ pub(crate) fn value(text: &str) -> Result<Value, String> {
     if !text.starts_with(['{', '[']) {
         return Ok(Value::String(text.to_owned()));
     }
-    serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))
+    serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))
 }
 
 /// A `FIELD=KEY` argument: the element of a list field that is to go.
 pub(crate) fn field_key(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((field, key)) if !field.is_empty() && !key.is_empty() => Ok((field.to_owned(), key.to_owned())),
-        _ => Err("FIELD=KEY is expected".to_owned()),
+        _ => Err("expected FIELD=KEY".to_owned()),
     }
 }
 
 /// A `FIELD=VALUE` argument.
 pub(crate) fn pair(text: &str) -> Result<(String, Value), String> {
-    let (field, rest) = text.split_once('=').ok_or("FIELD=VALUE is expected")?;
+    let (field, rest) = text.split_once('=').ok_or("expected FIELD=VALUE")?;
     if field.is_empty() {
-        return Err("the field before = is empty".to_owned());
+        return Err("missing field name before =".to_owned());
     }
     Ok((field.to_owned(), value(rest)?))
 }
 
 /// A `NAME=VALUE` filter; which names there are is the node's to say.
 pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("NAME=VALUE is expected")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() || matches!(name, "cursor" | "from" | "limit" | "since") {
-        return Err(format!("{name:?} is no filter"));
+        return Err(format!("{name:?} is not a valid filter name"));
     }
     Ok((name.to_owned(), value.to_owned()))
 }
@@ -124,7 +125,7 @@ pub(crate) fn patch(
 ) -> anyhow::Result<Map<String, Value>> {
     for field in clear {
         if fields.insert(field.clone(), Value::Null).is_some() {
-            return Err(usage(format!("{field} is both set and cleared")));
+            return Err(usage(format!("cannot both set and clear {field}")));
         }
     }
     let mut deltas: BTreeMap<&str, Delta> = BTreeMap::new();
@@ -136,11 +137,11 @@ pub(crate) fn patch(
     }
     for (field, delta) in deltas {
         if fields.insert(field.to_owned(), serde_json::to_value(delta)?).is_some() {
-            return Err(usage(format!("{field} is both given whole and changed with --add or --remove")));
+            return Err(usage(format!("cannot both replace {field} and modify it with --add or --remove")));
         }
     }
     if fields.is_empty() {
-        return Err(usage("nothing to change: give at least one field"));
+        return Err(usage("nothing to change; specify at least one field"));
     }
     Ok(fields)
 }
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_absolute_or_ahead() {
+    fn time_accepts_timestamp_or_future_duration() {
         assert_eq!(time("2025-11-24T16:00:00.123Z"), Ok(WallMs(1_764_000_000_123)));
         let before = now().0;
         let ahead = time("48h").unwrap().0;
@@ -163,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_names_with_values() {
+    fn filter_requires_name_and_value() {
         assert_eq!(filter("severity=severe"), Ok(("severity".into(), "severe".into())));
         assert!(filter("severity").is_err() && filter("=x").is_err() && filter("cursor=x").is_err());
     }
 
     #[test]
-    fn a_patch_collects_sets_deltas_and_clears() {
+    fn patch_combines_sets_deltas_and_clears() {
         let fields = json!({"title": "t"}).as_object().cloned().unwrap();
         let add = [pair("countries=UA").unwrap(), pair(r#"references={"url":"https://x"}"#).unwrap()];
         let remove = [field_key("countries=LT").unwrap()];
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_refuses_contradictions() {
+    fn patch_rejects_conflicting_changes() {
         let fields = || json!({"countries": ["UA"]}).as_object().cloned().unwrap();
         assert!(patch(fields(), &["countries".into()], &[], &[]).is_err());
         assert!(patch(fields(), &[], &[("countries".into(), json!("LT"))], &[]).is_err());

@@ -16,11 +16,11 @@ use vatra_transport::DialAddress;
 use super::charter::{members_json, print_members};
 use super::exit::{Exit, usage};
 use super::input;
-use super::node::address_text;
+use super::node::parse_socket_address;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::{MemberKeys, PublicMember, charter_of, install_charter};
+use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter};
 
 /// UDP port of a node whose address names none.
 const MESH_PORT: u16 = 4100;
@@ -35,11 +35,11 @@ pub(crate) enum JoinCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
---dir names the directory to make for the node; without it the request alone is made, as for a new name or address of a member. \
-The member's keys are made in --member, unless they are there: the root key certifies nodes and signs charters. Keep that \
-directory offline; the node does not need it. The request holds no secret.
+--dir is the node directory to create. Without it, only the request is written, for example to change a member's name or \
+address. The member's keys are generated in --member unless they already exist. The root key certifies nodes and signs \
+charters, so keep that directory offline; the node does not need it. The request contains no secrets.
 
-On a machine with several nodes each needs an --api and an --address with another port.")]
+To run several nodes on one host, give each a different port in --api and --address.")]
 pub(crate) struct RequestArgs {
     /// Code of the member: 2 to 8 of A-Z and 0-9, a letter first.
     #[arg(long, value_name = "CODE")]
@@ -65,7 +65,7 @@ pub(crate) struct RequestArgs {
     mesh: Option<SocketAddr>,
     /// TCP address to serve the API on.
     // The global --api is a text, and one option has one type.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4101", value_parser = address_text)]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4101", value_parser = parse_socket_address)]
     api: String,
     /// Request to write; in lower case CODE.join unless it is given.
     #[arg(long, value_name = "FILE")]
@@ -92,19 +92,22 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let file = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
     // All that may be refused is, before anything is written.
     let node = target.dir.as_ref().map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?))).transpose()?;
-    anyhow::ensure!(!file.exists(), "{} exists already; nothing was written", file.display());
+    anyhow::ensure!(!file.exists(), "{} already exists; nothing was written", file.display());
     let keys = match &args.name {
         _ if keys_dir.exists() => MemberKeys::load(&keys_dir)?,
         Some(name) => MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?,
         None => {
-            return Err(usage(format!("there are no keys in {} yet: give the member's --name", keys_dir.display())));
+            return Err(usage(format!(
+                "no keys found in {}; specify the member's --name to generate them",
+                keys_dir.display()
+            )));
         }
     };
     let code = keys.public.code;
-    anyhow::ensure!(code == args.code, "{} has the keys of {code}, not of {}", keys_dir.display(), args.code);
+    anyhow::ensure!(code == args.code, "{} contains the keys of {code}, not of {}", keys_dir.display(), args.code);
     if let Some((dir, plan)) = &node {
         plan.create(dir, (keys.public.code, &keys.root), input::now())?;
-        keys.give_sealing_keys(dir)?;
+        keys.install_sealing_keys(dir)?;
     }
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
     let name = args.name.clone().unwrap_or_else(|| keys.public.name.clone());
@@ -116,36 +119,41 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
             "code": code, "request": file, "keys": keys_dir, "dir": target.dir, "fingerprint": fingerprint,
             "addresses": public.addresses,
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&format!("{}  no secret: send it to the federation", file.display()))?;
+    out.line(&format!("{}  public: send this request to the federation", file.display()))?;
     out.line(&format!("{}  secret: the member's keys; keep them offline", keys_dir.display()))?;
     if let Some((dir, _)) = &node {
-        out.line(&format!("{}  the node, which waits for the charter", dir.display()))?;
+        out.line(&format!("{}  node directory (needs the charter before it can start)", dir.display()))?;
     }
     out.line(&format!("fingerprint of {code}: {fingerprint}"))?;
     let dir = node.as_ref().map_or_else(|| "DIR".to_owned(), |(dir, _)| dir.display().to_string());
     print::hint(&format!(
-        "read out the fingerprint by telephone; when the charter comes: vatra join accept FILE --dir {dir}"
+        "confirm the fingerprint with the federation by telephone; when you receive the charter, run: vatra \
+             join accept FILE --dir {dir}"
     ));
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The member's first node, checked.
 fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
     let name = dir.file_name().and_then(|name| name.to_str()).map(str::to_owned);
-    let node = args.node.clone().or(name).ok_or_else(|| usage("name the node with --node"))?;
+    let node = args
+        .node
+        .clone()
+        .or(name)
+        .ok_or_else(|| usage("cannot derive a node name from --dir; specify it with --node"))?;
     let first = args.addresses.first();
     let port = first.map_or(MESH_PORT, DialAddress::port);
-    let all: IpAddr = match first {
+    let wildcard: IpAddr = match first {
         Some(DialAddress::Ip(address)) if address.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let plan = NodePlan {
         site: args.site.clone(),
         node,
-        mesh: args.mesh.unwrap_or_else(|| SocketAddr::new(all, port)),
-        api: args.api.parse().context("the parser allows only addresses")?,
+        mesh: args.mesh.unwrap_or_else(|| SocketAddr::new(wildcard, port)),
+        api: args.api.parse().context("invalid --api address")?,
         peers: PeerSource::Charter,
         charter: None,
         purpose: Purpose::Real,
@@ -159,32 +167,32 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let dir = target.directory()?;
     let charter = read_charter(&args.charter)?;
     let is_first = !dir.join(CHARTER_FILE).exists();
-    let is_news = install_charter(dir, &charter)?;
-    let exit = if is_first || !is_news { Exit::Done } else { reload::apply(target)? };
-    let in_force = charter_of(dir)?;
-    let current = in_force.current();
-    if !is_news {
-        let given = charter.current().epoch;
+    let is_changed = install_charter(dir, &charter)?;
+    let exit = if is_first || !is_changed { Exit::Success } else { reload::apply(target)? };
+    let installed = current_charter(dir)?;
+    let current = installed.current();
+    if !is_changed {
+        let file_epoch = charter.current().epoch;
         print::note(&format!(
-            "nothing changed: epoch {} is in force here, and this file has epoch {given}",
+            "nothing changed: this node already has epoch {}, and the file has epoch {file_epoch}",
             current.epoch
         ));
     }
     if out.is_json() {
         out.json(&json!({
-            "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(in_force.hash()),
-            "members": members_json(&current.members), "changed": is_news,
+            "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(installed.hash()),
+            "members": members_json(&current.members), "changed": is_changed,
         }))?;
         return Ok(exit);
     }
-    let name = print::clean(&current.federation);
-    out.line(&format!("{name}, epoch {} of its charter; its members are:", current.epoch))?;
+    let name = print::sanitize(&current.federation);
+    out.line(&format!("charter of {name}, epoch {}; members:", current.epoch))?;
     print_members(&current.members, out)?;
     if is_first {
         let dir = dir.display();
         print::hint(&format!(
-            "compare the fingerprints by telephone with at least one member that you know, then start the node: vatra node \
-             run --dir {dir}"
+            "confirm the fingerprints by telephone with at least one member that you know, then start the node: \
+                 vatra node run --dir {dir}"
         ));
     }
     Ok(exit)

@@ -55,13 +55,13 @@ pub(crate) fn run(command: LabCommand, out: &mut Printer) -> anyhow::Result<Exit
             json!({"node": node.name, "member": node.member, "dir": node.dir, "mesh": node.mesh, "api": node.api})
         });
         out.json(&json!({"nodes": nodes.collect::<Vec<_>>()}))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let rows = lab.nodes.iter().map(|node| {
         let api = format!("http://{}", node.api);
         vec![node.name.clone(), node.member.to_string(), node.mesh.to_string(), api, node.dir.display().to_string()]
     });
     out.table(&["node", "member", "mesh", "api", "directory"], rows.collect())?;
-    print::warning("these are lab keys, made by one program on one machine; never use them in operations");
-    Ok(Exit::Done)
+    print::warning("these lab keys were all generated on one host; never use them in production");
+    Ok(Exit::Success)
 }

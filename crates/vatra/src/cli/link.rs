@@ -35,20 +35,20 @@ pub(crate) struct CutArgs {
 
 /// Runs a drill command.
 pub(crate) fn run(command: LinkCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (path, body, done) = match &command {
+    let (path, body, summary) = match &command {
         LinkCommand::Cut(args) => {
-            let done = format!("cut {} for {}", args.members, humantime::format_duration(args.duration));
-            ("/api/v1/links/cut", Some(cut_body(args)?), done)
+            let summary = format!("cut links to {} for {}", args.members, humantime::format_duration(args.duration));
+            ("/api/v1/links/cut", Some(cut_body(args)?), summary)
         }
         LinkCommand::Heal => ("/api/v1/links/heal", None, "healed".to_owned()),
     };
-    let answer = target.connect()?.send(Method::POST, path, body.as_ref(), &[])?;
+    let response = target.connect()?.send(Method::POST, path, body.as_ref(), &[])?;
     if out.is_json() {
-        out.json(&answer.body)?;
+        out.json(&response.body)?;
     } else {
-        out.line(&done)?;
+        out.line(&summary)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn cut_body(args: &CutArgs) -> anyhow::Result<Value> {
@@ -61,7 +61,7 @@ fn cut_body(args: &CutArgs) -> anyhow::Result<Value> {
     let seconds = args.duration.as_secs();
     if !(1..=CUT_SECONDS_MAX).contains(&seconds) {
         let longest = humantime::format_duration(Duration::from_secs(CUT_SECONDS_MAX));
-        return Err(usage(format!("--for {seconds}s: a drill takes from 1s to {longest}")));
+        return Err(usage(format!("invalid --for {seconds}s: duration must be between 1s and {longest}")));
     }
     Ok(json!({"members": members, "seconds": seconds, "reason": args.reason}))
 }
@@ -76,13 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_names_members_or_all() {
+    fn cut_body_validates_members_and_duration() {
         assert_eq!(body("all", 30).unwrap(), json!({"members": "all", "seconds": 30, "reason": "drill"}));
         assert_eq!(body("LT,PL", 5).unwrap()["members"], json!(["LT", "PL"]));
         assert!(body("lt", 5).is_err());
         assert!(body("LT,", 5).is_err());
         assert!(body("LT", 0).is_err() && body("LT", 86_400).is_ok());
         let error = body("LT", 86_401).unwrap_err().to_string();
-        assert_eq!(error, "--for 86401s: a drill takes from 1s to 1day");
+        assert_eq!(error, "invalid --for 86401s: duration must be between 1s and 1day");
     }
 }

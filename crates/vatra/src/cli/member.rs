@@ -57,15 +57,15 @@ pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -
         MemberCommand::Rekey(args) => sealing_keys::rekey(args, target, out),
         MemberCommand::Passphrase { member, remove } => {
             let keys = MemberKeys::load(member)?;
-            keys.set_passphrase((!remove).then(passphrase::ask_new).transpose()?.as_deref())?;
+            keys.set_passphrase((!remove).then(passphrase::read_new).transpose()?.as_deref())?;
             match (out.is_json(), remove) {
                 (true, _) => out.json(&json!({"passphrase": !remove}))?,
-                (false, true) => out.line("the root key has no passphrase now")?,
-                (false, false) => {
-                    out.line("the root key is under the passphrase; copies that were made before are not")?
-                }
+                (false, true) => out.line("removed the passphrase from the root key")?,
+                (false, false) => out.line(
+                    "encrypted the root key with the new passphrase; existing copies of the key are not affected",
+                )?,
             }
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
     }
 }
@@ -78,11 +78,11 @@ fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         out.json(&json!({
             "code": public.code, "root": public.root, "sealing": public.sealing, "fingerprint": public.fingerprint(),
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     out.line(&format!("{dir}/root.key     secret: signs node certificates and charters; keep it offline"))?;
-    out.line(&format!("{dir}/sealing.key  secret: opens what is sealed to the member"))?;
-    out.line(&format!("{dir}/member.toml  public: hand it to the keeper of the charter"))?;
+    out.line(&format!("{dir}/sealing.key  secret: decrypts records sealed to the member"))?;
+    out.line(&format!("{dir}/member.toml  public: send it to the charter maintainer"))?;
     out.line(&format!("fingerprint    {}", public.fingerprint()))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -84,7 +84,7 @@ pub(crate) struct InitArgs {
     mesh: SocketAddr,
     /// TCP address that the node serves its API on for programs of this machine, as 127.0.0.1:4101.
     // The global --api is a text, and one option has one type.
-    #[arg(long, value_name = "ADDR", value_parser = address_text)]
+    #[arg(long, value_name = "ADDR", value_parser = parse_socket_address)]
     api: String,
     /// Charter to put beside the configuration; it can be put there later as charter.vatra.
     #[arg(long, value_name = "FILE")]
@@ -102,7 +102,7 @@ pub(crate) struct DirArgs {
 }
 
 /// An address as an argument, checked but kept as text.
-pub(super) fn address_text(text: &str) -> Result<String, String> {
+pub(super) fn parse_socket_address(text: &str) -> Result<String, String> {
     text.parse::<SocketAddr>().map(|address| address.to_string()).map_err(|error| error.to_string())
 }
 
@@ -153,7 +153,7 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         site: args.site.clone(),
         node: args.node.clone(),
         mesh: args.mesh,
-        api: args.api.parse().context("the parser allows only addresses")?,
+        api: args.api.parse().context("invalid --api address")?,
         peers: PeerSource::Charter,
         charter: charter.map(|charter| charter.encode()),
         purpose: Purpose::Real,
@@ -161,20 +161,20 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     };
     let certificate = plan.create(&args.dir, (member.public.code, &member.root), input::now())?;
     if !args.relay_only {
-        member.give_sealing_keys(&args.dir)?;
+        member.install_sealing_keys(&args.dir)?;
     }
     let key = certificate.certificate().key;
     let dir = args.dir.display();
     if out.is_json() {
         out.json(&json!({"dir": args.dir, "node": args.node, "member": member.public.code, "key": key}))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&format!("node {} of {}, key {key}", args.node, member.public.code))?;
-    out.line(&format!("{dir}/admin.token  secret, for the API; only its hash stands in node.toml"))?;
+    out.line(&format!("created node {} of {}, key {key}", args.node, member.public.code))?;
+    out.line(&format!("{dir}/admin.token  secret: API token (node.toml contains only its hash)"))?;
     if plan.charter.is_none() {
-        print::hint(&format!("put the charter at {dir}/charter.vatra before the node is started"));
+        print::hint(&format!("copy the charter to {dir}/charter.vatra before starting the node"));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -192,26 +192,26 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     } else {
         out.raw(text.as_bytes())?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    check_address("mesh.listen", config.mesh.listen, "0.0.0.0 or [::] to listen on all")?;
-    check_address("api.listen", config.api.listen, "127.0.0.1 for programs on this machine")?;
+    check_address("mesh.listen", config.mesh.listen, "0.0.0.0 or [::] to listen on all interfaces")?;
+    check_address("api.listen", config.api.listen, "127.0.0.1 for local clients")?;
     if let Some(tls) = &config.api.tls {
-        check_address("api.tls.listen", tls.listen, "0.0.0.0 or [::] to listen on all")?;
+        check_address("api.tls.listen", tls.listen, "0.0.0.0 or [::] to listen on all interfaces")?;
         if let Some(error) = tls.certificate.error() {
-            return Err(anyhow!("api.tls: {error}; the node runs without it, but serves nobody elsewhere"));
+            return Err(anyhow!("api.tls: {error}; the node can still run, but cannot serve remote clients"));
         }
     }
     let epoch = config.charter.current();
     match vatra_node::maintenance::not_admitted(&config) {
         Ok(None) => {}
-        Ok(Some(error)) => return Err(anyhow!("{error}, as the charter in the store has it; {}", error.remedy())),
+        Ok(Some(error)) => return Err(anyhow!("{error} (according to the charter in the store); {}", error.remedy())),
         Err(error) => print::warning(&format!(
-            "the store cannot be opened, so the charter in it was not looked at; `vatra doctor --dir {}` says more: \
-             {error:#}",
+            "cannot open the store, so its charter was not checked (run `vatra doctor --dir {}` for details): \
+                 {error:#}",
             config.dir.display()
         )),
     }
@@ -219,7 +219,7 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         print::warning(warning);
     }
     if config.key.purpose() == Purpose::Lab {
-        print::warning("the keys were made for a lab; never use them in operations");
+        print::warning("this node uses lab keys; never use them in production");
     }
     if out.is_json() {
         out.json(&json!({
@@ -236,36 +236,36 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
                 .map(|token| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp}))
                 .collect::<Vec<_>>(),
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     for token in &config.api.tokens {
-        let name = print::clean(&token.name);
-        out.line(&format!("token {name}: {}, reads up to TLP {}", token.role.as_str(), token.tlp))?;
+        let name = print::sanitize(&token.name);
+        out.line(&format!("token {name}: {}, cleared up to TLP {}", token.role.as_str(), token.tlp))?;
     }
     if let Some((tls, (_, until))) = config.api.tls.as_ref().and_then(|tls| Some((tls, tls.certificate.validity()?))) {
-        out.line(&format!("API over TLS on {}, with a certificate that expires {until}", tls.listen))?;
+        out.line(&format!("TLS API on {}, certificate expires {until}", tls.listen))?;
     }
     out.line(&format!(
-        "good: node {} of {}, charter epoch {} of {} with {} members, {} peers, mesh {}, API {}",
+        "ok: node {} of {}, charter epoch {} of {} with {} members, {} peers, mesh {}, API {}",
         config.name,
         config.member,
         epoch.epoch,
-        print::clean(&epoch.federation),
+        print::sanitize(&epoch.federation),
         epoch.members.len(),
         config.peers.len(),
         config.mesh.listen,
         config.api.listen,
     ))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Refuses an address that this machine lacks, where the node could not start. It is tried with another port, as the node
 /// may run already.
-fn check_address(key: &str, mut listen: SocketAddr, instead: &str) -> anyhow::Result<()> {
+fn check_address(key: &str, mut listen: SocketAddr, alternative: &str) -> anyhow::Result<()> {
     listen.set_port(0);
     match UdpSocket::bind(listen) {
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
-            Err(anyhow!("{key}: this machine has no address {}; use {instead}", listen.ip()))
+            Err(anyhow!("{key}: address {} is not assigned to this host; use {alternative}", listen.ip()))
         }
         _ => Ok(()),
     }

@@ -11,18 +11,19 @@ use vatra_node::config::directory::replace_key;
 use vatra_node::config::{ConfigFile, NodeConfig, PeerSource};
 use vatra_node::maintenance;
 
-use super::charter::{Found, RevokedNode, revocation_of};
+use super::charter::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::{MemberKeys, charter_of, fingerprint_of, install_charter, write_charter};
+use crate::founding::{MemberKeys, current_charter, fingerprint_of, install_charter, write_charter};
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-The old key is revoked in the same step: nobody can link or publish with it any more, and what the node wrote with it stays \
-valid. The others hear of both when the node is started.")]
+#[command(
+    after_help = "The old key is revoked in the same step. It can no longer be used to link or publish, but the entries already \
+     signed with it remain valid. Other nodes learn of both changes when this node starts."
+)]
 pub(crate) struct RotateArgs {
     /// Directory of the node; the node must not run.
     #[arg(long, value_name = "DIR")]
@@ -36,10 +37,12 @@ pub(crate) struct RotateArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-For a node whose machine or key was stolen or lost. --dir names another node, whose charter and word are taken: what it holds of \
-the revoked node by now stays valid, unless --keep says less. Everything past that loses its effect at every node, whenever it \
-came there. It spreads like alerts, needs nobody else's signature, and cannot be taken back.")]
+#[command(
+    after_help = "Use this command if a node's host or key was lost or stolen. --dir must be another node, which supplies the \
+     charter and the log heights. Entries of the revoked node that it already stores remain valid, unless --keep \
+     sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. The \
+     revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
+)]
 pub(crate) struct RevokeArgs {
     #[command(flatten)]
     node: RevokedNode,
@@ -55,110 +58,118 @@ pub(crate) struct RevokeArgs {
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     // Its certificate may be by a root key that the federation has replaced since.
     let config = NodeConfig::load_unadmitted(&args.dir)?;
-    let keys = keys_of(&args.member, config.member)?;
-    let before = config.certificate.certificate();
-    let name = format!("{} of {}, before its new key", before.node, before.member);
+    let keys = load_member_keys(&args.member, config.member)?;
+    let old = config.certificate.certificate();
+    let name = format!("{} of {}, before key rotation", old.node, old.member);
     check_root(&config.charter, &keys)?;
-    let is_revoked = config.charter.is_revoked(config.member, &before.key);
-    let last_valid = maintenance::leave_key(&config, args.force || is_revoked)?;
+    let is_revoked = config.charter.is_revoked(config.member, &old.key);
+    let last_valid = maintenance::retire_key(&config, args.force || is_revoked)?;
     // Before it has the new key: should this end half way, the old one is of no use, and the command can be given again.
     if !is_revoked {
-        let revocation = Revocation { key: before.key, name, only_of: None, last_valid };
-        write_charter(&args.dir, &charter_with(&args.dir, &keys, revocation)?)?;
+        let revocation = Revocation { key: old.key, name, only_of: None, last_valid };
+        write_charter(&args.dir, &charter_with_revocation(&args.dir, &keys, revocation)?)?;
     }
     let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
     let key = certificate.certificate().key;
     if out.is_json() {
-        out.json(&json!({"node": config.name, "member": config.member, "key": key, "revoked": before.key}))?;
-        return Ok(Exit::Done);
+        out.json(&json!({"node": config.name, "member": config.member, "key": key, "revoked": old.key}))?;
+        return Ok(Exit::Success);
     }
-    out.line(&format!("{} of {} has the new key {key}", config.name, config.member))?;
-    out.line(&format!("the old key {}.. is revoked; what it signed so far stays valid", before.key.short()))?;
-    print::hint("start the node: the others hear of it then");
+    out.line(&format!("new key of {} of {}: {key}", config.name, config.member))?;
+    out.line(&format!("revoked the old key {}..; entries already signed with it remain valid", old.key.short()))?;
+    print::hint("start the node to announce the change to the federation");
     if config.mesh.peers == PeerSource::Listed {
-        print::hint("nodes that list this one as a peer need its new certificate: `vatra node show`, `vatra peer add`");
+        print::hint(
+            "nodes that list this node as a peer need its new certificate: export it with `vatra node show` and \
+             import it with `vatra peer add`",
+        );
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
-    let found = revocation_of(&args.node, target)?;
-    let asked = ConfigFile::read(dir)?.identity()?.certificate;
-    let key = found.revocation.key;
+    let plan = plan_revocation(&args.node, target)?;
+    let queried = ConfigFile::read(dir)?.identity()?.certificate;
+    let key = plan.revocation.key;
     anyhow::ensure!(
-        asked.certificate().key != key,
-        "this is the key of the node that was asked, and it has to be another one. If it was your only node, stop it, make a new \
-         one with `vatra node init`, wait until that is linked, and name it with --dir"
+        queried.certificate().key != key,
+        "cannot revoke the key of the queried node; select another node with --dir. If this is your only node, \
+             stop it, create a new one with `vatra node init`, wait until the new node is linked, and pass its \
+             directory to --dir"
     );
     let keys = MemberKeys::load(&args.member)?;
     let code = keys.public.code;
     if !args.force {
-        check_knowledge(&found, code, target)?;
+        check_caught_up(&plan, code, target)?;
     }
-    if let Some(member) = found.member.filter(|member| *member != code) {
+    if let Some(member) = plan.member.filter(|member| *member != code) {
         anyhow::bail!(
-            "the node is of {member}, and {code} revokes its own alone: others need a new epoch, see `vatra charter revoke`"
+            "the node belongs to {member}, and {code} can revoke only its own nodes; revoking another member's \
+                 node requires a new epoch (see `vatra charter revoke`)"
         );
     }
-    install_charter(dir, &charter_with(dir, &keys, found.revocation.clone())?)?;
+    install_charter(dir, &charter_with_revocation(dir, &keys, plan.revocation.clone())?)?;
     let exit = reload::apply(target)?;
     if out.is_json() {
-        out.json(&json!({"key": key, "node": found.revocation.name, "member": code}))?;
+        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code}))?;
     } else {
-        found.print(&found.revocation, out)?;
+        plan.print(&plan.revocation, out)?;
         print::hint(&format!(
-            "what was written with the key before stays in force, also by a thief: look at `vatra alert list --owner {code}`, and \
-             for the place of a false change at `vatra alert show ID --history --json`; then give this command again with \
-             --keep LOG:SEQ"
+            "earlier entries signed with this key remain valid, including any written by an attacker: review \
+                 them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \
+                 with `vatra alert show ID --history --json`, then run this command again with --keep LOG:SEQ"
         ));
     }
     Ok(exit)
 }
 
 /// Refuses where the asked node may lack what the revoked one wrote.
-fn check_knowledge(found: &Found, member: MemberCode, target: &Target) -> anyhow::Result<()> {
+fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -> anyhow::Result<()> {
     anyhow::ensure!(
-        found.member.is_some(),
-        "the node that was asked holds nothing of this key, so nothing of it would stay valid: ask another node, or give \
-         --force"
+        plan.member.is_some(),
+        "the queried node has no entries of this key, so none would remain valid; query another node, or use \
+             --force"
     );
     let status = target.connect()?.get("/api/v1/status")?;
     let missing = status["behind"][member.as_str()]["entries"].as_u64().unwrap_or(0);
     anyhow::ensure!(
         missing == 0,
-        "the node that was asked lacks {missing} entries of {member}, which would lose their effect everywhere: wait until it \
-         has caught up, ask another node, or give --force"
+        "the queried node is missing {missing} entries of {member}, which would be retracted on all nodes; wait \
+             until it has caught up, query another node, or use --force"
     );
     Ok(())
 }
 
 /// The charter of a node with a member's revocation of its own key.
-fn charter_with(dir: &Path, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
-    let mut charter = charter_of(dir)?;
+fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
+    let mut charter = current_charter(dir)?;
     check_root(&charter, keys)?;
     let own = OwnRevocation::sign(charter.founding_hash(), keys.public.code, revocation, &keys.root.secret())?;
-    anyhow::ensure!(charter.revoke(own)?, "the key is revoked already, and none of its logs would end earlier");
+    anyhow::ensure!(
+        charter.revoke(own)?,
+        "the key is already revoked, and this revocation would not shorten any of its logs"
+    );
     Ok(charter)
 }
 
 /// Refuses a root key that the federation has replaced, or never had.
 fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     let code = keys.public.code;
-    let named = charter.current().member(code);
-    let named = named.with_context(|| format!("the charter in force does not name {code}"))?;
+    let listed = charter.current().member(code);
+    let listed = listed.with_context(|| format!("{code} is not a member in the current charter"))?;
     anyhow::ensure!(
-        named.root == keys.public.root,
-        "the charter in force names another root key for {code}, with the fingerprint {}; these keys have {}",
-        fingerprint_of(named),
+        listed.root == keys.public.root,
+        "root key mismatch for {code}: the current charter has fingerprint {}, but these keys have {}",
+        fingerprint_of(listed),
         keys.public.fingerprint()
     );
     Ok(())
 }
 
-pub(super) fn keys_of(dir: &Path, member: MemberCode) -> anyhow::Result<MemberKeys> {
+pub(super) fn load_member_keys(dir: &Path, member: MemberCode) -> anyhow::Result<MemberKeys> {
     let keys = MemberKeys::load(dir)?;
     let code = keys.public.code;
-    anyhow::ensure!(code == member, "{} has the keys of {code}, but the node is of {member}", dir.display());
+    anyhow::ensure!(code == member, "{} contains the keys of {code}, but the node belongs to {member}", dir.display());
     Ok(keys)
 }

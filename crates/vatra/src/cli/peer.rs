@@ -64,18 +64,18 @@ pub(crate) struct PeerName {
 impl PeerName {
     /// The peer that is meant.
     fn find(&self, peers: Vec<PeerConfig>) -> anyhow::Result<PeerConfig> {
-        let is_meant = |peer: &NodeCertificate| {
+        let is_match = |peer: &NodeCertificate| {
             let PeerName { name } = self;
             *name == peer.node || *name == format!("{}/{}", peer.member, peer.node) || *name == peer.key.short()
         };
-        let mut meant = peers.into_iter().filter(|peer| is_meant(peer.certificate.certificate()));
-        match (meant.next(), meant.next()) {
+        let mut matches = peers.into_iter().filter(|peer| is_match(peer.certificate.certificate()));
+        match (matches.next(), matches.next()) {
             (Some(peer), None) => Ok(peer),
             (Some(_), Some(_)) => anyhow::bail!(
-                "several peers are called {}: name one with its member, as LT/lt-1, or by the first 8 digits of its key",
+                "peer name {} is ambiguous; add the member, as in LT/lt-1, or use the first 8 digits of the key",
                 self.name
             ),
-            (None, _) => anyhow::bail!("no peer is called {}; `vatra peer list` shows those that there are", self.name),
+            (None, _) => anyhow::bail!("no peer named {}; see `vatra peer list`", self.name),
         }
     }
 }
@@ -83,51 +83,51 @@ impl PeerName {
 /// Runs a peer command.
 pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
-    let (peer, done) = match command {
+    let (peer, summary) = match command {
         PeerCommand::List => return list(target, out),
         PeerCommand::Add(AddArgs { certificate, address, no_dial }) => {
             let certificate = read_certificate(&certificate)?;
             let peer = certificate.certificate().clone();
-            let done = format!("is a peer at {address}");
+            let summary = format!("is a peer at {address}");
             add_peer(dir, PeerAddition { certificate, address, dial: !no_dial })?;
-            (peer, done)
+            (peer, summary)
         }
         PeerCommand::Set(SetArgs { peer, address, dial }) => {
             if address.is_none() && dial.is_none() {
-                return Err(usage("give the peer another --address, or --dial true or false"));
+                return Err(usage("nothing to change; specify --address or --dial"));
             }
-            let peer = peer.find(peers_of(target)?)?;
+            let peer = peer.find(configured_peers(target)?)?;
             let (address, dial) = (address.unwrap_or(peer.address), dial.unwrap_or(peer.dial));
             let peer = peer.certificate.certificate().clone();
             set_peer(dir, peer.key, &address, dial)?;
-            (peer, format!("is {} at {address}", if dial { "dialled" } else { "waited for" }))
+            (peer, format!("is now {} at {address}", if dial { "dialled" } else { "an inbound-only peer" }))
         }
         PeerCommand::Remove(peer) => {
-            let peer = peer.find(peers_of(target)?)?.certificate.certificate().clone();
+            let peer = peer.find(configured_peers(target)?)?.certificate.certificate().clone();
             remove_peer(dir, &peer)?;
-            (peer, "is no longer on the list".to_owned())
+            (peer, "was removed from the peer list".to_owned())
         }
     };
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"node": peer.node, "member": peer.member, "key": peer.key}))?;
     } else {
-        out.line(&format!("{} of {} {done}", peer.node, peer.member))?;
+        out.line(&format!("{} of {} {summary}", peer.node, peer.member))?;
     }
     Ok(exit)
 }
 
-fn peers_of(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
+fn configured_peers(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
     let file = ConfigFile::read(target.directory()?)?;
     Ok(file.peers(file.identity()?.certificate.certificate().key)?)
 }
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let peers = peers_of(target)?;
+    let peers = configured_peers(target)?;
     let links = match target.connect().and_then(|api| Ok(api.get("/api/v1/status")?)) {
         Ok(status) => Some(status["links"].clone()),
         Err(error) => {
-            print::note(&format!("whether they are linked is not known: {error:#}"));
+            print::note(&format!("link state is unavailable: {error:#}"));
             None
         }
     };
@@ -145,9 +145,9 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             })
         };
         out.json(&peers.iter().map(row).collect::<Vec<Value>>())?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
+    let yes_or_no = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
     let row = |PeerConfig { certificate, address, dial }: &PeerConfig| {
         let peer = certificate.certificate();
         let linked = is_linked(&peer.key).map_or_else(|| "-".to_owned(), yes_or_no);
@@ -155,5 +155,5 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         vec![name, member, peer.key.short(), address.to_string(), yes_or_no(*dial), linked]
     };
     out.table(&["name", "member", "key", "address", "dial", "linked"], peers.iter().map(row).collect())?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

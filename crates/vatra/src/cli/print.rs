@@ -82,9 +82,9 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     for mut row in rows {
         // The first column is what people copy: an id or a name, never broken over lines.
         if let Some(first) = row.first_mut() {
-            *first = shortened(first, FIRST_CHARS_MAX);
+            *first = truncate(first, FIRST_CHARS_MAX);
         }
-        table.add_row(row.into_iter().map(|cell| clean(&cell)));
+        table.add_row(row.into_iter().map(|cell| sanitize(&cell)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -99,22 +99,22 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
 
 /// Prints an error to standard error.
 pub(crate) fn error(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{RED}error:{RED:#} {}", clean(text));
+    let _ = writeln!(anstream::stderr().lock(), "{RED}error:{RED:#} {}", sanitize(text));
 }
 
 /// Prints a warning to standard error.
 pub(crate) fn warning(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{YELLOW}warning:{YELLOW:#} {}", clean(text));
+    let _ = writeln!(anstream::stderr().lock(), "{YELLOW}warning:{YELLOW:#} {}", sanitize(text));
 }
 
 /// Prints what to do next to standard error.
 pub(crate) fn hint(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{BOLD}hint:{BOLD:#} {}", clean(text));
+    let _ = writeln!(anstream::stderr().lock(), "{BOLD}hint:{BOLD:#} {}", sanitize(text));
 }
 
 /// Prints progress or a remark to standard error.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{}", clean(text));
+    let _ = writeln!(anstream::stderr().lock(), "{}", sanitize(text));
 }
 
 /// Whether a person watches standard error.
@@ -139,7 +139,7 @@ pub(crate) fn health(is_good: bool, text: &str) -> String {
 }
 
 /// A text in the colour of a finding's severity.
-pub(crate) fn gravity(name: &str, text: &str) -> String {
+pub(crate) fn issue_severity(name: &str, text: &str) -> String {
     let style = match name {
         "critical" => RED,
         "warning" => YELLOW,
@@ -155,24 +155,24 @@ pub(crate) fn bold(text: &str) -> String {
 
 /// A text without what could drive a terminal: controls (but line ends and tabs) and direction
 /// overrides become visible escapes.
-pub(crate) fn clean(text: &str) -> String {
-    let mut cleaned = String::with_capacity(text.len());
+pub(crate) fn sanitize(text: &str) -> String {
+    let mut sanitized = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
-            '\n' | '\t' => cleaned.push(character),
-            '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => cleaned.extend(character.escape_unicode()),
-            character if character.is_control() => cleaned.extend(character.escape_unicode()),
-            character => cleaned.push(character),
+            '\n' | '\t' => sanitized.push(character),
+            '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => sanitized.extend(character.escape_unicode()),
+            character if character.is_control() => sanitized.extend(character.escape_unicode()),
+            character => sanitized.push(character),
         }
     }
-    cleaned
+    sanitized
 }
 
 /// Breaks a text into lines at spaces; a longer word has a line of its own.
-pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is a first line");
+        let line = lines.last_mut().expect("lines is never empty");
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
             lines.push(word.to_owned());
         } else {
@@ -186,14 +186,14 @@ pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 /// A text on one line of at most `chars_max` characters.
-pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
+pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
     let flat = text.replace(['\n', '\t', '\r'], " ");
     if flat.chars().count() <= chars_max {
         return flat;
     }
-    let mut cut: String = flat.chars().take(chars_max.saturating_sub(1)).collect();
-    cut.push('…');
-    cut
+    let mut truncated: String = flat.chars().take(chars_max.saturating_sub(1)).collect();
+    truncated.push('…');
+    truncated
 }
 
 #[cfg(test)]
@@ -201,12 +201,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_drives_the_terminal() {
-        assert_eq!(clean("a\x1b[2Jb\u{9b}c\u{202e}d\ne\rf"), "a\\u{1b}[2Jb\\u{9b}c\\u{202e}d\ne\\u{d}f");
+    fn sanitize_escapes_control_and_bidi_characters() {
+        assert_eq!(sanitize("a\x1b[2Jb\u{9b}c\u{202e}d\ne\rf"), "a\\u{1b}[2Jb\\u{9b}c\\u{202e}d\ne\\u{d}f");
     }
 
     #[test]
-    fn tables_fit_a_hundred_columns() {
+    fn tables_fit_in_100_columns() {
         let long = "word ".repeat(60);
         let unbroken = "x".repeat(300);
         let text = table(&["id", "title", "body"], vec![vec!["1".into(), long, unbroken]]);
@@ -218,8 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_by_characters() {
-        assert_eq!(shortened("їжак і кіт", 6), "їжак …");
-        assert_eq!(shortened("a\nb", 6), "a b");
+    fn truncate_counts_characters_not_bytes() {
+        assert_eq!(truncate("їжак і кіт", 6), "їжак …");
+        assert_eq!(truncate("a\nb", 6), "a b");
     }
 }

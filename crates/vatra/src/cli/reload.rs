@@ -12,57 +12,58 @@ const ROUTE: &str = "/api/v1/reload";
 
 /// Has a node read its configuration again, and says what came of it.
 pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let answer = target.connect()?.send(Method::POST, ROUTE, None, &[])?.body;
-    let exit = if list(&answer, "needs_restart").is_empty() { Exit::Done } else { Exit::Partly };
+    let response = target.connect()?.send(Method::POST, ROUTE, None, &[])?.body;
+    let exit = if list(&response, "needs_restart").is_empty() { Exit::Success } else { Exit::Partial };
     if out.is_json() {
-        out.json(&answer)?;
+        out.json(&response)?;
         return Ok(exit);
     }
-    match list(&answer, "changed") {
-        changed if changed.is_empty() => out.line("nothing new to take over")?,
-        changed => out.line(&format!("in force now: {}", print::clean(&changed.join(", "))))?,
+    match list(&response, "changed") {
+        changed if changed.is_empty() => out.line("no changes to apply")?,
+        changed => out.line(&format!("applied: {}", print::sanitize(&changed.join(", "))))?,
     }
-    warn(&answer);
+    print_warnings(&response);
     Ok(exit)
 }
 
 /// Has a node take over what a command has just changed in its files. One that does not run does so when it starts.
 pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
     // Without a token it still tells whether the node runs.
-    let (api, lacks_token) = match target.connect() {
+    let (api, token_error) = match target.connect() {
         Ok(api) => (api, None),
         Err(error) => (target.connect_without_token()?, Some(error)),
     };
     match api.send(Method::POST, ROUTE, None, &[]) {
-        Ok(answer) => {
-            warn(&answer.body);
-            Ok(Exit::Done)
+        Ok(response) => {
+            print_warnings(&response.body);
+            Ok(Exit::Success)
         }
         Err(ApiError::Unreachable { .. }) => {
-            print::note("the node does not answer: this counts from its next start on");
-            Ok(Exit::Done)
+            print::note("the node is not reachable; the change takes effect when it next starts");
+            Ok(Exit::Success)
         }
         Err(error) => {
-            let why = lacks_token.unwrap_or_else(|| error.into());
-            print::warning(&format!("the change is written, but the running node did not take it over: {why:#}"));
+            let cause = token_error.unwrap_or_else(|| error.into());
+            print::warning(&format!("saved the change, but the running node did not reload it: {cause:#}"));
             print::hint(
-                "send the node SIGHUP (`systemctl reload`), or run `vatra node reload` with an admin's token in VATRA_TOKEN",
+                "send SIGHUP to the node (`systemctl reload`), or run `vatra node reload` with an admin token \
+                     in VATRA_TOKEN",
             );
-            Ok(Exit::Partly)
+            Ok(Exit::Partial)
         }
     }
 }
 
-fn warn(answer: &Value) {
-    for key in list(answer, "needs_restart") {
-        print::warning(&format!("{key} needs a restart"));
+fn print_warnings(response: &Value) {
+    for key in list(response, "needs_restart") {
+        print::warning(&format!("{key} requires a restart"));
     }
-    for warning in list(answer, "warnings") {
+    for warning in list(response, "warnings") {
         print::warning(warning);
     }
 }
 
-fn list<'a>(answer: &'a Value, field: &str) -> Vec<&'a str> {
-    let items = answer.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+fn list<'a>(response: &'a Value, field: &str) -> Vec<&'a str> {
+    let items = response.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     items.iter().filter_map(Value::as_str).collect()
 }

@@ -15,9 +15,11 @@ use super::{input, node_keys, reload};
 use crate::founding::install_charter;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
---dir names a node of the member, from which the new public key spreads like an alert. Others seal to it as soon as they have \
-heard. What was sealed before stays readable with the old key, also for a thief.")]
+#[command(
+    after_help = "--dir must be one of the member's nodes, which replicates the new public key like an alert. Other members seal \
+     to the new key as soon as they receive it. Records sealed earlier remain readable with the old key, including \
+     by anyone who has stolen it."
+)]
 pub(crate) struct RekeyArgs {
     /// Directory of the member's keys; the new one is put there.
     #[arg(long, value_name = "DIR")]
@@ -39,14 +41,14 @@ pub(crate) enum KeyCommand {
 pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let NodeConfig { member, mut charter, .. } = NodeConfig::load(dir)?;
-    let root = node_keys::keys_of(&args.member, member)?.root;
+    let root = node_keys::load_member_keys(&args.member, member)?.root;
     let key = Key::random(KeyKind::Sealing, root.purpose())?;
     charter.rekey(member, key.public(), &root.secret(), input::now())?;
     // The secret is durable before anybody can seal to it.
     let file = args.member.join(sealing::file_name(&key));
     key.write(&file, KeyKind::Sealing)?;
     // A relay stays one, and a key of the service manager's is not put on the disk.
-    let is_installed = !sealing::of_node(dir)?.is_empty();
+    let is_installed = !sealing::node_keys(dir)?.is_empty();
     if is_installed {
         sealing::add(dir, std::slice::from_ref(&key))?;
     }
@@ -55,9 +57,12 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     if out.is_json() {
         out.json(&json!({"member": member, "sealing": public, "file": file, "installed": is_installed}))?;
     } else {
-        out.line(&format!("{member} has the new sealing key {public}"))?;
-        let which = if is_installed { "other node" } else { "node" };
-        print::hint(&format!("give it to each {which} that shows alerts: `vatra node key add {}`", file.display()));
+        out.line(&format!("new sealing key of {member}: {public}"))?;
+        let nodes = if is_installed { "other node" } else { "node" };
+        print::hint(&format!(
+            "install it on each {nodes} that must read sealed alerts: `vatra node key add {}`",
+            file.display()
+        ));
     }
     reload::apply(target)
 }
@@ -65,7 +70,7 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
 pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let NodeConfig { member, charter, .. } = NodeConfig::load(dir)?;
-    let mut exit = Exit::Done;
+    let mut exit = Exit::Success;
     if let KeyCommand::Add { files } = command {
         let keys: Vec<Key> = files.iter().map(|file| Key::load(file, KeyKind::Sealing)).collect::<Result<_, _>>()?;
         for (file, key) in files.iter().zip(&keys) {
@@ -77,7 +82,7 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
                 .filter(|_| !charter.knows_sealing_key(member, &key.public()));
             if let Some(other) = others.find(|other| charter.knows_sealing_key(*other, &key.public())) {
                 anyhow::bail!(
-                    "{} is a key of {other}, and this node is of {member}; nothing was added",
+                    "{} is a key of {other}, but this node belongs to {member}; no keys were added",
                     file.display()
                 );
             }
@@ -91,7 +96,7 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
         false => "not in the charter here",
     };
     let row = |key: &Key| json!({"key": hex::encode(key.public()), "state": state(key.public())});
-    let keys: Vec<Value> = sealing::of_node(dir)?.iter().map(row).collect();
+    let keys: Vec<Value> = sealing::node_keys(dir)?.iter().map(row).collect();
     if out.is_json() {
         out.json(&keys)?;
     } else {

@@ -29,7 +29,7 @@ pub(crate) fn completions(args: &CompletionsArgs, out: &mut Printer) -> anyhow::
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut super::Cli::command(), "vatra", &mut script);
     out.raw(&script)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Prints the manual page, or writes one per command.
@@ -37,19 +37,19 @@ pub(crate) fn man(args: &ManArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut command = super::Cli::command().disable_help_subcommand(true);
     command.build();
     let Some(dir) = &args.out else {
-        out.raw(&page(&command)?)?;
-        return Ok(Exit::Done);
+        out.raw(&render_page(&command)?)?;
+        return Ok(Exit::Success);
     };
     fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let count = write_pages(&command, dir)?;
-    out.line(&format!("{count} pages in {}", dir.display()))?;
-    Ok(Exit::Done)
+    out.line(&format!("wrote {count} pages to {}", dir.display()))?;
+    Ok(Exit::Success)
 }
 
 fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
     let man = Man::new(command.clone());
     let path = dir.join(man.get_filename());
-    fs::write(&path, page(command)?).with_context(|| path.display().to_string())?;
+    fs::write(&path, render_page(command)?).with_context(|| path.display().to_string())?;
     let mut count = 1;
     for child in command.get_subcommands() {
         count += write_pages(child, dir)?;
@@ -58,7 +58,7 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
 }
 
 /// One page; every page tells the exit codes, not only the first.
-fn page(command: &Command) -> anyhow::Result<Vec<u8>> {
+fn render_page(command: &Command) -> anyhow::Result<Vec<u8>> {
     let command = command.clone().after_long_help(exit::HELP);
     let mut bytes = Vec::new();
     Man::new(command).manual("Vatra").render(&mut bytes)?;

@@ -9,10 +9,10 @@ use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
 use super::exit::Exit;
-use super::fields::word;
+use super::fields::enum_parser;
 use super::input::read_bounded;
 use super::print::Printer;
-use super::subscription::{self, KnownCommand, NewSubscription};
+use super::subscription::{self, ManageCommand, NewSubscription};
 
 /// Bytes of a file with a secret or certificates.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -22,7 +22,7 @@ pub(crate) enum SinkCommand {
     /// Add a sink. The site keeps its settings and secrets, and one of its nodes delivers.
     Add(Box<AddArgs>),
     #[command(flatten)]
-    Known(KnownCommand),
+    Manage(ManageCommand),
 }
 
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     url: String,
     /// The strictest label that it gets.
-    #[arg(long, default_value = "green", value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, default_value = "green", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Tlp,
     /// Send sealed and large records whole, instead of only naming them.
     #[arg(long)]
@@ -70,11 +70,11 @@ pub(crate) struct AddArgs {
 pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let args = match command {
         SinkCommand::Add(args) => args,
-        SinkCommand::Known(command) => return subscription::steer(command, api, out),
+        SinkCommand::Manage(command) => return subscription::manage(command, api, out),
     };
     let read = |path: &PathBuf| -> anyhow::Result<String> {
         let text = String::from_utf8(read_bounded(path, FILE_BYTES_MAX)?)
-            .with_context(|| format!("{} is no text", path.display()))?;
+            .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
         Ok(text.trim().to_owned())
     };
     let secrets = args.secret_file.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;

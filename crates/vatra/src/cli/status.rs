@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::exit::Exit;
-use super::print::{self, Printer, health, wrapped};
+use super::print::{self, Printer, health, wrap};
 use super::target::Target;
 
 /// Shows a node's state: first whether all is well, then the members, then the details.
@@ -11,27 +11,27 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     let status = target.connect()?.get("/api/v1/status")?;
     if out.is_json() {
         out.json(&status)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let troubles = troubles(&status);
-    out.line(&health(troubles.is_empty(), &print::clean(&heading(&status, &troubles))))?;
-    for trouble in &troubles {
-        for line in trouble_lines(trouble) {
+    let issue_list = issues(&status);
+    out.line(&health(issue_list.is_empty(), &print::sanitize(&heading(&status, &issue_list))))?;
+    for issue in &issue_list {
+        for line in issue_lines(issue) {
             out.line(&line)?;
         }
     }
     for cut in list(&status, "cuts") {
-        out.line(&print::clean(&drill(cut)))?;
+        out.line(&print::sanitize(&describe_drill(cut)))?;
     }
     let members = list(&status, "members");
     if !members.is_empty() {
         out.line("")?;
-        let columns = ["member", "state", "since", "behind", "caught up", "forks", "no effect"];
+        let columns = ["member", "state", "since", "behind", "caught up", "forks", "quarantined"];
         out.table(&columns, members.iter().map(member_row).collect())?;
     }
     out.line("")?;
-    for (name, value) in facts(&status) {
-        out.line(&format!("{} {}", print::bold(&format!("{name:<13}")), print::clean(&value)))?;
+    for (name, value) in details(&status) {
+        out.line(&format!("{} {}", print::bold(&format!("{name:<13}")), print::sanitize(&value)))?;
     }
     let links = list(&status, "links");
     out.line("")?;
@@ -43,48 +43,48 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         out.line(&health(up == links.len(), &heading))?;
         out.table(&["node", "member", "state", "since", "rtt"], links.iter().map(link_row).collect())?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn heading(status: &Value, troubles: &[String]) -> String {
-    let who = format!("{} of {}", text(status, "name"), text(status, "member"));
-    let others = || list(status, "members").iter().filter(|member| text(member, "standing") != "own");
-    let reached = others().filter(|member| text(member, "standing") != "unreachable").count();
-    if !troubles.is_empty() {
-        format!("UNHEALTHY  {who}: {}; `vatra doctor` says what to do", counted(troubles.len(), "trouble"))
+fn heading(status: &Value, issues: &[String]) -> String {
+    let node_name = format!("{} of {}", text(status, "name"), text(status, "member"));
+    let others = || list(status, "members").iter().filter(|member| text(member, "reachability") != "own");
+    let reachable = others().filter(|member| text(member, "reachability") != "unreachable").count();
+    if !issues.is_empty() {
+        format!("UNHEALTHY  {node_name}: {}; run `vatra doctor` for remedies", pluralize(issues.len(), "issue"))
     } else if text(status, "state") == "starting" {
-        format!("STARTING  {who}: it has no link to any of {} other members yet", others().count())
+        format!("STARTING  {node_name}: not yet linked to any of {} other members", others().count())
     } else {
-        format!("HEALTHY  {who}: {reached} of {} other members in reach, nothing needs you", others().count())
+        format!("HEALTHY  {node_name}: {reachable} of {} other members reachable, no problems found", others().count())
     }
 }
 
 /// What keeps a node from being well, each in a line. The node judges itself, by the rules of its doctor.
-fn troubles(status: &Value) -> Vec<String> {
+fn issues(status: &Value) -> Vec<String> {
     if status.get("healthy").is_none() {
-        return vec!["this version of the node does not say how it is".to_owned()];
+        return vec!["this node version does not report its health".to_owned()];
     }
-    let trouble = |trouble: &Value| match since(trouble) {
-        Some(since) => format!("{} (since {since})", text(trouble, "what")),
-        None => text(trouble, "what"),
+    let issue = |issue: &Value| match since(issue) {
+        Some(since) => format!("{} (since {since})", text(issue, "message")),
+        None => text(issue, "message"),
     };
-    list(status, "troubles").iter().map(trouble).collect()
+    list(status, "issues").iter().map(issue).collect()
 }
 
 /// A trouble as it is printed, as wide as the tables below it.
-fn trouble_lines(trouble: &str) -> Vec<String> {
-    let lines = wrapped(&print::clean(trouble), TROUBLE_WIDTH).into_iter().enumerate();
+fn issue_lines(issue: &str) -> Vec<String> {
+    let lines = wrap(&print::sanitize(issue), ISSUE_WIDTH).into_iter().enumerate();
     lines.map(|(number, line)| format!("{}{line}", if number == 0 { "  - " } else { "    " })).collect()
 }
 
 /// Columns of a trouble's text, behind its dash.
-const TROUBLE_WIDTH: usize = 96;
+const ISSUE_WIDTH: usize = 96;
 
 fn member_row(member: &Value) -> Vec<String> {
-    let standing = text(member, "standing");
+    let reachability = text(member, "reachability");
     let state = match member.get("reason").and_then(Value::as_str) {
-        Some(reason) if standing != "linked" => format!("{standing} ({})", print::shortened(reason, 30)),
-        _ => standing,
+        Some(reason) if reachability != "linked" => format!("{reachability} ({})", print::truncate(reason, 30)),
+        _ => reachability,
     };
     let behind = &member["behind"];
     let lag = match number(behind, "entries") {
@@ -94,7 +94,7 @@ fn member_row(member: &Value) -> Vec<String> {
     let eta = number(behind, "eta_seconds").map_or_else(|| "-".to_owned(), |eta| format!("in {}", duration(Some(eta))));
     let forks = match (number(member, "forks"), number(member, "strays")) {
         (None | Some(0), _) => "-".to_owned(),
-        (Some(forks), Some(strays)) => format!("{forks} ({})", counted(strays, "stray")),
+        (Some(forks), Some(strays)) => format!("{forks} ({})", pluralize(strays, "stray")),
         (Some(forks), None) => forks.to_string(),
     };
     let quarantined = number(member, "quarantined").filter(|changes| *changes > 0);
@@ -107,9 +107,9 @@ fn behind_entries(behind: &Value) -> String {
     if entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") }
 }
 
-fn counted(count: impl TryInto<u64>, what: &str) -> String {
+fn pluralize(count: impl TryInto<u64>, noun: &str) -> String {
     let count = count.try_into().unwrap_or(u64::MAX);
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
 fn number(value: &Value, field: &str) -> Option<u64> {
@@ -117,13 +117,13 @@ fn number(value: &Value, field: &str) -> Option<u64> {
 }
 
 fn since(value: &Value) -> Option<String> {
-    value.get("since").and_then(Value::as_str).map(moment)
+    value.get("since").and_then(Value::as_str).map(format_time)
 }
 
 /// A time as people read it, to the second: `2026-11-24 02:30:05`, of UTC.
-pub(crate) fn moment(time: &str) -> String {
+pub(crate) fn format_time(time: &str) -> String {
     let to_second: String = time.chars().take("2026-11-24T02:30:05".len()).collect();
-    print::clean(&to_second.replace('T', " "))
+    print::sanitize(&to_second.replace('T', " "))
 }
 
 /// Seconds in at most two units: `45 s`, `3 min 5 s`, `2 h 7 min`, `3 d 4 h`.
@@ -142,8 +142,8 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     let api = target.connect()?;
     let status = api.get("/api/v1/status")?;
     let digest = status.get("digest").and_then(Value::as_str).map(str::to_owned);
-    let digest = digest.ok_or_else(|| api.unexpected("the status has no digest".to_owned()))?;
-    let audiences = super::audience::read(&api)?;
+    let digest = digest.ok_or_else(|| api.unexpected("status has no digest".to_owned()))?;
+    let audiences = super::audience::fetch(&api)?;
     if out.is_json() {
         let counts = |name: &str| status.get(name).cloned().unwrap_or(Value::Null);
         out.json(&serde_json::json!({
@@ -151,16 +151,16 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
             "audiences": audiences,
         }))?;
     } else {
-        out.line(&print::clean(&digest))?;
-        for sum in &audiences {
-            out.line(&print::clean(&format!("{}  {}", text(sum, "digest"), text(sum, "audience"))))?;
+        out.line(&print::sanitize(&digest))?;
+        for audience in &audiences {
+            out.line(&print::sanitize(&format!("{}  {}", text(audience, "digest"), text(audience, "audience"))))?;
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The single facts of a status in a fixed order; what a node does not tell is left out.
-fn facts(status: &Value) -> Vec<(&'static str, String)> {
+fn details(status: &Value) -> Vec<(&'static str, String)> {
     let names = [
         "name",
         "node",
@@ -176,13 +176,13 @@ fn facts(status: &Value) -> Vec<(&'static str, String)> {
         "contacts",
         "digest",
     ];
-    let mut facts: Vec<(&'static str, String)> = names
+    let mut details: Vec<(&'static str, String)> = names
         .into_iter()
         .filter(|name| status.get(*name).is_some_and(|value| !value.is_null()))
         .map(|name| (name, text(status, name)))
         .collect();
     if let Some(store) = status.get("store").filter(|value| !value.is_null()) {
-        facts.push(("store", flat(store)));
+        details.push(("store", flat(store)));
     }
     if let nodes @ [_, _, ..] = list(&status["site_group"], "members") {
         let role = |node: &Value| match (node["leads"] == true, node["votes"] == true) {
@@ -191,13 +191,13 @@ fn facts(status: &Value) -> Vec<(&'static str, String)> {
             (false, false) => "learner",
         };
         let nodes: Vec<String> = nodes.iter().map(|node| format!("{} {}", text(node, "name"), role(node))).collect();
-        facts.push(("site_group", nodes.join(", ")));
+        details.push(("site_group", nodes.join(", ")));
     }
-    facts
+    details
 }
 
 /// A cut in words; an empty list of members means all.
-fn drill(cut: &Value) -> String {
+fn describe_drill(cut: &Value) -> String {
     let members = match list(cut, "members") {
         [] => "all members".to_owned(),
         members => members.iter().map(flat).collect::<Vec<_>>().join(", "),
@@ -208,7 +208,7 @@ fn drill(cut: &Value) -> String {
 
 fn link_row(link: &Value) -> Vec<String> {
     let state = match link.get("reason").and_then(Value::as_str) {
-        Some(reason) => format!("{} ({})", text(link, "state"), print::shortened(reason, 40)),
+        Some(reason) => format!("{} ({})", text(link, "state"), print::truncate(reason, 40)),
         None => text(link, "state"),
     };
     let rtt = match link.get("rtt_ms").and_then(Value::as_f64) {
@@ -217,7 +217,7 @@ fn link_row(link: &Value) -> Vec<String> {
     };
     let node = match link.get("name").and_then(Value::as_str) {
         Some(name) => name.to_owned(),
-        None => print::shortened(&text(link, "node"), 16),
+        None => print::truncate(&text(link, "node"), 16),
     };
     vec![node, text(link, "member"), state, text(link, "since"), rtt]
 }
@@ -236,7 +236,7 @@ pub(crate) fn text(value: &Value, field: &str) -> String {
 }
 
 /// Where a record stands: one whose time has passed is expired, whatever its stored status.
-pub(crate) fn standing(record: &Value) -> String {
+pub(crate) fn effective_status(record: &Value) -> String {
     if record.get("expired") == Some(&Value::Bool(true)) { "expired".to_owned() } else { text(record, "status") }
 }
 
@@ -260,9 +260,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_read_as_far_as_it_goes() {
+    fn partial_status_is_formatted() {
         let status = json!({"node": "kyiv-1", "member": "UA", "alerts": 3, "digest": "00ff", "store": {"state": "ok"}});
-        let facts = facts(&status);
+        let facts = details(&status);
         assert_eq!(facts.first(), Some(&("node", "kyiv-1".to_owned())));
         assert_eq!(facts.last(), Some(&("store", "state ok".to_owned())));
         let link = json!({"node": "ab".repeat(32), "member": "LT", "state": "up", "since": "s", "rtt_ms": 1.25});
@@ -270,16 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn a_drill_is_told_in_words() {
+    fn drill_description_lists_members() {
         let cut = json!({"members": [], "until": "u", "reason": "r", "by": "admin"});
-        assert_eq!(drill(&cut), "drill: cut from all members until u: r (by admin)");
+        assert_eq!(describe_drill(&cut), "drill: cut from all members until u: r (by admin)");
         let cut = json!({"members": ["LT", "PL"], "until": "u", "reason": "r", "by": "admin"});
-        assert_eq!(drill(&cut), "drill: cut from LT, PL until u: r (by admin)");
+        assert_eq!(describe_drill(&cut), "drill: cut from LT, PL until u: r (by admin)");
     }
 
-    fn member(standing: &str, extra: &Value) -> Value {
+    fn member(reachability: &str, extra: &Value) -> Value {
         let mut member = json!({
-            "member": "LT", "standing": standing, "since": "2026-11-24T02:30:05.123Z",
+            "member": "LT", "reachability": reachability, "since": "2026-11-24T02:30:05.123Z",
             "behind": {"entries": 0, "seconds": 0}, "forks": 0, "strays": 0, "quarantined": 0,
         });
         for (name, value) in extra.as_object().unwrap() {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_one_row() {
+    fn member_row_shows_reachability_lag_and_forks() {
         let row = |member: &Value| member_row(member).join(" | ");
         assert_eq!(row(&member("linked", &json!({}))), "LT | linked | 2026-11-24 02:30:05 | - | - | - | -");
         let worst = json!({
@@ -301,45 +301,45 @@ mod tests {
             "LT | unreachable (silent for 3 s) | 2026-11-24 02:30:05 | 1200 entries, 3 min 5 s | in 2 h 5 min | \
              1 (3 strays) | 2"
         );
-        let unheard = json!({"since": null});
-        assert_eq!(row(&member("unreachable", &unheard)), "LT | unreachable | - | - | - | - | -");
+        let never_seen = json!({"since": null});
+        assert_eq!(row(&member("unreachable", &never_seen)), "LT | unreachable | - | - | - | - | -");
     }
 
     #[test]
-    fn the_heading_tells_trouble_from_health() {
+    fn heading_distinguishes_healthy_starting_and_unhealthy() {
         let members = [member("own", &json!({"member": "UA"})), member("unreachable", &json!({}))];
-        let well = json!({"name": "kyiv-1", "member": "UA", "members": members, "healthy": true, "troubles": []});
-        assert_eq!(troubles(&well), Vec::<String>::new(), "whom a drill cuts off is no trouble");
-        assert_eq!(heading(&well, &[]), "HEALTHY  kyiv-1 of UA: 0 of 1 other members in reach, nothing needs you");
+        let healthy = json!({"name": "kyiv-1", "member": "UA", "members": members, "healthy": true, "issues": []});
+        assert_eq!(issues(&healthy), Vec::<String>::new(), "members cut off by a drill are not an issue");
+        assert_eq!(heading(&healthy, &[]), "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found");
 
-        let mut young = well.clone();
-        (young["healthy"], young["state"]) = (json!(false), json!("starting"));
-        let text = heading(&young, &troubles(&young));
-        assert_eq!(text, "STARTING  kyiv-1 of UA: it has no link to any of 1 other members yet");
+        let mut starting = healthy.clone();
+        (starting["healthy"], starting["state"]) = (json!(false), json!("starting"));
+        let text = heading(&starting, &issues(&starting));
+        assert_eq!(text, "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members");
 
-        let mut ill = well;
-        ill["healthy"] = json!(false);
-        ill["troubles"] = json!([
-            {"severity": "critical", "code": "store-read-only", "what": "the disk is full"},
-            {"severity": "warning", "code": "link-down", "what": "a link is down", "since": "2026-11-24T02:30:05.123Z"},
+        let mut unhealthy = healthy;
+        unhealthy["healthy"] = json!(false);
+        unhealthy["issues"] = json!([
+            {"severity": "critical", "code": "store-read-only", "message": "the disk is full"},
+            {"severity": "warning", "code": "link-down", "message": "a link is down", "since": "2026-11-24T02:30:05.123Z"},
         ]);
         let expected = ["the disk is full", "a link is down (since 2026-11-24 02:30:05)"];
-        assert_eq!(troubles(&ill), expected);
-        let text = heading(&ill, &troubles(&ill));
-        assert_eq!(text, "UNHEALTHY  kyiv-1 of UA: 2 troubles; `vatra doctor` says what to do");
-        assert_eq!(troubles(&json!({})).len(), 1, "a node that does not judge itself is not taken for a healthy one");
+        assert_eq!(issues(&unhealthy), expected);
+        let text = heading(&unhealthy, &issues(&unhealthy));
+        assert_eq!(text, "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies");
+        assert_eq!(issues(&json!({})).len(), 1, "a node that does not report its health must not appear healthy");
     }
 
     #[test]
-    fn a_trouble_fits_a_hundred_columns() {
-        let lines = trouble_lines(&format!("{}\u{1b}[2J end", "word ".repeat(50)));
+    fn issue_is_wrapped_to_100_columns() {
+        let lines = issue_lines(&format!("{}\u{1b}[2J end", "word ".repeat(50)));
         assert!(lines.len() > 2 && lines.iter().all(|line| line.chars().count() <= 100), "{lines:?}");
         assert!(lines[0].starts_with("  - word") && lines[1].starts_with("    word"), "{lines:?}");
         assert!(!lines.concat().contains('\u{1b}'), "{lines:?}");
     }
 
     #[test]
-    fn durations_have_two_units_at_most() {
+    fn durations_use_at_most_two_units() {
         let all = [59, 60, 3_599, 3_600, 86_399, 86_400, 999_999].map(|seconds| duration(Some(seconds)));
         assert_eq!(all, ["59 s", "1 min 0 s", "59 min 59 s", "1 h 0 min", "23 h 59 min", "1 d 0 h", "11 d 13 h"]);
     }

@@ -22,7 +22,7 @@ pub(crate) enum SubscriptionCommand {
         program: String,
     },
     #[command(flatten)]
-    Known(KnownCommand),
+    Manage(ManageCommand),
 }
 
 #[derive(Debug, Args)]
@@ -41,24 +41,24 @@ pub(crate) struct NewSubscription {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Name {
+pub(crate) struct SubscriptionName {
     /// The subscription or sink.
     name: String,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum KnownCommand {
+pub(crate) enum ManageCommand {
     /// List subscriptions and sinks, with what is wrong with each.
     List,
     /// Deliver nothing, and keep the place.
-    Pause(Name),
+    Pause(SubscriptionName),
     /// Go on at once; a sink tries its dead letters first.
     #[command(visible_alias = "redeliver")]
-    Resume(Name),
+    Resume(SubscriptionName),
     /// Deliver again.
     Replay {
         #[command(flatten)]
-        which: Name,
+        which: SubscriptionName,
         /// What this node stored since then: a time, or how long ago, as 2h.
         #[arg(long, value_name = "TIME", value_parser = input::past, required_unless_present = "from_start")]
         since: Option<WallMs>,
@@ -67,15 +67,15 @@ pub(crate) enum KnownCommand {
         from_start: bool,
     },
     /// Give up a sink's dead letters.
-    Discard(Name),
+    Discard(SubscriptionName),
     /// Remove one, with its place.
-    Remove(Name),
+    Remove(SubscriptionName),
 }
 
 pub(crate) fn run(command: SubscriptionCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         SubscriptionCommand::Add { new, program } => add(&new, "token", json!(program), api, out),
-        SubscriptionCommand::Known(command) => steer(command, api, out),
+        SubscriptionCommand::Manage(command) => manage(command, api, out),
     }
 }
 
@@ -98,51 +98,51 @@ pub(super) fn add(
     } else {
         table(&[added], out)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-pub(super) fn steer(command: KnownCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (Name { name }, verb, body, done) = match command {
-        KnownCommand::List => {
+pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let (SubscriptionName { name }, verb, body, summary) = match command {
+        ManageCommand::List => {
             let all = api.get("/api/v1/subscriptions")?;
             match list(&all, "items") {
                 items if out.is_json() => out.json(&items)?,
-                [] => out.line("there are no subscriptions and no sinks")?,
+                [] => out.line("no subscriptions or sinks")?,
                 items => table(items, out)?,
             }
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
-        KnownCommand::Pause(name) => (name, "/pause", None, "is paused"),
-        KnownCommand::Resume(name) => (name, "/resume", None, "goes on"),
-        KnownCommand::Replay { which, since, .. } => (which, "/replay", Some(json!({"since": since})), "is set back"),
-        KnownCommand::Discard(name) => (name, "/discard", None, "has no dead letters any more"),
-        KnownCommand::Remove(name) => (name, "", None, "is removed"),
+        ManageCommand::Pause(name) => (name, "/pause", None, "is paused"),
+        ManageCommand::Resume(name) => (name, "/resume", None, "is resumed"),
+        ManageCommand::Replay { which, since, .. } => (which, "/replay", Some(json!({"since": since})), "is rewound"),
+        ManageCommand::Discard(name) => (name, "/discard", None, "has no remaining dead letters"),
+        ManageCommand::Remove(name) => (name, "", None, "is removed"),
     };
     let method = if verb.is_empty() { Method::DELETE } else { Method::POST };
-    let answer = api.send(method, &(path(&name) + verb), body.as_ref(), &[])?.body;
+    let response = api.send(method, &(path(&name) + verb), body.as_ref(), &[])?.body;
     if out.is_json() {
-        out.json(&answer)?;
+        out.json(&response)?;
     } else {
-        out.line(&format!("{name} {done}"))?;
+        out.line(&format!("{name} {summary}"))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
-    let mut troubles = Vec::new();
+    let mut issues = Vec::new();
     let rows = items.iter().map(|item| {
         let (name, sink) = (text(item, "name"), &item["sink"]);
         let failure = |failure: &Value| format!("since {}: {}", text(failure, "since"), text(failure, "reason"));
         let mut state = "ok";
-        for (record, why) in sink["dead_letters"].as_object().into_iter().flatten() {
-            troubles.push(format!("{name}: dead letter {record:.8} {}", failure(why)));
+        for (record, cause) in sink["dead_letters"].as_object().into_iter().flatten() {
+            issues.push(format!("{name}: dead letter {record:.8} {}", failure(cause)));
             state = "dead letters";
         }
-        if let Some(why) = item.get("paused") {
-            troubles.push(format!("{name}: paused: {}", flat(why)));
+        if let Some(cause) = item.get("paused") {
+            issues.push(format!("{name}: paused: {}", flat(cause)));
             state = "paused";
-        } else if let Some(why) = sink.get("failing") {
-            troubles.push(format!("{name}: failing {}", failure(why)));
+        } else if let Some(cause) = sink.get("failing") {
+            issues.push(format!("{name}: failing {}", failure(cause)));
             state = "failing";
         }
         let to = if sink.is_null() {
@@ -153,6 +153,6 @@ fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
         let filter = Vec::from_iter(list(item, "filter").iter().map(flat)).join(" ");
         vec![name, to, text(sink, "tlp"), state.to_owned(), text(item, "behind"), filter]
     });
-    out.table(&["name", "to", "tlp", "state", "behind", "filter"], rows.collect())?;
-    Ok(troubles.iter().try_for_each(|trouble| out.line(&print::clean(trouble)))?)
+    out.table(&["name", "receiver", "tlp", "state", "behind", "filter"], rows.collect())?;
+    Ok(issues.iter().try_for_each(|issue| out.line(&print::sanitize(issue)))?)
 }

@@ -22,11 +22,11 @@ use super::target::Target;
 /// Longest event that is read; a longer one is no event of ours.
 const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// First pause before coming back, doubled each time.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// Longest pause before coming back.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Time between acknowledgements of a named subscription.
-const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
+const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most characters of a title on a line.
 const TITLE_CHARS_MAX: usize = 42;
 
@@ -55,8 +55,8 @@ pub(crate) struct TailArgs {
 /// Follows the stream until the count is reached, the node refuses, or somebody ends the process.
 pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0, told: None };
-    let mut pause = PAUSE_MIN;
+    let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0, last_ack: None };
+    let mut backoff = BACKOFF_MIN;
     let mut was_connected = false;
     loop {
         let seen = tail.events;
@@ -68,31 +68,31 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
                 end
             }
             // A node that was never there is an error at once; one that was there may come back.
-            Err(error) if was_connected && may_pass(&error) => End::Broken(error.to_string()),
+            Err(error) if was_connected && is_transient(&error) => StreamEnd::Broken(error.to_string()),
             Err(error) => return Err(error.into()),
         };
-        let End::Broken(reason) = end else { return Ok(Exit::Done) };
+        let StreamEnd::Broken(reason) = end else { return Ok(Exit::Success) };
         if tail.events > seen {
-            pause = PAUSE_MIN;
+            backoff = BACKOFF_MIN;
         }
-        let place = tail.cursor.as_deref().unwrap_or("now: events of the pause may be missing");
-        print::note(&format!("stream of {} ended ({reason}); going on from {place}", api.base()));
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(PAUSE_MAX);
+        let resume_from = tail.cursor.as_deref().unwrap_or("now; events during the interruption may be missed");
+        print::note(&format!("stream from {} ended ({reason}); resuming from {resume_from}", api.base()));
+        std::thread::sleep(backoff);
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Whether asking again later may succeed.
-fn may_pass(error: &ApiError) -> bool {
+fn is_transient(error: &ApiError) -> bool {
     match error {
         ApiError::Unreachable { .. } => true,
         ApiError::Problem(problem) => problem.status == 429 || problem.status >= 500,
-        ApiError::Untrusted { .. } | ApiError::Unexpected { .. } => false,
+        ApiError::Tls { .. } | ApiError::Unexpected { .. } => false,
     }
 }
 
 /// Why reading one answer ended.
-enum End {
+enum StreamEnd {
     /// All events that were asked for are printed.
     Complete,
     /// The connection ended or was ended.
@@ -106,7 +106,7 @@ struct Tail<'a> {
     printed: u64,
     events: u64,
     /// The cursor that the site was told last, and when.
-    told: Option<(String, Instant)>,
+    last_ack: Option<(String, Instant)>,
 }
 
 impl Tail<'_> {
@@ -125,7 +125,7 @@ impl Tail<'_> {
     /// Tells the site what was printed, so that the reader goes on behind it.
     fn acknowledge(&mut self, api: &Api) {
         let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else { return };
-        if self.told.as_ref().is_some_and(|(told, _)| told == cursor) {
+        if self.last_ack.as_ref().is_some_and(|(acknowledged, _)| acknowledged == cursor) {
             return;
         }
         let body = json!({"cursor": cursor});
@@ -137,35 +137,35 @@ impl Tail<'_> {
         ) {
             Ok(_) => {}
             // What is not acknowledged comes again; the next acknowledgement covers it.
-            Err(error) => print::note(&format!("the site could not note how far {name} has come: {error}")),
+            Err(error) => print::note(&format!("failed to save the cursor of subscription {name}: {error}")),
         }
-        self.told = Some((cursor.clone(), Instant::now()));
+        self.last_ack = Some((cursor.clone(), Instant::now()));
     }
 
-    fn follow(&mut self, stream: impl Read, api: &Api) -> anyhow::Result<End> {
+    fn follow(&mut self, stream: impl Read, api: &Api) -> anyhow::Result<StreamEnd> {
         let mut reader = BufReader::new(stream);
         loop {
             let line = match read_line(&mut reader) {
                 Ok(Some(line)) => line,
-                Ok(None) => return Ok(End::Broken("the node closed it".to_owned())),
-                Err(error) => return Ok(End::Broken(error.to_string())),
+                Ok(None) => return Ok(StreamEnd::Broken("closed by the node".to_owned())),
+                Err(error) => return Ok(StreamEnd::Broken(error.to_string())),
             };
             if line.trim_ascii().is_empty() {
                 continue;
             }
-            let event: Value = serde_json::from_slice(&line).context("an event that is no JSON")?;
-            self.show(&event)?;
-            if self.told.as_ref().is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_EVERY) {
+            let event: Value = serde_json::from_slice(&line).context("received an event that is not valid JSON")?;
+            self.handle_event(&event)?;
+            if self.last_ack.as_ref().is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL) {
                 self.acknowledge(api);
             }
             if self.args.count.is_some_and(|count| self.printed >= count) {
-                return Ok(End::Complete);
+                return Ok(StreamEnd::Complete);
             }
         }
     }
 
     /// Prints an event and remembers its cursor, in this order: what was printed is behind us.
-    fn show(&mut self, event: &Value) -> anyhow::Result<()> {
+    fn handle_event(&mut self, event: &Value) -> anyhow::Result<()> {
         self.events += 1;
         let kind = event.get("type").and_then(Value::as_str).unwrap_or_default();
         match kind {
@@ -174,11 +174,11 @@ impl Tail<'_> {
                     self.print(event)?;
                 }
             }
-            "vatra.lagged" => print::warning("this reader was too slow; the node goes on from its cursor"),
+            "vatra.lagged" => print::warning("this client fell behind; the node is resuming from its cursor"),
             "vatra.reset" => {
                 let reason = event.get("data").map(|data| text(data, "reason")).unwrap_or_default();
-                let reason = print::clean(&reason);
-                print::warning(&format!("the node goes on with the oldest event that it holds: {reason}"));
+                let reason = print::sanitize(&reason);
+                print::warning(&format!("stream was reset to the oldest stored event: {reason}"));
             }
             _ => {
                 self.print(event)?;
@@ -195,7 +195,7 @@ impl Tail<'_> {
         if self.out.is_json() {
             self.out.json_line(event)?;
         } else {
-            self.out.line(&human(event))?;
+            self.out.line(&format_event(event))?;
         }
         Ok(())
     }
@@ -215,12 +215,12 @@ fn read_line(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<u8>>> {
     }
     if line.pop_if(|last| *last == b'\n').is_none() {
         // The connection broke inside an event: it will come again, whole.
-        return Err(std::io::Error::other("it broke off inside an event"));
+        return Err(std::io::Error::other("connection closed in the middle of an event"));
     }
     Ok(Some(line))
 }
 
-fn human(event: &Value) -> String {
+fn format_event(event: &Value) -> String {
     let data = event.get("data").unwrap_or(&Value::Null);
     let time = text(event, "time");
     let time = time.get(11..19).unwrap_or(&time);
@@ -231,7 +231,7 @@ fn human(event: &Value) -> String {
         (Some(_), _) => text(data, "title"),
         (None, Some(_)) => text(data, "name"),
         // Of a record that has left the reader's sight only its id is told.
-        (None, None) => "no longer shown".to_owned(),
+        (None, None) => "no longer visible".to_owned(),
     };
     // Why a record has left the filter says more than that it has.
     let cause = event.get("cause").and_then(Value::as_str).and_then(|cause| cause.rsplit('.').next());
@@ -240,9 +240,9 @@ fn human(event: &Value) -> String {
         "{time} {kind:<16} {severity:<8} {:<5} {} {}",
         text(data, "owner"),
         text(event, "subject").get(..8).unwrap_or("-"),
-        print::shortened(&labelled(data, &name), TITLE_CHARS_MAX),
+        print::truncate(&labelled(data, &name), TITLE_CHARS_MAX),
     );
-    print::severity(&severity, &print::clean(&line))
+    print::severity(&severity, &print::sanitize(&line))
 }
 
 #[cfg(test)]
@@ -256,41 +256,41 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_goes_on_from_its_last_cursor() {
+    fn stream_resumes_from_last_cursor() {
         let args = TailArgs { from_start: true, filters: vec![("owner".into(), "LT".into())], ..args() };
         let mut out = Printer::new(true);
-        let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0, told: None };
+        let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0, last_ack: None };
         assert_eq!(tail.path(), "/api/v1/stream.ndjson?from=start&owner=LT");
-        tail.show(&json!({"type": "vatra.checkpoint", "cursor": "ab.7"})).unwrap();
+        tail.handle_event(&json!({"type": "vatra.checkpoint", "cursor": "ab.7"})).unwrap();
         assert_eq!(tail.path(), "/api/v1/stream.ndjson?cursor=ab.7&owner=LT");
         assert_eq!((tail.printed, tail.events), (0, 1));
     }
 
     #[test]
-    fn endings_say_why() {
+    fn left_event_shows_cause() {
         let event = json!({"type": "vatra.alert.left", "cause": "vatra.alert.cancelled", "subject": "0123456789",
             "time": "2026-11-24T02:30:00.000Z", "data": {"title": "Grid down", "severity": "severe", "owner": "LT"}});
         assert!(
-            human(&event).contains("alert.left") && human(&event).contains("(cancelled) Grid down"),
+            format_event(&event).contains("alert.left") && format_event(&event).contains("(cancelled) Grid down"),
             "{}",
-            human(&event)
+            format_event(&event)
         );
         let hidden =
             json!({"type": "vatra.alert.left", "subject": "0123456789", "data": {"id": "0123456789", "kind": "alert"}});
-        assert!(human(&hidden).contains("01234567 no longer shown"), "{}", human(&hidden));
+        assert!(format_event(&hidden).contains("01234567 no longer visible"), "{}", format_event(&hidden));
     }
 
     #[test]
-    fn half_an_event_is_no_event() {
+    fn truncated_event_is_rejected() {
         assert_eq!(read_line(&mut &b"{}\n{"[..]).unwrap(), Some(b"{}".to_vec()));
         assert!(read_line(&mut &b"{\"a\""[..]).is_err());
         assert_eq!(read_line(&mut &b""[..]).unwrap(), None);
     }
 
     #[test]
-    fn only_passing_troubles_are_waited_for() {
+    fn only_transient_errors_are_retried() {
         let problem = |status| ApiError::Problem(super::super::api::Problem { status, ..Default::default() });
-        assert!(may_pass(&problem(503)) && may_pass(&problem(429)));
-        assert!(!may_pass(&problem(401)) && !may_pass(&problem(400)));
+        assert!(is_transient(&problem(503)) && is_transient(&problem(429)));
+        assert!(!is_transient(&problem(401)) && !is_transient(&problem(400)));
     }
 }

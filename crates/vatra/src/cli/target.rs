@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use vatra_node::config::ConfigFile;
 
-use super::api::{Api, SILENCE_MAX, TlsArgs};
+use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;
 
 /// Options that name a node, and how to print what it answers.
@@ -40,28 +40,28 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 impl Target {
     /// The API of the node that the options name.
     pub(crate) fn connect(&self) -> anyhow::Result<Api> {
-        self.connect_within(SILENCE_MAX)
+        self.connect_with_timeout(IO_TIMEOUT)
     }
 
     /// The same for a node that must not be silent for longer than this.
-    pub(crate) fn connect_within(&self, silence_max: Duration) -> anyhow::Result<Api> {
+    pub(crate) fn connect_with_timeout(&self, io_timeout: Duration) -> anyhow::Result<Api> {
         let url = self.url()?;
         self.tls.check(&url, self.api.is_none() && self.dir.is_some())?;
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.trim().to_owned()),
-            (None, Some(dir)) => match token_of(dir) {
+            (None, Some(dir)) => match read_admin_token(dir) {
                 Ok(token) => Some(token),
                 // Its file is meant to be deleted once the token is kept elsewhere.
-                Err(error) => Some(environment("VATRA_TOKEN")?.ok_or(error)?),
+                Err(error) => Some(env_var("VATRA_TOKEN")?.ok_or(error)?),
             },
-            (None, None) => environment("VATRA_TOKEN")?,
+            (None, None) => env_var("VATRA_TOKEN")?,
         };
-        Api::new(&url, token.as_deref(), silence_max, &self.tls)
+        Api::new(&url, token.as_deref(), io_timeout, &self.tls)
     }
 
     /// The API for what needs no token.
     pub(crate) fn connect_without_token(&self) -> anyhow::Result<Api> {
-        Api::new(&self.url()?, None, SILENCE_MAX, &self.tls)
+        Api::new(&self.url()?, None, IO_TIMEOUT, &self.tls)
     }
 
     /// Address of the node's API.
@@ -69,35 +69,34 @@ impl Target {
         match (&self.api, &self.dir) {
             (Some(url), _) => Ok(url.clone()),
             (None, Some(dir)) => api_url_of(dir),
-            (None, None) => {
-                environment("VATRA_API")?.ok_or_else(|| usage("name a node: --dir DIR, or --api URL --token TOKEN"))
-            }
+            (None, None) => env_var("VATRA_API")?
+                .ok_or_else(|| usage("no node selected; use --dir DIR, or --api URL --token TOKEN")),
         }
     }
 
     /// The node's directory, for commands that change files in it.
     pub(crate) fn directory(&self) -> anyhow::Result<&Path> {
-        self.dir.as_deref().ok_or_else(|| usage("this changes files of a node: name its directory with --dir DIR"))
+        self.dir.as_deref().ok_or_else(|| usage("this command requires a node directory; specify it with --dir DIR"))
     }
 }
 
 /// A variable's text; an empty one counts as unset.
-fn environment(name: &str) -> anyhow::Result<Option<String>> {
+fn env_var(name: &str) -> anyhow::Result<Option<String>> {
     match std::env::var(name) {
         Ok(text) if text.trim().is_empty() => Ok(None),
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(std::env::VarError::NotPresent) => Ok(None),
-        Err(std::env::VarError::NotUnicode(_)) => Err(usage(format!("{name} is not UTF-8"))),
+        Err(std::env::VarError::NotUnicode(_)) => Err(usage(format!("{name} is not valid UTF-8"))),
     }
 }
 
 fn api_url_of(dir: &Path) -> anyhow::Result<String> {
     let listen = ConfigFile::read(dir)?.api_listen()?;
-    Ok(format!("http://{}", reachable(listen)))
+    Ok(format!("http://{}", connect_address(listen)))
 }
 
 /// A node that listens on every address answers on loopback.
-fn reachable(listen: SocketAddr) -> SocketAddr {
+fn connect_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -106,27 +105,31 @@ fn reachable(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-fn token_of(dir: &Path) -> anyhow::Result<String> {
+fn read_admin_token(dir: &Path) -> anyhow::Result<String> {
     let path = dir.join(vatra_node::config::ADMIN_TOKEN_FILE);
     let size = fs::metadata(&path).with_context(|| {
-        format!("no token is known for this node: set VATRA_TOKEN, as {} was moved or deleted", path.display())
+        format!("no API token for this node: {} is missing or inaccessible; set VATRA_TOKEN", path.display())
     })?;
     let size = size.len();
-    anyhow::ensure!(size <= TOKEN_BYTES_MAX, "token file {}: {size} bytes, at most {TOKEN_BYTES_MAX}", path.display());
-    let text = fs::read_to_string(&path).with_context(|| format!("token file {}", path.display()))?;
+    anyhow::ensure!(
+        size <= TOKEN_BYTES_MAX,
+        "token file {} is {size} bytes, which exceeds the limit of {TOKEN_BYTES_MAX}",
+        path.display()
+    );
+    let text = fs::read_to_string(&path).with_context(|| format!("failed to read token file {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::reachable;
+    use super::connect_address;
 
     #[test]
-    fn a_node_on_every_address_is_asked_on_loopback() {
+    fn wildcard_address_maps_to_loopback() {
         let cases =
             [("0.0.0.0:4101", "127.0.0.1:4101"), ("[::]:4101", "[::1]:4101"), ("10.0.0.1:4101", "10.0.0.1:4101")];
-        for (listen, asked) in cases {
-            assert_eq!(reachable(listen.parse().unwrap()).to_string(), asked);
+        for (listen, expected) in cases {
+            assert_eq!(connect_address(listen.parse().unwrap()).to_string(), expected);
         }
     }
 }

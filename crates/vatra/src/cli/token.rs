@@ -49,12 +49,12 @@ pub(crate) struct RemoveArgs {
 }
 
 fn roles() -> impl TypedValueParser<Value = TokenRole> {
-    PossibleValuesParser::new(TokenRole::WORDS).try_map(|word| TokenRole::parse(&word).ok_or("this is no role"))
+    PossibleValuesParser::new(TokenRole::NAMES).try_map(|word| TokenRole::parse(&word).ok_or("invalid role"))
 }
 
 fn labels() -> impl TypedValueParser<Value = Tlp> {
     let words = Tlp::ALL.iter().map(|label| label.as_str());
-    PossibleValuesParser::new(words).try_map(|word| Tlp::find(&word).ok_or("this is no label"))
+    PossibleValuesParser::new(words).try_map(|word| Tlp::find(&word).ok_or("invalid TLP label"))
 }
 
 /// Runs a token command.
@@ -67,7 +67,7 @@ pub(crate) fn run(command: TokenCommand, target: &Target, out: &mut Printer) -> 
 }
 
 /// All tokens of a node: those of `node.toml`, then those of the file that these commands keep.
-fn tokens_of(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
+fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
     let dir = target.directory()?;
     Ok((ConfigFile::read(dir)?.tokens()?, TokensFile::read(dir)?))
 }
@@ -76,12 +76,12 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     let AddArgs { name, role, tlp, may_address } = args;
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
-    let (mut tokens, file) = tokens_of(target)?;
+    let (mut tokens, file) = read_tokens(target)?;
     file.add_to(&mut tokens)?;
     if tokens.iter().any(|other| other.name == name) {
         anyhow::bail!(
-            "--name {name:?}: this node has a token of this name; choose another, or take that one back with `vatra \
-             token remove`"
+            "--name {name:?}: a token with this name already exists; choose another name, or revoke it with \
+                 `vatra token remove`"
         );
     }
     let file =
@@ -98,7 +98,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
 }
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (mut tokens, file) = tokens_of(target)?;
+    let (mut tokens, file) = read_tokens(target)?;
     let configured = tokens.len();
     file.add_to(&mut tokens)?;
     let files = std::iter::repeat_n(CONFIG_FILE, configured).chain(std::iter::repeat(TOKENS_FILE));
@@ -112,30 +112,29 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         };
         out.table(&["name", "role", "tlp", "file"], tokens.map(row).collect())?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let name = &args.name;
     let lock = lock_files(target.directory()?)?;
-    let (configured, file) = tokens_of(target)?;
+    let (configured, file) = read_tokens(target)?;
     if configured.iter().any(|token| token.name == *name) {
         anyhow::bail!(
-            "the token {name:?} stands in {CONFIG_FILE}: delete its [[api.token]] there, then run `vatra node reload`"
+            "token {name:?} is defined in {CONFIG_FILE}; delete its [[api.token]] table there, then run `vatra \
+                 node reload`"
         );
     }
-    let file = file.without(name).with_context(|| {
-        format!(
-            "{TOKENS_FILE} has no [[api.token]] with the name {name:?}; `vatra token list` shows those that there are"
-        )
-    })??;
+    let file = file
+        .without(name)
+        .with_context(|| format!("no token named {name:?} in {TOKENS_FILE}; see `vatra token list`"))??;
     save(&file, target)?;
     drop(lock);
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"name": name}))?;
     } else {
-        out.line(&format!("{} is taken back", print::clean(name)))?;
+        out.line(&format!("revoked token {}", print::sanitize(name)))?;
     }
     Ok(exit)
 }

@@ -9,35 +9,35 @@ pub(crate) fn changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Ve
     let Some(before) = before else { return Vec::new() };
     let mut changes = Vec::new();
     if before.federation != after.federation {
-        changes.push(format!("the federation {:?} is called {:?} from now on", before.federation, after.federation));
+        changes.push(format!("the federation is renamed from {:?} to {:?}", before.federation, after.federation));
     }
     for member in &after.members {
         match before.member(member.code) {
             None => changes.push(format!(
-                "{} joins as {}: {}; its fingerprint is {}",
+                "{} joins as {}: {}; fingerprint {}",
                 member.code,
                 member.role.as_str(),
                 member.name,
                 fingerprint_of(member)
             )),
-            Some(known) => changes.extend(member_changes(known, member)),
+            Some(previous) => changes.extend(member_changes(previous, member)),
         }
     }
     for member in before.members.iter().filter(|member| after.member(member.code).is_none()) {
-        changes.push(format!("{} leaves: {}; what it published stays", member.code, member.name));
+        changes.push(format!("{} leaves: {}; its published records remain", member.code, member.name));
     }
     for (name, members) in after.groups.iter().filter(|(name, members)| before.groups.get(*name) != Some(members)) {
-        changes.push(format!("what is addressed to @{name} is read by {members}"));
+        changes.push(format!("group @{name} is set to {members}"));
     }
     changes.extend(
         before
             .groups
             .keys()
             .filter(|name| !after.groups.contains_key(*name))
-            .map(|name| format!("the group @{name} ends")),
+            .map(|name| format!("group @{name} is removed")),
     );
-    changes.extend((before.retention != after.retention).then(|| retention(after)));
-    changes.extend(after.revocations.iter().map(revoked));
+    changes.extend((before.retention != after.retention).then(|| describe_retention(after)));
+    changes.extend(after.revocations.iter().map(describe_revocation));
     changes
 }
 
@@ -48,46 +48,47 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
         changes.push(format!("{code} becomes {} instead of {}", after.role.as_str(), before.role.as_str()));
     }
     if before.root != after.root {
-        let print = fingerprint_of(after);
+        let fingerprint = fingerprint_of(after);
         changes
-            .push(format!("{code} gets a new root key: its nodes need new certificates; its fingerprint is {print}"));
+            .push(format!("{code} has a new root key, so its nodes need new certificates; fingerprint {fingerprint}"));
     } else if before.sealing != after.sealing {
-        changes.push(format!("{code} gets a new sealing key; its fingerprint is {}", fingerprint_of(after)));
+        changes.push(format!("{code} has a new sealing key; fingerprint {}", fingerprint_of(after)));
     }
     if before.name != after.name {
-        changes.push(format!("{code} is called {:?} instead of {:?}", after.name, before.name));
+        changes.push(format!("{code} is renamed to {:?} (was {:?})", after.name, before.name));
     }
     if before.addresses != after.addresses {
-        let addresses = if after.addresses.is_empty() { "nowhere".to_owned() } else { after.addresses.join(", ") };
-        changes.push(format!("{code} is looked for at {addresses} first"));
+        let addresses = if after.addresses.is_empty() { "none".to_owned() } else { after.addresses.join(", ") };
+        changes.push(format!("{code} has new initial addresses: {addresses}"));
     }
     changes
 }
 
 /// What is revoked, and how much of it stays valid.
-pub(crate) fn revoked(revocation: &Revocation) -> String {
+pub(crate) fn describe_revocation(revocation: &Revocation) -> String {
     let key = revocation.key.short();
-    let whose = match revocation.name.as_str() {
-        "" => format!("the node key {key}.."),
+    let subject = match revocation.name.as_str() {
+        "" => format!("node key {key}.."),
         name => format!("{name} (key {key}..)"),
     };
     let entries: u64 = revocation.last_valid.iter().map(|(_, seq, _)| seq.0.saturating_add(1)).sum();
     let valid = match entries {
-        0 => "nothing that it wrote stays valid".to_owned(),
-        1 => "the first entry that it wrote stays valid".to_owned(),
-        count => format!("the first {count} entries that it wrote stay valid"),
+        0 => "none of its entries remain valid".to_owned(),
+        1 => "its first entry remains valid".to_owned(),
+        count => format!("its first {count} entries remain valid"),
     };
     let by = revocation.only_of.map_or_else(String::new, |member| format!(" by {member} itself"));
-    format!("{whose} is revoked{by}: {valid}")
+    format!("{subject} is revoked{by}: {valid}")
 }
 
 /// How long old alerts are kept.
-pub(crate) fn retention(epoch: &CharterEpoch) -> String {
-    let Some(retention) = &epoch.retention else { return "ended and expired alerts are kept for ever".to_owned() };
+pub(crate) fn describe_retention(epoch: &CharterEpoch) -> String {
+    let Some(retention) = &epoch.retention else { return "closed and expired alerts are kept indefinitely".to_owned() };
     let time = match retention.seconds {
         seconds if seconds % 86_400 == 0 => format!("{}d", seconds / 86_400),
         seconds => humantime::format_duration(std::time::Duration::from_secs(seconds.into())).to_string(),
     };
-    let waived = String::from_iter(retention.waived.iter().map(|member| format!("; nobody waits for {member}")));
-    format!("ended and expired alerts are deleted everywhere after {time}{waived}")
+    let waived =
+        String::from_iter(retention.waived.iter().map(|member| format!("; pruning does not wait for {member}")));
+    format!("closed and expired alerts are deleted on all nodes after {time}{waived}")
 }

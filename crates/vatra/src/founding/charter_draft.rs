@@ -49,7 +49,7 @@ pub(crate) struct Votes {
 
 impl std::fmt::Display for Votes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of the {} signatures that it needs", self.have, self.need)
+        write!(f, "{} of {} required signatures", self.have, self.need)
     }
 }
 
@@ -133,7 +133,7 @@ impl CharterDraft {
             members: current.members.clone(),
             groups: current.groups.clone(),
             retention: current.retention.clone(),
-            revocations: previous.own_for_epoch(),
+            revocations: previous.own_revocations_for_epoch(),
             previous: Some(previous),
             signed: None,
         }
@@ -156,16 +156,16 @@ impl CharterDraft {
 
     /// Adds a member, or replaces the one with its code.
     pub(crate) fn add(&mut self, member: &PublicMember, role: MemberRole) -> anyhow::Result<()> {
-        self.refuse_signed()?;
+        self.ensure_unsigned()?;
         self.members.retain(|other| other.code != member.code);
-        let place = self.members.partition_point(|other| other.code < member.code);
-        self.members.insert(place, member.to_charter(role)?);
+        let index = self.members.partition_point(|other| other.code < member.code);
+        self.members.insert(index, member.to_charter(role)?);
         Ok(())
     }
 
     /// Removes a member.
     pub(crate) fn remove(&mut self, code: MemberCode) -> anyhow::Result<()> {
-        self.refuse_signed()?;
+        self.ensure_unsigned()?;
         let count = self.members.len();
         self.members.retain(|member| member.code != code);
         anyhow::ensure!(self.members.len() < count, "{code} is not in the draft");
@@ -182,11 +182,14 @@ impl CharterDraft {
 
     /// Adds, replaces or removes a group.
     pub(crate) fn set_group(&mut self, name: &str, members: Option<Audience>) -> anyhow::Result<()> {
-        self.refuse_signed()?;
+        self.ensure_unsigned()?;
         match members {
             Some(members) => drop(self.groups.insert(name.to_owned(), members)),
             None => {
-                anyhow::ensure!(self.groups.remove(name).is_some(), "the draft has no group {name}; name its members")
+                anyhow::ensure!(
+                    self.groups.remove(name).is_some(),
+                    "the draft has no group {name} to remove; to create it, list its members"
+                )
             }
         }
         Ok(self.epoch().check()?)
@@ -194,7 +197,7 @@ impl CharterDraft {
 
     /// Says when old alerts are pruned.
     pub(crate) fn set_retention(&mut self, retention: Option<Retention>) -> anyhow::Result<()> {
-        self.refuse_signed()?;
+        self.ensure_unsigned()?;
         self.retention = retention;
         Ok(self.epoch().check()?)
     }
@@ -206,25 +209,27 @@ impl CharterDraft {
 
     /// Revokes a node's key. Of a key that is revoked already, a log can only end earlier.
     pub(crate) fn revoke(&mut self, mut revocation: Revocation) -> anyhow::Result<()> {
-        self.refuse_signed()?;
+        self.ensure_unsigned()?;
         let earlier = self.previous.as_ref().map(Charter::revocations).unwrap_or_default();
-        let is_it = |known: &&Revocation| known.place() == revocation.place();
-        if let Some(before) = self.revocations.iter().find(is_it).or_else(|| earlier.iter().find(is_it)) {
-            revocation.last_valid.retain(|(log, _, _)| before.last_valid.iter().any(|(known, _, _)| known == log));
+        let is_same_key = |existing: &&Revocation| existing.scope() == revocation.scope();
+        if let Some(before) = self.revocations.iter().find(is_same_key).or_else(|| earlier.iter().find(is_same_key)) {
+            revocation
+                .last_valid
+                .retain(|(log, _, _)| before.last_valid.iter().any(|(existing, _, _)| existing == log));
             for last in &mut revocation.last_valid {
-                let known = before.last_valid.iter().find(|(log, _, _)| *log == last.0);
-                *last = known.filter(|known| known.1 <= last.1).copied().unwrap_or(*last);
+                let existing = before.last_valid.iter().find(|(log, _, _)| *log == last.0);
+                *last = existing.filter(|existing| existing.1 <= last.1).copied().unwrap_or(*last);
             }
             anyhow::ensure!(
                 revocation.last_valid != before.last_valid,
-                "node key {} is revoked already, and none of its logs would end earlier",
+                "node key {} is already revoked, and this revocation would not shorten any of its logs",
                 revocation.key
             );
         }
-        self.revocations.retain(|known| known.place() != revocation.place());
-        anyhow::ensure!(self.revocations.len() < REVOCATIONS_MAX, "an epoch revokes at most {REVOCATIONS_MAX} keys");
-        let place = self.revocations.partition_point(|known| known.place() < revocation.place());
-        self.revocations.insert(place, revocation);
+        self.revocations.retain(|existing| existing.scope() != revocation.scope());
+        anyhow::ensure!(self.revocations.len() < REVOCATIONS_MAX, "an epoch can revoke at most {REVOCATIONS_MAX} keys");
+        let index = self.revocations.partition_point(|existing| existing.scope() < revocation.scope());
+        self.revocations.insert(index, revocation);
         Ok(())
     }
 
@@ -235,7 +240,7 @@ impl CharterDraft {
         let has_vote = self.voters(signed.epoch()).full_members().any(|voter| voter.root == root);
         anyhow::ensure!(
             has_vote,
-            "the root key of {} has no vote on epoch {}",
+            "the root key of {} is not eligible to sign epoch {}",
             member.public.code,
             self.epoch_number()
         );
@@ -248,7 +253,7 @@ impl CharterDraft {
     pub(crate) fn merge(&mut self, copy: &CharterDraft) -> anyhow::Result<()> {
         let Some(theirs) = &copy.signed else { return Ok(()) };
         let mut signed = self.signed_or_unsigned()?;
-        signed.merge(theirs).context("the copy says something else than this draft")?;
+        signed.merge(theirs).context("the signed copy differs from this draft")?;
         self.signed = Some(signed);
         Ok(())
     }
@@ -271,7 +276,7 @@ impl CharterDraft {
     }
 
     /// Codes of the members of which more than half must sign.
-    pub(crate) fn voters_codes(&self) -> Vec<MemberCode> {
+    pub(crate) fn voter_codes(&self) -> Vec<MemberCode> {
         let own = self.epoch();
         self.voters(&own).full_members().map(|member| member.code).collect()
     }
@@ -287,7 +292,7 @@ impl CharterDraft {
     pub(crate) fn finish(&self) -> anyhow::Result<Charter> {
         let signed = self.signed_or_unsigned()?;
         match &self.previous {
-            None => Ok(Charter::found(signed)?),
+            None => Ok(Charter::from_first_epoch(signed)?),
             Some(previous) => {
                 let mut charter = previous.clone();
                 charter.extend(signed)?;
@@ -298,17 +303,17 @@ impl CharterDraft {
 
     /// Reads a draft file; the chain and the signatures in it are verified.
     pub(crate) fn read(path: &Path) -> anyhow::Result<CharterDraft> {
-        let named = || path.display().to_string();
+        let file_name = || path.display().to_string();
         let bytes = read_file(path, DRAFT_BYTES_MAX).with_context(|| match path.try_exists() {
-            Ok(false) => format!("{}: there is no draft; begin one with `vatra charter new --out {0}`", named()),
-            _ => named(),
+            Ok(false) => format!("{}: draft not found; create it with `vatra charter new --out {0}`", file_name()),
+            _ => file_name(),
         })?;
-        if let Some(error) = FileKind::Draft.refuse_other(path, &bytes) {
+        if let Some(error) = FileKind::Draft.mismatch_error(path, &bytes) {
             return Err(error.into());
         }
-        let text = String::from_utf8(bytes).with_context(|| format!("{}: not a charter draft", named()))?;
-        let file: DraftFile = toml::from_str(&text).with_context(|| format!("{}: not a charter draft", named()))?;
-        CharterDraft::from_file(file).with_context(named)
+        let text = String::from_utf8(bytes).with_context(|| format!("{}: not a charter draft", file_name()))?;
+        let file: DraftFile = toml::from_str(&text).with_context(|| format!("{}: not a charter draft", file_name()))?;
+        CharterDraft::from_file(file).with_context(file_name)
     }
 
     /// Writes a new draft file.
@@ -321,10 +326,10 @@ impl CharterDraft {
         replace_file(path, self.to_text()?.as_bytes()).with_context(|| path.display().to_string())
     }
 
-    fn refuse_signed(&self) -> anyhow::Result<()> {
+    fn ensure_unsigned(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.signed.is_none(),
-            "the draft is signed already, and a change would void the signatures; begin a new draft"
+            "cannot change a signed draft, because that would invalidate its signatures; create a new draft"
         );
         Ok(())
     }
@@ -373,13 +378,13 @@ impl CharterDraft {
         let number = draft.epoch_number();
         anyhow::ensure!(
             file.epoch == number,
-            "epoch = {}: the epoch after the previous charter is {number}",
+            "invalid epoch = {}: expected {number}, the epoch after the previous charter",
             file.epoch
         );
         if let Some(signed) = &draft.signed {
             anyhow::ensure!(
                 *signed.epoch() == draft.epoch(),
-                "signed: the signatures are for other content than the file shows; it was changed after signing"
+                "signed: the signatures do not match the file's contents; it was modified after signing"
             );
             draft.votes().context("signed")?;
         }
@@ -397,15 +402,15 @@ impl CharterDraft {
             members: self.members.iter().map(DraftMember::from_charter).collect(),
             revocations: self.revocations.iter().map(DraftRevocation::from_charter).collect(),
         };
-        let fields = toml::to_string(&file).context("a draft is always TOML")?;
-        let prints =
+        let fields = toml::to_string(&file).context("failed to serialise draft as TOML")?;
+        let fingerprints =
             self.members.iter().map(|member| format!("#   {:<8} {}\n", member.code.as_str(), fingerprint_of(member)));
         Ok(format!(
-            "# Vatra charter draft, epoch {} of {:?}. No secret. Read it, sign it, send it back.\n\
-             # Fingerprints of the members, to compare by telephone:\n{}{fields}",
+            "# Vatra charter draft, epoch {} of {:?}. Contains no secrets. Review it, sign it and return it.\n\
+             # Member fingerprints (confirm them by telephone):\n{}{fields}",
             self.epoch_number(),
             self.federation,
-            prints.collect::<String>()
+            fingerprints.collect::<String>()
         ))
     }
 }

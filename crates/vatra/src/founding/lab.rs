@@ -109,7 +109,7 @@ impl LabPlan {
 
         let mut certificates = Vec::new();
         for node in &nodes {
-            let keys = members.iter().find(|keys| keys.public.code == node.member).context("a node has a member")?;
+            let keys = members.iter().find(|keys| keys.public.code == node.member).context("node has no member")?;
             let plan = NodePlan {
                 site: node.member.as_str().to_lowercase(),
                 node: node.name.clone(),
@@ -121,17 +121,17 @@ impl LabPlan {
                 engine: EngineKind::Redb,
             };
             certificates.push(plan.create(&node.dir, (keys.public.code, &keys.root), now)?);
-            keys.give_sealing_keys(&node.dir)?;
+            keys.install_sealing_keys(&node.dir)?;
         }
         // Nodes that may all link find each other by the charter.
         if self.topology != Topology::Full {
-            self.introduce(&nodes, &certificates)?;
+            self.configure_peers(&nodes, &certificates)?;
         }
         Ok(Lab { nodes })
     }
 
     /// Tells every node its neighbours; both ends dial.
-    fn introduce(&self, nodes: &[LabNode], certificates: &[SignedCertificate]) -> anyhow::Result<()> {
+    fn configure_peers(&self, nodes: &[LabNode], certificates: &[SignedCertificate]) -> anyhow::Result<()> {
         for (index, node) in nodes.iter().enumerate() {
             let neighbours = self.topology.neighbours(index, nodes.len());
             let peers: Vec<PeerAddition> = neighbours
@@ -150,16 +150,22 @@ impl LabPlan {
     /// The nodes with their places, before anything is written.
     fn nodes(&self, dir: &Path) -> anyhow::Result<Vec<LabNode>> {
         let members = self.members.len();
-        anyhow::ensure!((1..=MEMBERS_MAX).contains(&members), "--members: 1 to {MEMBERS_MAX}, not {members}");
+        anyhow::ensure!(
+            (1..=MEMBERS_MAX).contains(&members),
+            "--members: expected 1 to {MEMBERS_MAX} members, got {members}"
+        );
         for (index, code) in self.members.iter().enumerate() {
-            anyhow::ensure!(!self.members[..index].contains(code), "--members: {code} is named twice");
+            anyhow::ensure!(!self.members[..index].contains(code), "--members: {code} is listed twice");
         }
         let count = members.saturating_mul(self.nodes_per_site);
-        anyhow::ensure!((1..=NODES_MAX).contains(&count), "{count} nodes, allowed are 1 to {NODES_MAX}");
+        anyhow::ensure!(
+            (1..=NODES_MAX).contains(&count),
+            "a lab must have 1 to {NODES_MAX} nodes, got {count}; adjust --members or --nodes-per-site"
+        );
         let last_port = usize::from(self.base_port) + 2 * count - 1;
         anyhow::ensure!(
             self.base_port > 0 && last_port <= usize::from(u16::MAX),
-            "--base-port {}: ports {} to {last_port} are needed, allowed are 1 to 65535",
+            "--base-port {}: the lab needs ports {} to {last_port}, but valid ports are 1 to 65535",
             self.base_port,
             self.base_port
         );
@@ -171,7 +177,7 @@ impl LabPlan {
     fn node(&self, dir: &Path, index: usize, member: MemberCode, number: usize) -> anyhow::Result<LabNode> {
         let host = self.host.replace("{}", &(index + 1).to_string());
         let ip: IpAddr =
-            host.parse().map_err(|_| anyhow::anyhow!("--host {:?}: {host:?} is no IP address", self.host))?;
+            host.parse().map_err(|_| anyhow::anyhow!("--host {:?}: {host:?} is not an IP address", self.host))?;
         let port = |offset: usize| u16::try_from(usize::from(self.base_port) + 2 * index + offset);
         let name = format!("{}-{number}", member.as_str().to_lowercase());
         Ok(LabNode {

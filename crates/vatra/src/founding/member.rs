@@ -15,7 +15,7 @@ use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
 use vatra_store::replace_file;
 use vatra_transport::DialAddress;
 
-use super::{create_private_dir, passphrase, refuse_existing};
+use super::{create_private_dir, ensure_absent, passphrase};
 
 const ROOT_FILE: &str = "root.key";
 const SEALING_FILE: &str = "sealing.key";
@@ -63,14 +63,14 @@ impl MemberKeys {
         let is_printable = !name.is_empty() && !name.chars().any(char::is_control);
         anyhow::ensure!(
             is_printable && name.len() <= CHARTER_NAME_BYTES_MAX,
-            "the name of a member is 1 to {CHARTER_NAME_BYTES_MAX} printable bytes, not {name:?}"
+            "invalid member name {name:?}: expected 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"
         );
         anyhow::ensure!(
             addresses.len() <= MEMBER_ADDRESSES_MAX,
-            "{} addresses, a member has at most {MEMBER_ADDRESSES_MAX}",
+            "too many addresses: got {}, but a member can have at most {MEMBER_ADDRESSES_MAX}",
             addresses.len()
         );
-        refuse_existing(&[dir.join(ROOT_FILE), dir.join(SEALING_FILE), dir.join(PUBLIC_FILE)])?;
+        ensure_absent(&[dir.join(ROOT_FILE), dir.join(SEALING_FILE), dir.join(PUBLIC_FILE)])?;
         create_private_dir(dir)?;
         let root = Key::create(&dir.join(ROOT_FILE), KeyKind::Root, purpose)?;
         let sealing = Key::create(&dir.join(SEALING_FILE), KeyKind::Sealing, purpose)?;
@@ -86,7 +86,7 @@ impl MemberKeys {
     }
 
     /// Lets a node show what is sealed to the member.
-    pub(crate) fn give_sealing_keys(&self, node: &Path) -> anyhow::Result<()> {
+    pub(crate) fn install_sealing_keys(&self, node: &Path) -> anyhow::Result<()> {
         sealing::add(node, &sealing::keys_in(&self.dir)?)
     }
 
@@ -101,12 +101,14 @@ impl MemberKeys {
     pub(crate) fn load(dir: &Path) -> anyhow::Result<MemberKeys> {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
         let root = match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
-            Err(KeyError::Passphrase { path }) => Key::unlock(&path, KeyKind::Root, &passphrase::ask(&path)?)?,
+            Err(KeyError::Passphrase { path }) => {
+                Key::unlock(&path, KeyKind::Root, &passphrase::read_existing(&path)?)?
+            }
             root => root?,
         };
         anyhow::ensure!(
             root.public() == public.root.0,
-            "{}: root is not the public half of {ROOT_FILE}",
+            "{}: `root` does not match the key in {ROOT_FILE}",
             dir.join(PUBLIC_FILE).display()
         );
         Ok(MemberKeys { root, public, dir: dir.to_owned() })
@@ -117,7 +119,7 @@ impl MemberKeys {
 pub(crate) fn is_request(path: &Path) -> anyhow::Result<bool> {
     let bytes =
         read_file(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4)).with_context(|| path.display().to_string())?;
-    Ok(FileKind::of(&bytes) == Some(FileKind::Request))
+    Ok(FileKind::detect(&bytes) == Some(FileKind::Request))
 }
 
 impl PublicMember {
@@ -126,7 +128,7 @@ impl PublicMember {
         let path: PathBuf = if fs::metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
             anyhow::ensure!(
                 !path.join(CONFIG_FILE).exists(),
-                "{} is a node's directory; the directory of the member's keys is needed, such as ua-keys",
+                "{} is a node directory; specify the member's key directory, such as ua-keys",
                 path.display()
             );
             path.join(PUBLIC_FILE)
@@ -134,19 +136,19 @@ impl PublicMember {
             path.to_owned()
         };
         let bytes = read_file(&path, PUBLIC_BYTES_MAX).with_context(|| path.display().to_string())?;
-        if let Some(error) = FileKind::Request.refuse_other(&path, &bytes) {
+        if let Some(error) = FileKind::Request.mismatch_error(&path, &bytes) {
             return Err(error.into());
         }
         let text = String::from_utf8(bytes).with_context(|| path.display().to_string())?;
         let member: PublicMember =
-            toml::from_str(&text).with_context(|| format!("{}: not a request to join", path.display()))?;
+            toml::from_str(&text).with_context(|| format!("{}: not a join request", path.display()))?;
         member.check().with_context(|| path.display().to_string())?;
         let fingerprint = member.fingerprint();
-        let said = text.lines().filter(|line| line.starts_with('#')).find_map(fingerprint_in);
-        if let Some(said) = said.filter(|said| *said != fingerprint) {
+        let stated = text.lines().filter(|line| line.starts_with('#')).find_map(fingerprint_in);
+        if let Some(stated) = stated.filter(|stated| *stated != fingerprint) {
             anyhow::bail!(
-                "{}: the keys have the fingerprint {fingerprint}, and the comment says {said}: the file was changed; ask {} for \
-                 its request again",
+                "{}: the keys have fingerprint {fingerprint}, but the comment states {stated}; the file has \
+                     been modified, so ask {} to send its request again",
                 path.display(),
                 member.code
             );
@@ -173,10 +175,10 @@ impl PublicMember {
 
     /// The request to join: what the federation needs of a member, as a file that a person can read.
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
-        let fields = toml::to_string(self).context("a member is always TOML")?;
+        let fields = toml::to_string(self).context("failed to serialise member as TOML")?;
         Ok(format!(
-            "# {} asks to join a federation. No secret. Whoever takes it in compares the fingerprint\n\
-             # with it by telephone: {}\n{fields}",
+            "# Request from {} to join a federation. Contains no secrets. Before admitting the member,\n\
+             # confirm this fingerprint by telephone: {}\n{fields}",
             self.code,
             self.fingerprint()
         ))

@@ -10,20 +10,23 @@ use vatra_node::config::read_file;
 const CHARS_MIN: usize = 12;
 
 /// The passphrase of a key.
-pub(crate) fn ask(key: &Path) -> anyhow::Result<String> {
-    read("VATRA_PASSPHRASE_FILE", &format!("Passphrase of {}", key.display()))
+pub(crate) fn read_existing(key: &Path) -> anyhow::Result<String> {
+    read("VATRA_PASSPHRASE_FILE", &format!("Passphrase for {}", key.display()))
 }
 
 /// A passphrase for a key.
-pub(crate) fn ask_new() -> anyhow::Result<String> {
+pub(crate) fn read_new() -> anyhow::Result<String> {
     const VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
     let passphrase = read(VARIABLE, "New passphrase")?;
     ensure!(
         passphrase.chars().count() >= CHARS_MIN,
-        "a passphrase has at least {CHARS_MIN} characters; nothing was changed"
+        "passphrase must be at least {CHARS_MIN} characters long; nothing was changed"
     );
     let is_typed = std::env::var_os(VARIABLE).is_none();
-    ensure!(!is_typed || read(VARIABLE, "The same again")? == passphrase, "the two differ; nothing was changed");
+    ensure!(
+        !is_typed || read(VARIABLE, "Repeat passphrase")? == passphrase,
+        "passphrases do not match; nothing was changed"
+    );
     Ok(passphrase)
 }
 
@@ -33,7 +36,10 @@ fn read(variable: &'static str, prompt: &str) -> anyhow::Result<String> {
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
     let terminal = Term::stderr();
-    ensure!(terminal.is_term(), "a passphrase is needed: run this at a terminal, or name a file with it in {variable}");
+    ensure!(
+        terminal.is_term(),
+        "a passphrase is required; run this command in a terminal, or set {variable} to a file that contains it"
+    );
     terminal.write_str(&format!("{prompt}: "))?;
     Ok(terminal.read_secure_line()?)
 }

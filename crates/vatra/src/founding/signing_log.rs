@@ -17,15 +17,15 @@ const SIGNED_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Signed {
+struct SigningLog {
     #[serde(default)]
-    epoch: Vec<Note>,
+    epoch: Vec<SigningRecord>,
 }
 
 /// One epoch, by what it follows and what it says.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Note {
+struct SigningRecord {
     federation: String,
     number: u64,
     previous: String,
@@ -33,38 +33,44 @@ struct Note {
 }
 
 /// Notes that a member signs an epoch; refused if it has signed another one in the same place, unless that is forced.
-pub(crate) fn note_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
+pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let path = member.join(SIGNED_FILE);
-    let named = || path.display().to_string();
+    let file_name = || path.display().to_string();
     let mut signed = match read_file(&path, SIGNED_BYTES_MAX) {
-        Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(named)?).with_context(named)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Signed::default(),
-        Err(error) => return Err(error).with_context(named),
+        Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(file_name)?).with_context(file_name)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => SigningLog::default(),
+        Err(error) => return Err(error).with_context(file_name),
     };
-    let what = epoch.epoch();
-    let note = Note {
-        federation: what.federation.clone(),
-        number: what.epoch,
-        previous: hex::encode(what.previous),
+    let draft = epoch.epoch();
+    let record = SigningRecord {
+        federation: draft.federation.clone(),
+        number: draft.epoch,
+        previous: hex::encode(draft.previous),
         hash: hex::encode(epoch.hash()),
     };
-    if signed.epoch.contains(&note) {
+    if signed.epoch.contains(&record) {
         return Ok(());
     }
     // A federation has one first epoch; what follows another epoch has its name from there.
-    let is_rival = |known: &Note| {
-        let is_first = what.epoch == 1 && known.federation == note.federation;
-        known.number == note.number && known.previous == note.previous && (is_first || what.epoch > 1)
+    let conflicts = |earlier: &SigningRecord| {
+        let is_first = draft.epoch == 1 && earlier.federation == record.federation;
+        earlier.number == record.number && earlier.previous == record.previous && (is_first || draft.epoch > 1)
     };
     anyhow::ensure!(
-        is_forced || !signed.epoch.iter().any(is_rival),
-        "this member has signed another draft of epoch {} already (hash {}..); if both get enough signatures, the \
-         federation is split. Sign that one; or, once everybody has given it up, sign this one with --force",
-        what.epoch,
-        signed.epoch.iter().find(|known| is_rival(known)).map_or("", |known| &known.hash[..8.min(known.hash.len())])
+        is_forced || !signed.epoch.iter().any(conflicts),
+        "this member has already signed a different draft of epoch {} (hash {}..); if both drafts get enough \
+             signatures, the federation will split. Use that draft or, once all members have abandoned it, sign this \
+             one with --force",
+        draft.epoch,
+        signed
+            .epoch
+            .iter()
+            .find(|earlier| conflicts(earlier))
+            .map_or("", |earlier| &earlier.hash[..8.min(earlier.hash.len())])
     );
-    signed.epoch.push(note);
-    let text = toml::to_string(&signed).context("notes are always TOML")?;
-    let head = "# Epochs of charters that this member has signed: `vatra charter sign` signs no second draft of one.\n";
-    replace_file(&path, format!("{head}{text}").as_bytes()).with_context(named)
+    signed.epoch.push(record);
+    let text = toml::to_string(&signed).context("failed to serialise signing log as TOML")?;
+    let header = "# Charter epochs that this member has signed. `vatra charter sign` uses this list to avoid signing two \
+         drafts of one epoch.\n";
+    replace_file(&path, format!("{header}{text}").as_bytes()).with_context(file_name)
 }

@@ -25,7 +25,7 @@ fn members(home: &Path, codes: &[&str]) -> Vec<MemberKeys> {
 }
 
 #[test]
-fn a_charter_needs_more_than_half_of_the_full_members() {
+fn charter_requires_majority_of_full_members() {
     let home = tempfile::tempdir().unwrap();
     let keys = members(home.path(), &["UA", "LT", "PL", "NATO"]);
     let mut draft = CharterDraft::first("test");
@@ -34,11 +34,11 @@ fn a_charter_needs_more_than_half_of_the_full_members() {
     {
         draft.add(&member.public, role).unwrap();
     }
-    assert_eq!(draft.votes().unwrap().to_string(), "0 of the 2 signatures that it needs");
+    assert_eq!(draft.votes().unwrap().to_string(), "0 of 2 required signatures");
     draft.sign(&keys[0]).unwrap();
     draft.sign(&keys[0]).unwrap();
-    assert_eq!(draft.votes().unwrap().have, 1, "one root counts once");
-    assert!(draft.sign(&keys[3]).unwrap_err().to_string().contains("NATO has no vote"));
+    assert_eq!(draft.votes().unwrap().have, 1, "each root key counts once");
+    assert!(draft.sign(&keys[3]).unwrap_err().to_string().contains("NATO is not eligible to sign"));
     assert!(draft.finish().is_err());
     draft.sign(&keys[2]).unwrap();
     assert_eq!(draft.signers().unwrap(), [code("PL"), code("UA")]);
@@ -47,7 +47,7 @@ fn a_charter_needs_more_than_half_of_the_full_members() {
 }
 
 #[test]
-fn signatures_are_collected_in_copies_of_the_file() {
+fn signatures_merge_across_draft_copies() {
     let home = tempfile::tempdir().unwrap();
     let keys = members(home.path(), &["UA", "LT", "PL"]);
     let path = home.path().join("draft");
@@ -65,27 +65,27 @@ fn signatures_are_collected_in_copies_of_the_file() {
     let mut other = CharterDraft::first("other");
     keys.iter().for_each(|member| other.add(&member.public, MemberRole::Member).unwrap());
     other.sign(&keys[2]).unwrap();
-    assert!(copies[0].merge(&other).is_err(), "another text was signed");
+    assert!(copies[0].merge(&other).is_err(), "copy has different contents");
 }
 
 #[test]
-fn what_was_signed_cannot_be_changed() {
+fn signed_draft_cannot_be_modified() {
     let home = tempfile::tempdir().unwrap();
     let keys = members(home.path(), &["UA", "LT"]);
     let path = home.path().join("draft");
     let mut draft = CharterDraft::first("test");
     keys.iter().for_each(|member| draft.add(&member.public, MemberRole::Member).unwrap());
     draft.sign(&keys[0]).unwrap();
-    assert!(draft.remove(code("LT")).unwrap_err().to_string().contains("signed already"));
+    assert!(draft.remove(code("LT")).unwrap_err().to_string().contains("cannot change a signed draft"));
     draft.write_new(&path).unwrap();
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("name = \"Centre\"", "name = \"Center\"")).unwrap();
     let error = format!("{:#}", CharterDraft::read(&path).unwrap_err());
-    assert!(error.contains("changed after signing"), "{error}");
+    assert!(error.contains("modified after signing"), "{error}");
 }
 
 #[test]
-fn the_next_epoch_is_voted_on_by_the_members_of_the_last() {
+fn next_epoch_is_signed_by_previous_epoch_members() {
     let home = tempfile::tempdir().unwrap();
     let keys = members(home.path(), &["UA", "LT", "PL"]);
     let mut first = CharterDraft::first("test");
@@ -98,7 +98,7 @@ fn the_next_epoch_is_voted_on_by_the_members_of_the_last() {
     let path = home.path().join("second");
     let mut second = CharterDraft::after(charter);
     second.add(&keys[2].public, MemberRole::Member).unwrap();
-    assert!(second.sign(&keys[2]).unwrap_err().to_string().contains("PL has no vote on epoch 2"));
+    assert!(second.sign(&keys[2]).unwrap_err().to_string().contains("PL is not eligible to sign epoch 2"));
     second.sign(&keys[0]).unwrap();
     assert!(second.finish().is_err());
     second.write_new(&path).unwrap();
@@ -109,7 +109,7 @@ fn the_next_epoch_is_voted_on_by_the_members_of_the_last() {
 }
 
 #[test]
-fn topologies_say_who_links_with_whom() {
+fn topologies_yield_expected_neighbours() {
     let cases = [
         (Topology::Full, 3, vec![vec![1, 2], vec![0, 2], vec![0, 1]]),
         (Topology::Line, 4, vec![vec![1], vec![0, 2], vec![1, 3], vec![2]]),
@@ -119,8 +119,8 @@ fn topologies_say_who_links_with_whom() {
         (Topology::Full, 1, vec![vec![]]),
     ];
     for (topology, count, expected) in cases {
-        let found: Vec<Vec<usize>> = (0..count).map(|index| topology.neighbours(index, count)).collect();
-        assert_eq!(found, expected, "{topology:?} of {count}");
+        let actual: Vec<Vec<usize>> = (0..count).map(|index| topology.neighbours(index, count)).collect();
+        assert_eq!(actual, expected, "{topology:?} of {count}");
     }
 }
 
@@ -130,7 +130,7 @@ fn plan(members: &[&str], nodes_per_site: usize) -> LabPlan {
 }
 
 #[test]
-fn a_lab_is_laid_out_as_pinned() {
+fn lab_has_expected_names_ports_and_modes() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let lab = plan(&["UA", "LT", "PL"], 2).create(&dir, NOW).unwrap();
@@ -152,7 +152,7 @@ fn a_lab_is_laid_out_as_pinned() {
 }
 
 #[test]
-fn nothing_in_a_lab_is_shared() {
+fn lab_nodes_have_distinct_secrets() {
     let home = tempfile::tempdir().unwrap();
     let lab = plan(&["UA", "LT"], 1).create(&home.path().join("lab"), NOW).unwrap();
     for file in ["node.key", "admin.token"] {
@@ -161,11 +161,11 @@ fn nothing_in_a_lab_is_shared() {
     }
     let token = fs::read_to_string(lab.nodes[0].dir.join("admin.token")).unwrap();
     let config = fs::read_to_string(lab.nodes[0].dir.join("node.toml")).unwrap();
-    assert!(!config.contains(token.trim()), "only the hash of a token stands in the configuration");
+    assert!(!config.contains(token.trim()), "configuration must contain only the token's hash");
 }
 
 #[test]
-fn a_host_template_gives_each_node_its_address() {
+fn host_template_assigns_node_addresses() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     LabPlan { host: "10.0.0.{}".into(), ..plan(&["UA", "LT"], 1) }.create(&dir, NOW).unwrap();
@@ -176,16 +176,16 @@ fn a_host_template_gives_each_node_its_address() {
 }
 
 #[test]
-fn bad_labs_are_refused_before_anything_is_written() {
+fn invalid_lab_plans_are_rejected_before_writing() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let bad = [
-        (plan(&["UA", "UA"], 1), "named twice"),
-        (plan(&["UA"], 0), "allowed are 1 to 256"),
-        (plan(&["UA"], 300), "allowed are 1 to 256"),
-        (LabPlan { base_port: 65_534, ..plan(&["UA", "LT"], 1) }, "ports 65534 to 65537 are needed"),
-        (LabPlan { base_port: 0, ..plan(&["UA"], 1) }, "allowed are 1 to 65535"),
-        (LabPlan { host: "node{}".into(), ..plan(&["UA"], 1) }, "is no IP address"),
+        (plan(&["UA", "UA"], 1), "listed twice"),
+        (plan(&["UA"], 0), "must have 1 to 256 nodes"),
+        (plan(&["UA"], 300), "must have 1 to 256 nodes"),
+        (LabPlan { base_port: 65_534, ..plan(&["UA", "LT"], 1) }, "needs ports 65534 to 65537"),
+        (LabPlan { base_port: 0, ..plan(&["UA"], 1) }, "valid ports are 1 to 65535"),
+        (LabPlan { host: "node{}".into(), ..plan(&["UA"], 1) }, "is not an IP address"),
     ];
     for (plan, expected) in bad {
         let error = plan.create(&dir, NOW).unwrap_err().to_string();
@@ -198,7 +198,7 @@ fn bad_labs_are_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_peer_is_added_without_touching_the_rest() {
+fn peer_edits_preserve_rest_of_config() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let lab = LabPlan { topology: Topology::Line, ..plan(&["UA", "LT", "PL"], 1) }.create(&dir, NOW).unwrap();
@@ -231,11 +231,11 @@ fn a_peer_is_added_without_touching_the_rest() {
     remove_peer(&first.dir, theirs.certificate.certificate()).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), before);
     let error = format!("{:#}", remove_peer(&first.dir, theirs.certificate.certificate()).unwrap_err());
-    assert!(error.contains("has no section [[peer]] of its own for pl-1"), "{error}");
+    assert!(error.contains("has no separate [[peer]] table for pl-1"), "{error}");
 }
 
 #[test]
-fn a_peer_of_strangers_is_refused() {
+fn peer_from_other_federation_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     let ours = plan(&["UA", "LT"], 1).create(&home.path().join("ours"), NOW).unwrap();
     let theirs = plan(&["UA", "PL"], 1).create(&home.path().join("theirs"), NOW).unwrap();
@@ -246,11 +246,11 @@ fn a_peer_of_strangers_is_refused() {
 }
 
 #[test]
-fn files_that_are_there_are_never_overwritten() {
+fn existing_member_keys_are_not_overwritten() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("UA");
     let keys = members(home.path(), &["UA"]);
     let error = MemberKeys::create(&dir, code("UA"), "Centre", &[], Purpose::Real).unwrap_err().to_string();
-    assert!(error.contains("exists already"), "{error}");
+    assert!(error.contains("already exists"), "{error}");
     assert_eq!(MemberKeys::load(&dir).unwrap().root.public(), keys[0].root.public());
 }

@@ -19,30 +19,30 @@ pub(crate) struct Request {
 impl Request {
     /// A header by its lower-case name.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 }
 
 /// What to answer.
-pub(crate) struct Answer {
+pub(crate) struct FakeResponse {
     status: u16,
     content_type: &'static str,
     body: String,
-    is_cut_off: bool,
+    is_truncated: bool,
 }
 
-impl Answer {
-    pub(crate) fn json(status: u16, body: &Value) -> Answer {
-        Answer { status, content_type: "application/json", body: body.to_string(), is_cut_off: false }
+impl FakeResponse {
+    pub(crate) fn json(status: u16, body: &Value) -> FakeResponse {
+        FakeResponse { status, content_type: "application/json", body: body.to_string(), is_truncated: false }
     }
 
-    pub(crate) fn text(status: u16, body: String) -> Answer {
-        Answer { status, content_type: "text/plain", body, is_cut_off: false }
+    pub(crate) fn text(status: u16, body: String) -> FakeResponse {
+        FakeResponse { status, content_type: "text/plain", body, is_truncated: false }
     }
 
     /// An answer whose connection breaks after these bytes.
-    pub(crate) fn cut_off(body: &str) -> Answer {
-        Answer { status: 200, content_type: "text/plain", body: body.to_owned(), is_cut_off: true }
+    pub(crate) fn truncated(body: &str) -> FakeResponse {
+        FakeResponse { status: 200, content_type: "text/plain", body: body.to_owned(), is_truncated: true }
     }
 }
 
@@ -54,17 +54,17 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     /// Serves on a free port of loopback.
-    pub(crate) fn start(answer: impl Fn(&Request) -> Answer + Send + 'static) -> FakeNode {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    pub(crate) fn start(respond: impl Fn(&Request) -> FakeResponse + Send + 'static) -> FakeNode {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a loopback port");
+        let url = format!("http://{}", listener.local_addr().expect("listener is bound"));
         let requests = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&requests);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let Some(request) = read_request(&stream) else { continue };
-                let answer = answer(&request);
-                seen.lock().expect("no holder panics").push(request);
-                write_answer(stream, &answer);
+                let response = respond(&request);
+                seen.lock().expect("mutex poisoned").push(request);
+                write_response(stream, &response);
             }
         });
         FakeNode { url, requests }
@@ -76,7 +76,7 @@ impl FakeNode {
 
     /// Requests so far.
     pub(crate) fn requests(&self) -> Vec<Request> {
-        self.requests.lock().expect("no holder panics").clone()
+        self.requests.lock().expect("mutex poisoned").clone()
     }
 }
 
@@ -97,18 +97,19 @@ fn read_request(stream: &TcpStream) -> Option<Request> {
         headers.push((name.to_lowercase(), value.trim().to_owned()));
     }
     let mut request = Request { method, path, body: Vec::new(), headers };
-    let length = request.header("content-length").map_or(0, |length| length.parse().expect("a length is a number"));
+    let length =
+        request.header("content-length").map_or(0, |length| length.parse().expect("content-length is a number"));
     request.body.resize(length, 0);
     reader.read_exact(&mut request.body).ok()?;
     Some(request)
 }
 
 /// A client that went away is no failure of this server.
-fn write_answer(mut stream: TcpStream, answer: &Answer) {
-    let promised = answer.body.len() + usize::from(answer.is_cut_off);
+fn write_response(mut stream: TcpStream, response: &FakeResponse) {
+    let content_length = response.body.len() + usize::from(response.is_truncated);
     let head = format!(
-        "HTTP/1.1 {} X\r\ncontent-type: {}\r\ncontent-length: {promised}\r\nconnection: close\r\n\r\n",
-        answer.status, answer.content_type
+        "HTTP/1.1 {} X\r\ncontent-type: {}\r\ncontent-length: {content_length}\r\nconnection: close\r\n\r\n",
+        response.status, response.content_type
     );
-    let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(answer.body.as_bytes()));
+    let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(response.body.as_bytes()));
 }

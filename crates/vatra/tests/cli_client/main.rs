@@ -7,12 +7,12 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
-use fake_node::{Answer, FakeNode};
+use fake_node::{FakeNode, FakeResponse};
 
 fn vatra(node: &FakeNode, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
     command.args(arguments).args(["--api", node.url(), "--token", "t0ken"]).stdin(Stdio::null());
-    command.output().expect("the binary runs")
+    command.output().expect("failed to run vatra")
 }
 
 fn stdout(output: &Output) -> String {
@@ -27,18 +27,18 @@ const PUBLISH: [&str; 7] =
     ["alert", "publish", "--kind=outage", "--title=Grid", "--severity=severe", "--sector=energy,water", "--tlp=green"];
 
 /// Answers a bulk request: lines whose title is `bad` are refused, `old` ones were there.
-fn bulk(body: &[u8]) -> Answer {
+fn bulk(body: &[u8]) -> FakeResponse {
     let mut lines = String::new();
     for (index, line) in body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).enumerate() {
-        let alert: Value = serde_json::from_slice(line).expect("each line is an alert");
-        let answer = match alert["title"].as_str() {
+        let alert: Value = serde_json::from_slice(line).expect("request line is valid JSON");
+        let result = match alert["title"].as_str() {
             Some("bad") => json!({"line": index + 1, "problem": {"field": "title", "detail": "is bad"}}),
             Some("old") => json!({"line": index + 1, "id": "00", "created": false}),
             _ => json!({"line": index + 1, "id": "00", "created": true}),
         };
-        lines.push_str(&format!("{answer}\n"));
+        lines.push_str(&format!("{result}\n"));
     }
-    Answer::text(200, lines)
+    FakeResponse::text(200, lines)
 }
 
 fn line(title: &str) -> String {
@@ -46,10 +46,10 @@ fn line(title: &str) -> String {
 }
 
 #[test]
-fn publishing_sends_the_fields_with_a_key_and_the_token() {
+fn publish_sends_fields_idempotency_key_and_token() {
     let id = "ab".repeat(16);
-    let answer = json!({"id": id, "position": 7, "log": "cd", "seq": 3});
-    let node = FakeNode::start(move |_| Answer::json(201, &answer));
+    let response = json!({"id": id, "position": 7, "log": "cd", "seq": 3});
+    let node = FakeNode::start(move |_| FakeResponse::json(201, &response));
     let output = vatra(&node, &PUBLISH);
     assert_eq!((output.status.code(), stdout(&output)), (Some(0), format!("published {id} at position 7\n")));
     let request = node.requests().remove(0);
@@ -62,56 +62,56 @@ fn publishing_sends_the_fields_with_a_key_and_the_token() {
 }
 
 #[test]
-fn an_id_that_several_alerts_begin_with_is_not_guessed() {
-    let found =
+fn ambiguous_id_prefix_is_rejected() {
+    let candidates =
         [json!({"id": "0b".repeat(16), "title": "Grid"}), json!({"id": "0b".repeat(15) + "0c", "title": "Port"})];
-    let answer = json!({"items": found, "next": null, "total": 2});
-    let node = FakeNode::start(move |_| Answer::json(200, &answer));
+    let response = json!({"items": candidates, "next": null, "total": 2});
+    let node = FakeNode::start(move |_| FakeResponse::json(200, &response));
     let output = vatra(&node, &["alert", "cancel", "0b0b0b0b"]);
     assert_eq!(output.status.code(), Some(1));
     for candidate in [&("0b".repeat(16) + "  Grid"), &("0b".repeat(15) + "0c  Port")] {
         assert!(stderr(&output).contains(candidate), "{}", stderr(&output));
     }
     let paths: Vec<String> = node.requests().into_iter().map(|request| request.path).collect();
-    assert_eq!(paths, ["/api/v1/alerts?id=0b0b0b0b&realm=ops%2Cexercise&limit=5"], "nothing was cancelled");
+    assert_eq!(paths, ["/api/v1/alerts?id=0b0b0b0b&realm=ops%2Cexercise&limit=5"], "no cancel request may be sent");
 }
 
 #[test]
-fn a_refusal_is_printed_with_field_detail_and_remedy() {
+fn problem_is_printed_with_field_detail_and_remedy() {
     let problem = json!({"type": "about:blank", "title": "Unprocessable", "status": 422, "field": "title",
         "detail": "is 300 characters, at most 256", "remedy": "shorten it"});
-    let node = FakeNode::start(move |_| Answer::json(422, &problem));
+    let node = FakeNode::start(move |_| FakeResponse::json(422, &problem));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(stderr(&output), "error: title: is 300 characters, at most 256 (HTTP 422)\nhint: shorten it\n");
 }
 
 #[test]
-fn other_programs_and_hostile_texts_do_no_harm() {
-    let node = FakeNode::start(|_| Answer::text(500, "\u{1b}[2Jboom".into()));
+fn untrusted_responses_are_sanitised_or_rejected() {
+    let node = FakeNode::start(|_| FakeResponse::text(500, "\u{1b}[2Jboom".into()));
     let output = vatra(&node, &["status"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(!stderr(&output).contains('\u{1b}') && stderr(&output).contains("boom"), "{}", stderr(&output));
 
     let alert = json!({"items": [{"id": "00", "title": "a\u{1b}]0;x\u{7}b\u{202e}c"}], "next": null, "total": 1});
-    let node = FakeNode::start(move |_| Answer::json(200, &alert));
+    let node = FakeNode::start(move |_| FakeResponse::json(200, &alert));
     let output = vatra(&node, &["alert", "list"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(!stdout(&output).contains(['\u{1b}', '\u{7}', '\u{202e}']), "{}", stdout(&output));
 
-    let node = FakeNode::start(|_| Answer::text(200, "<html>".into()));
-    assert!(stderr(&vatra(&node, &["status"])).contains("not understood: no JSON"));
+    let node = FakeNode::start(|_| FakeResponse::text(200, "<html>".into()));
+    assert!(stderr(&vatra(&node, &["status"])).contains("invalid JSON"));
 }
 
 #[test]
-fn an_import_is_whole_partial_or_nothing() {
+fn import_exit_code_reflects_rejected_items() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
     let cases = [
         (vec![line("a"), line("b"), line("old")], 0, "2 new, 0 updated, 1 unchanged\n"),
         (vec![line("old")], 0, "0 new, 0 updated, 1 unchanged\n"),
-        (vec![line("a"), "{broken".to_owned(), line("bad")], 3, "1 new, 0 updated, 0 unchanged, 2 refused\n"),
-        (vec!["{broken".to_owned()], 1, "0 new, 0 updated, 0 unchanged, 1 refused\n"),
+        (vec![line("a"), "{broken".to_owned(), line("bad")], 3, "1 new, 0 updated, 0 unchanged, 2 rejected\n"),
+        (vec!["{broken".to_owned()], 1, "0 new, 0 updated, 0 unchanged, 1 rejected\n"),
     ];
     for (lines, code, summary) in cases {
         fs::write(&path, lines.join("\n")).unwrap();
@@ -126,7 +126,7 @@ fn an_import_is_whole_partial_or_nothing() {
 }
 
 #[test]
-fn a_large_import_goes_in_bounded_requests() {
+fn large_import_is_split_into_batches() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
     let lines: Vec<String> = (0..2_500).map(|number| line(&format!("alert {number}"))).collect();
@@ -141,22 +141,22 @@ fn a_large_import_goes_in_bounded_requests() {
 }
 
 #[test]
-fn a_node_that_vanishes_during_an_import_ends_with_4() {
+fn interrupted_import_exits_with_4() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
     fs::write(&path, [line("a"), line("b")].join("\n")).unwrap();
-    let node = FakeNode::start(|_| Answer::cut_off("{\"line\":1,\"id\":\"00\",\"created\":true}\n"));
+    let node = FakeNode::start(|_| FakeResponse::truncated("{\"line\":1,\"id\":\"00\",\"created\":true}\n"));
     let output = vatra(&node, &["alert", "import", path.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
     assert!(stdout(&output).starts_with("1 new"), "{}", stdout(&output));
-    assert!(stderr(&output).contains("alerts taken before this: 1"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("alerts imported so far: 1"), "{}", stderr(&output));
 }
 
 #[test]
-fn lists_are_read_page_by_page() {
+fn list_follows_page_cursors() {
     let node = FakeNode::start(|request| {
         let next = if request.path.contains("cursor=") { json!(null) } else { json!("c 1") };
-        Answer::json(200, &json!({"items": [{"id": request.path}], "next": next, "total": 2}))
+        FakeResponse::json(200, &json!({"items": [{"id": request.path}], "next": next, "total": 2}))
     });
     let output = vatra(&node, &["alert", "list", "--owner", "LT", "--text", "a b", "--json"]);
     let list: Value = serde_json::from_str(&stdout(&output)).unwrap();
@@ -167,26 +167,26 @@ fn lists_are_read_page_by_page() {
 }
 
 #[test]
-fn the_gravest_come_first_and_each_has_one_line() {
+fn gravest_sorts_by_severity_with_one_line_per_alert() {
     let node = FakeNode::start(|request| {
         let severity = request.path.split(['=', '&']).nth(1).unwrap().to_owned();
         let alert = json!({
             "id": "0123456789abcdef0123456789abcdef", "owner": "UA", "severity": severity, "status": "active",
             "received_at": "2026-12-20T10:00:00.000Z", "title": "long title ".repeat(20),
         });
-        Answer::json(200, &json!({"items": [alert], "next": null, "total": 7}))
+        FakeResponse::json(200, &json!({"items": [alert], "next": null, "total": 7}))
     });
     let output = vatra(&node, &["alert", "list", "--gravest", "--since", "2026-12-20T08:00"]);
-    let shown = stdout(&output);
-    let severities: Vec<&str> = shown.lines().skip(1).filter_map(|line| line.split_whitespace().nth(2)).collect();
-    assert_eq!(severities, ["extreme", "severe", "moderate", "minor", "unknown"], "{shown}");
-    assert!(shown.lines().skip(1).all(|line| line.starts_with("01234567  ")), "{shown}");
+    let printed = stdout(&output);
+    let severities: Vec<&str> = printed.lines().skip(1).filter_map(|line| line.split_whitespace().nth(2)).collect();
+    assert_eq!(severities, ["extreme", "severe", "moderate", "minor", "unknown"], "{printed}");
+    assert!(printed.lines().skip(1).all(|line| line.starts_with("01234567  ")), "{printed}");
     assert!(stderr(&output).contains("5 of 35 alerts"), "{}", stderr(&output));
     assert!(node.requests()[0].path.contains("since=2026-12-20T08%3A00%3A00"), "{}", node.requests()[0].path);
 }
 
 #[test]
-fn a_search_goes_on_over_pages_on_which_nothing_matches() {
+fn search_continues_past_empty_pages() {
     let node = FakeNode::start(|request| {
         let page = match request.path.split("cursor=").nth(1) {
             None => json!({"items": [{"id": "first"}], "next": "1", "total": 1}),
@@ -194,26 +194,28 @@ fn a_search_goes_on_over_pages_on_which_nothing_matches() {
             Some("2") => json!({"items": [{"id": "third"}], "next": "3", "total": 1}),
             Some(_) => json!({"items": [], "next": "3", "total": 0}),
         };
-        Answer::json(200, &page)
+        FakeResponse::json(200, &page)
     });
     let output = vatra(&node, &["alert", "list", "--text", "rare"]);
     assert!(stdout(&output).contains("first") && stdout(&output).contains("third"), "{}", stdout(&output));
-    assert!(stderr(&output).contains("2 alerts"), "what is no total is not told: {}", stderr(&output));
-    assert_eq!(node.requests().len(), 4, "a node that goes on nowhere is not asked for ever");
+    assert!(stderr(&output).contains("2 alerts"), "a partial total must not be printed: {}", stderr(&output));
+    assert_eq!(node.requests().len(), 4, "paging must stop when the cursor does not advance");
 }
 
 #[test]
-fn a_tail_comes_back_where_it_was() {
+fn tail_reconnects_from_last_cursor() {
     let node = FakeNode::start(|request| {
         let event = |number: usize| {
             json!({"type": "vatra.alert.created", "subject": "ab".repeat(16),
             "time": "2026-11-24T02:30:00.000Z", "cursor": format!("s.{number}"), "data": {"title": number}})
         };
         match request.path.as_str() {
-            "/api/v1/stream.ndjson?from=start" => Answer::cut_off(&format!("{}\n{}\n{{\"type", event(1), event(2))),
-            "/api/v1/stream.ndjson?cursor=s.2" => Answer::text(200, format!("{}\n", event(3))),
-            "/api/v1/stream.ndjson?cursor=s.3" => Answer::json(410, &json!({"detail": "too old"})),
-            other => Answer::json(404, &json!({"detail": other})),
+            "/api/v1/stream.ndjson?from=start" => {
+                FakeResponse::truncated(&format!("{}\n{}\n{{\"type", event(1), event(2)))
+            }
+            "/api/v1/stream.ndjson?cursor=s.2" => FakeResponse::text(200, format!("{}\n", event(3))),
+            "/api/v1/stream.ndjson?cursor=s.3" => FakeResponse::json(410, &json!({"detail": "too old"})),
+            other => FakeResponse::json(404, &json!({"detail": other})),
         }
     });
     let output = vatra(&node, &["tail", "--from-start", "--json", "--count", "3"]);
@@ -225,12 +227,12 @@ fn a_tail_comes_back_where_it_was() {
     assert_eq!(titles, [1, 2, 3]);
 
     let output = vatra(&node, &["tail", "--from-start", "--count", "4"]);
-    assert_eq!(output.status.code(), Some(1), "a refused cursor is not tried again");
+    assert_eq!(output.status.code(), Some(1), "a rejected cursor must not be retried");
     assert!(stderr(&output).contains("too old"), "{}", stderr(&output));
 }
 
 #[test]
-fn the_other_commands_use_the_routes_of_the_api() {
+fn commands_use_expected_api_routes() {
     let id = "ab".repeat(16);
     let alert = format!("/api/v1/alerts/{id}");
     let contact = format!("/api/v1/contacts/{id}");
@@ -257,7 +259,7 @@ fn the_other_commands_use_the_routes_of_the_api() {
         (vec!["digest"], "GET", "/api/v1/status".into(), Value::Null),
     ];
     for (arguments, method, path, body) in cases {
-        let node = FakeNode::start(|_| Answer::json(200, &json!({"id": "00", "digest": "00ff"})));
+        let node = FakeNode::start(|_| FakeResponse::json(200, &json!({"id": "00", "digest": "00ff"})));
         let output = vatra(&node, &arguments);
         assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", stderr(&output));
         let request = node.requests().remove(0);
@@ -268,16 +270,16 @@ fn the_other_commands_use_the_routes_of_the_api() {
 }
 
 #[test]
-fn a_lab_directory_is_enough_to_reach_its_node() {
-    let node = FakeNode::start(|_| Answer::json(200, &json!({"digest": "00ff"})));
+fn dir_option_supplies_api_address_and_token() {
+    let node = FakeNode::start(|_| FakeResponse::json(200, &json!({"digest": "00ff"})));
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
-    let made = Command::new(env!("CARGO_BIN_EXE_vatra"))
+    let created = Command::new(env!("CARGO_BIN_EXE_vatra"))
         .args(["lab", "new", "--members", "UA", "--base-port", "4500", "--dir"])
         .arg(&dir)
         .output()
         .unwrap();
-    assert_eq!(made.status.code(), Some(0), "{}", stderr(&made));
+    assert_eq!(created.status.code(), Some(0), "{}", stderr(&created));
     let config = dir.join("ua-1/node.toml");
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("127.0.0.1:4501", node.url().trim_start_matches("http://"))).unwrap();

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn vatra(home: &Path, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
     command.args(line.split_whitespace()).current_dir(home).stdin(Stdio::null());
-    command.output().expect("the binary runs")
+    command.output().expect("failed to run vatra")
 }
 
 fn stdout(output: &Output) -> String {
@@ -34,7 +34,7 @@ fn succeed(home: &Path, line: &str) -> String {
 }
 
 /// The error of a command that must be refused.
-fn refuse(home: &Path, line: &str) -> String {
+fn fail(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
     assert_eq!(output.status.code(), Some(1), "{line}: {}{}", stdout(&output), stderr(&output));
     stderr(&output)
@@ -44,49 +44,49 @@ fn refuse(home: &Path, line: &str) -> String {
 fn lab(home: &Path) {
     let is_free =
         |port: u16| UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port + 1)).is_ok();
-    let first = 22_000 + u16::try_from(std::process::id() % 20_000).expect("below 20,000");
-    let port = (first..60_000).step_by(4).find(|port| is_free(*port) && is_free(port + 2)).expect("a free port");
+    let first = 22_000 + u16::try_from(std::process::id() % 20_000).expect("value is below 20,000");
+    let port = (first..60_000).step_by(4).find(|port| is_free(*port) && is_free(port + 2)).expect("no free port");
     succeed(home, &format!("lab new --members UA,LT --topology line --dir lab --base-port {port}"));
 }
 
 /// A running node; it is stopped in good order.
-struct Running {
+struct RunningNode {
     process: Child,
 }
 
-impl Running {
-    fn start(home: &Path) -> Running {
-        Running::start_in(home, "lab/ua-1")
+impl RunningNode {
+    fn start(home: &Path) -> RunningNode {
+        RunningNode::start_in(home, "lab/ua-1")
     }
 
-    fn start_in(home: &Path, dir: &str) -> Running {
-        let log = File::create(home.join("log")).expect("a writable directory");
+    fn start_in(home: &Path, dir: &str) -> RunningNode {
+        let log = File::create(home.join("log")).expect("failed to create log file");
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
         command.args(["node", "run", "--dir", dir]).current_dir(home).stdin(Stdio::null()).stderr(log);
-        let node = Running { process: command.spawn().expect("the binary runs") };
-        let give_up = Instant::now() + PATIENCE;
+        let node = RunningNode { process: command.spawn().expect("failed to run vatra") };
+        let deadline = Instant::now() + START_TIMEOUT;
         while vatra(home, &format!("status --dir {dir}")).status.code() != Some(0) {
             let log = || fs::read_to_string(home.join("log")).unwrap_or_default();
-            assert!(Instant::now() < give_up, "the node does not come up: {}", log());
+            assert!(Instant::now() < deadline, "node did not start: {}", log());
             std::thread::sleep(Duration::from_millis(50));
         }
         node
     }
 
     fn stop(mut self) {
-        self.end();
+        self.terminate();
     }
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         let id = self.process.id().to_string();
         let _ = Command::new("kill").args(["-TERM", &id]).status();
         let _ = self.process.wait();
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 
@@ -94,7 +94,7 @@ const PUBLISH: &str =
     "alert publish --kind outage --severity minor --sector energy --tlp clear --title one --dir lab/ua-1";
 
 #[test]
-fn an_operator_is_told_the_same_by_all_commands() {
+fn bundle_status_and_doctor_report_consistent_results() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
@@ -102,33 +102,33 @@ fn an_operator_is_told_the_same_by_all_commands() {
     let text = fs::read_to_string(&config).unwrap();
     assert!(!text.contains("[limits]"), "{text}");
     fs::write(&config, format!("{text}\n[limits]\nbundle_mib = 1\n")).unwrap();
-    let node = Running::start(home);
+    let node = RunningNode::start(home);
     succeed(home, PUBLISH);
 
     // A bundle that is far too large: the node refuses it by its length.
     fs::write(home.join("large.bundle"), vec![0; 24 << 20]).unwrap();
-    let error = refuse(home, "bundle import large.bundle --dir lab/ua-1");
+    let error = fail(home, "bundle import large.bundle --dir lab/ua-1");
     assert!(error.contains("limits.bundle_mib") && error.contains("--since"), "{error}");
     assert!(error.contains("1048576 bytes"), "{error}");
     succeed(home, "bundle export good.bundle --dir lab/ua-1");
-    assert!(succeed(home, "bundle import good.bundle --dir lab/ua-1").contains("0 refused"));
+    assert!(succeed(home, "bundle import good.bundle --dir lab/ua-1").contains("0 rejected"));
 
     // A receipt replaces nothing unasked, and the bundle never.
     let good = fs::read(home.join("good.bundle")).unwrap();
     fs::write(home.join("note"), "a list of telephone numbers").unwrap();
     std::os::unix::fs::symlink("good.bundle", home.join("link")).unwrap();
     fs::hard_link(home.join("good.bundle"), home.join("r.part")).unwrap();
-    for (more, said) in [
-        ("", "good.bundle.receipt, where the receipt goes, is there already"),
-        ("--receipt note", "note, where the receipt goes, is there already"),
-        ("--receipt good.bundle --force", "would replace the bundle"),
-        ("--receipt ./lab/../good.bundle --force", "would replace the bundle"),
-        ("--receipt link --force", "would replace the bundle"),
-        ("--receipt r --force", "would replace the bundle"),
+    for (options, expected) in [
+        ("", "receipt file good.bundle.receipt already exists"),
+        ("--receipt note", "receipt file note already exists"),
+        ("--receipt good.bundle --force", "would overwrite the bundle"),
+        ("--receipt ./lab/../good.bundle --force", "would overwrite the bundle"),
+        ("--receipt link --force", "would overwrite the bundle"),
+        ("--receipt r --force", "would overwrite the bundle"),
     ] {
-        let output = vatra(home, &format!("bundle import good.bundle --dir lab/ua-1 {more}"));
-        assert_eq!(output.status.code(), Some(2), "{more}: {}", stderr(&output));
-        assert!(stderr(&output).contains(said), "{more}: {}", stderr(&output));
+        let output = vatra(home, &format!("bundle import good.bundle --dir lab/ua-1 {options}"));
+        assert_eq!(output.status.code(), Some(2), "{options}: {}", stderr(&output));
+        assert!(stderr(&output).contains(expected), "{options}: {}", stderr(&output));
     }
     assert_eq!(fs::read(home.join("good.bundle")).unwrap(), good);
     assert_eq!(fs::read(home.join("note")).unwrap(), b"a list of telephone numbers");
@@ -137,24 +137,24 @@ fn an_operator_is_told_the_same_by_all_commands() {
     // A frontier file is called so, and --json shows what it says.
     let frontier = vatra(home, "bundle frontier --dir lab/ua-1");
     fs::write(home.join("ua.frontier"), &frontier.stdout).unwrap();
-    let shown: Value = serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
-    assert_eq!((&shown["kind"], &shown["frontier"][0]["height"]), (&"frontier".into(), &2.into()), "{shown}");
+    let report: Value = serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
+    assert_eq!((&report["kind"], &report["frontier"][0]["height"]), (&"frontier".into(), &2.into()), "{report}");
     succeed(home, "lab new --members EE,LV --dir foreign --base-port 60100");
-    let error = refuse(home, "bundle inspect ua.frontier --charter foreign/ee-1/charter.vatra");
-    assert!(error.contains("the frontier file is of another federation"), "{error}");
-    let error = refuse(home, "bundle import lab --dir lab/ua-1");
-    assert!(error.contains("lab: a directory is no bundle"), "{error}");
-    let error = refuse(home, "bundle import /dev/null --dir lab/ua-1");
-    assert!(error.contains("/dev/null: a bundle is imported from a file"), "{error}");
-    let error = refuse(home, "bundle export all.bundle --since /dev/null --dir lab/ua-1");
+    let error = fail(home, "bundle inspect ua.frontier --charter foreign/ee-1/charter.vatra");
+    assert!(error.contains("the frontier file belongs to another federation"), "{error}");
+    let error = fail(home, "bundle import lab --dir lab/ua-1");
+    assert!(error.contains("lab is a directory"), "{error}");
+    let error = fail(home, "bundle import /dev/null --dir lab/ua-1");
+    assert!(error.contains("/dev/null is not a regular file"), "{error}");
+    let error = fail(home, "bundle export all.bundle --since /dev/null --dir lab/ua-1");
     assert!(error.contains("--since /dev/null: this is no receipt or frontier file"), "{error}");
     assert!(!home.join("all.bundle").exists());
 
     let stopped = vatra(home, "doctor --stopped --dir lab/ua-1");
-    let shown = stdout(&stopped);
-    assert_eq!(stopped.status.code(), Some(1), "{shown}");
-    assert!(shown.contains("UA, running:") && shown.contains("leave out --stopped"), "{shown}");
-    assert!(!shown.contains("CRITICAL"), "{shown}");
+    let report = stdout(&stopped);
+    assert_eq!(stopped.status.code(), Some(1), "{report}");
+    assert!(report.contains("UA, running:") && report.contains("leave out --stopped"), "{report}");
+    assert!(!report.contains("CRITICAL"), "{report}");
 
     // A drill is no trouble; both commands say so, and the status still shows it.
     succeed(home, "link cut all --for 600s --reason practice --dir lab/ua-1");
@@ -165,11 +165,11 @@ fn an_operator_is_told_the_same_by_all_commands() {
 }
 
 #[test]
-fn a_node_is_never_well_before_its_first_link_nor_when_it_does_not_run() {
+fn node_is_not_healthy_while_starting_or_stopped() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let node = Running::start(home);
+    let node = RunningNode::start(home);
     // The other node of the lab does not run.
     assert!(succeed(home, "status --dir lab/ua-1").starts_with("STARTING"));
     let doctor = vatra(home, "doctor --dir lab/ua-1");
@@ -180,9 +180,9 @@ fn a_node_is_never_well_before_its_first_link_nor_when_it_does_not_run() {
     // However late doctor looks while the node stops, it finds it stopped.
     let _ = Command::new("kill").args(["-TERM", &node.process.id().to_string()]).status();
     let stopped = vatra(home, "doctor --json --dir lab/ua-1");
-    let shown: Value = serde_json::from_str(&stdout(&stopped)).unwrap();
-    assert_eq!(shown["healthy"], false, "{shown}");
-    assert!(!shown["findings"].to_string().contains("\"store-"), "{shown}");
+    let diagnosis: Value = serde_json::from_str(&stdout(&stopped)).unwrap();
+    assert_eq!(diagnosis["healthy"], false, "{diagnosis}");
+    assert!(!diagnosis["findings"].to_string().contains("\"store-"), "{diagnosis}");
     node.stop();
     let stopped = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(stopped.status.code(), Some(1));
@@ -193,13 +193,13 @@ fn a_node_is_never_well_before_its_first_link_nor_when_it_does_not_run() {
 
 /// Managers of services end a process that hangs by an abort; the next one must know, and the first one must end.
 #[test]
-fn an_aborted_node_ends_and_leaves_a_mark_and_a_killed_one_none() {
+fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
     use std::os::unix::process::ExitStatusExt;
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
     for (signal, number, marks) in [("-ABRT", 6, 1), ("-KILL", 9, 0)] {
-        let mut node = Running::start(home);
+        let mut node = RunningNode::start(home);
         let _ = Command::new("kill").args([signal, &node.process.id().to_string()]).status();
         assert_eq!(node.process.wait().unwrap().signal(), Some(number));
         assert_eq!(fs::metadata(home.join("lab/ua-1/crash-marker.aborted")).unwrap().len(), marks, "{signal}");
@@ -207,11 +207,11 @@ fn an_aborted_node_ends_and_leaves_a_mark_and_a_killed_one_none() {
 }
 
 #[test]
-fn a_backup_that_cannot_be_put_back_is_never_reported_as_good() {
+fn corrupt_store_fails_backup_and_restore() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let node = Running::start(home);
+    let node = RunningNode::start(home);
     succeed(home, PUBLISH);
     node.stop();
     succeed(home, "node backup --dir lab/ua-1 --to good");
@@ -219,7 +219,7 @@ fn a_backup_that_cannot_be_put_back_is_never_reported_as_good() {
     assert!(succeed(home, "node restore --dir lab/ua-1 --from good").contains("2 entries"));
 
     // An incarnation that was opened has one name in the log, the status and doctor.
-    let node = Running::start(home);
+    let node = RunningNode::start(home);
     let status: Value = serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
     let incarnation = status["incarnation"].as_str().unwrap().to_owned();
     let doctor = stdout(&vatra(home, "doctor --dir lab/ua-1"));
@@ -233,8 +233,8 @@ fn a_backup_that_cannot_be_put_back_is_never_reported_as_good() {
     // The roots stay as they were, so that the engine opens the file and only then meets what it cannot believe.
     bytes[320..].fill(0xff);
     fs::write(&data, bytes).unwrap();
-    let error = refuse(home, "node backup --dir lab/ua-1 --to bad");
-    assert!(error.contains("the store at ") && error.contains("cannot be put back"), "{error}");
+    let error = fail(home, "node backup --dir lab/ua-1 --to bad");
+    assert!(error.contains("the store at ") && error.contains("cannot be restored"), "{error}");
     assert!(!error.contains("panicked"), "{error}");
     assert!(!home.join("bad").exists());
 
@@ -243,51 +243,56 @@ fn a_backup_that_cannot_be_put_back_is_never_reported_as_good() {
     for name in ["FORMAT", "store.redb"] {
         fs::copy(home.join("lab/ua-1/store").join(name), home.join("copied").join(name)).unwrap();
     }
-    let error = refuse(home, "node restore --dir lab/ua-1 --from copied");
-    assert!(error.contains("the backup copied was not put back") && error.contains("take another backup"), "{error}");
+    let error = fail(home, "node restore --dir lab/ua-1 --from copied");
+    assert!(error.contains("failed to restore the backup copied") && error.contains("use another backup"), "{error}");
     assert!(!error.contains("restoring") && !error.contains("panicked"), "{error}");
     for command in ["fsck", "doctor"] {
         let output = vatra(home, &format!("{command} --dir lab/ua-1"));
-        let shown = format!("{}{}", stdout(&output), stderr(&output));
-        assert!(!shown.contains("panicked") && shown.contains("could not be opened"), "{command}: {shown}");
+        let printed = format!("{}{}", stdout(&output), stderr(&output));
+        assert!(!printed.contains("panicked") && printed.contains("could not be opened"), "{command}: {printed}");
     }
 }
 
 #[test]
-fn a_clone_has_an_address_of_its_own() {
+fn clone_rejects_source_mesh_address() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    Running::start(home).stop();
+    RunningNode::start(home).stop();
     let check: Value = serde_json::from_str(&succeed(home, "node check --json --dir lab/ua-1")).unwrap();
     let mesh = check["mesh"].as_str().unwrap();
     let line = format!(
         "node clone --from lab/ua-1 --to two --member lab/members/ua --node ua-2 --mesh {mesh} --api 127.0.0.1:9"
     );
-    let error = refuse(home, &line);
-    assert!(error.contains(&format!("--mesh {mesh}: the first node listens there")), "{error}");
+    let error = fail(home, &line);
+    assert!(error.contains(&format!("--mesh {mesh}: the source node listens on this address")), "{error}");
     assert!(!home.join("two").exists());
 }
 
 /// Files and directories at and below a place that another user than this one owns.
-fn foreign(place: &Path, user: u32) -> Vec<PathBuf> {
-    let metadata = fs::symlink_metadata(place).expect("it is there");
+fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
+    let metadata = fs::symlink_metadata(path).expect("path exists");
     let mut found = Vec::new();
     if metadata.uid() != user || metadata.gid() != user {
-        found.push(place.to_owned());
+        found.push(path.to_owned());
     }
     if metadata.is_dir() {
-        found.extend(fs::read_dir(place).expect("readable").flatten().flat_map(|item| foreign(&item.path(), user)));
+        found.extend(
+            fs::read_dir(path)
+                .expect("directory is readable")
+                .flatten()
+                .flat_map(|item| paths_not_owned_by(&item.path(), user)),
+        );
     }
     found
 }
 
 #[test]
-fn what_root_does_to_a_node_leaves_it_to_its_user() {
+fn commands_run_as_root_preserve_ownership() {
     /// Whoever a service runs as: anybody but root.
     const USER: u32 = 65_534;
     if !rustix::process::geteuid().is_root() {
-        eprintln!("not tested: it takes root to work on another user's node");
+        eprintln!("skipped: this test requires root");
         return;
     }
     let home = tempfile::tempdir().unwrap();
@@ -295,12 +300,12 @@ fn what_root_does_to_a_node_leaves_it_to_its_user() {
     chown(home, Some(USER), Some(USER)).unwrap();
     lab(home);
     assert_eq!(
-        foreign(home, USER),
+        paths_not_owned_by(home, USER),
         Vec::<PathBuf>::new(),
-        "new nodes belong to the owner of the directory around them"
+        "new node files must inherit the owner of the parent directory"
     );
     // The node makes its store as the user that it runs as.
-    Running::start(home).stop();
+    RunningNode::start(home).stop();
     chown_all(&home.join("lab"), USER);
 
     succeed(home, "peer set lt-1 --address 192.0.2.7:4100 --dir lab/ua-1");
@@ -314,82 +319,82 @@ fn what_root_does_to_a_node_leaves_it_to_its_user() {
         "node clone --from lab/ua-1 --to lab/ua-2 --member lab/members/ua --node ua-2 --mesh 127.0.0.1:9 --api 127.0.0.1:9",
     );
     succeed(home, "doctor --stopped --dir lab/ua-1");
-    assert_eq!(foreign(&home.join("lab"), USER), Vec::<PathBuf>::new());
+    assert_eq!(paths_not_owned_by(&home.join("lab"), USER), Vec::<PathBuf>::new());
 }
 
-fn chown_all(place: &Path, user: u32) {
-    for path in foreign(place, user) {
-        chown(path, Some(user), Some(user)).expect("root may");
+fn chown_all(dir: &Path, user: u32) {
+    for path in paths_not_owned_by(dir, user) {
+        chown(path, Some(user), Some(user)).expect("root can change ownership");
     }
 }
 
 #[test]
-fn an_address_that_the_machine_lacks_is_found_before_the_start() {
+fn node_check_rejects_unassigned_listen_address() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let node = Running::start(home);
+    let node = RunningNode::start(home);
     succeed(home, "node check --dir lab/ua-1");
     node.stop();
     let file = home.join("lab/ua-1/node.toml");
     let good = fs::read_to_string(&file).unwrap();
-    for (section, instead) in [("mesh", "0.0.0.0"), ("api", "127.0.0.1")] {
+    for (section, alternative) in [("mesh", "0.0.0.0"), ("api", "127.0.0.1")] {
         let listen = format!("[{section}]\nlisten = \"");
         let moved = good.replace(&format!("{listen}127.0.0.1"), &format!("{listen}192.0.2.7"));
         fs::write(&file, moved).unwrap();
-        let error = refuse(home, "node check --dir lab/ua-1");
-        let expected = format!("{section}.listen: this machine has no address 192.0.2.7; use {instead}");
+        let error = fail(home, "node check --dir lab/ua-1");
+        let expected = format!("{section}.listen: address 192.0.2.7 is not assigned to this host; use {alternative}");
         assert!(error.contains(&expected), "{error}");
     }
 }
 
 #[test]
-fn a_directory_without_a_node_is_refused_with_what_to_do() {
+fn missing_node_directory_is_reported_with_remedy() {
     let home = tempfile::tempdir().unwrap();
     for command in ["node run", "node check", "fsck", "doctor"] {
-        let said = refuse(home.path(), &format!("{command} --dir nowhere"));
+        let error = fail(home.path(), &format!("{command} --dir nowhere"));
         for part in ["nowhere", "node.toml", "vatra node init", "--dir"] {
-            assert!(said.contains(part), "{command}: {part} in {said}");
+            assert!(error.contains(part), "{command}: {part} in {error}");
         }
     }
 }
 
 #[test]
-fn a_lost_store_is_not_taken_for_a_new_node() {
+fn lost_store_is_distinguished_from_new_node() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
     assert!(succeed(home, "doctor --stopped --dir lab/ua-1").contains("store-new"));
-    Running::start(home).stop();
+    RunningNode::start(home).stop();
     // First the directory is gone, then there is only a place to mount it.
     fs::remove_dir_all(home.join("lab/ua-1/store")).unwrap();
     for _ in 0..2 {
         let output = vatra(home, "doctor --dir lab/ua-1");
-        let shown = stdout(&output).replace("\n         ", " ");
-        assert_eq!(output.status.code(), Some(1), "{shown}");
-        assert!(shown.starts_with("UNHEALTHY") && shown.contains("CRITICAL store-lost"), "{shown}");
-        assert!(shown.contains("mount the disk") && shown.contains("vatra node restore"), "{shown}");
+        let report = stdout(&output).replace("\n         ", " ");
+        assert_eq!(output.status.code(), Some(1), "{report}");
+        assert!(report.starts_with("UNHEALTHY") && report.contains("CRITICAL store-lost"), "{report}");
+        assert!(report.contains("mount the disk") && report.contains("vatra node restore"), "{report}");
         let _ = fs::create_dir(home.join("lab/ua-1/store"));
     }
-    Running::start(home).stop();
-    let shown = succeed(home, "doctor --stopped --dir lab/ua-1");
-    assert!(shown.contains("it was lost or removed") && !shown.contains("store-lost"), "{shown}");
+    RunningNode::start(home).stop();
+    let report = succeed(home, "doctor --stopped --dir lab/ua-1");
+    assert!(report.contains("it was lost or removed") && !report.contains("store-lost"), "{report}");
 }
 
 #[test]
-fn a_revoked_node_says_so_and_what_to_do() {
+fn revoked_node_reports_revocation_and_remedy() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let says_so = |line: &str| {
+    let assert_reports_revocation = |line: &str| {
         let output = vatra(home, line);
-        let shown = format!("{}{}", stdout(&output), stderr(&output)).replace("\n         ", " ");
+        let printed = format!("{}{}", stdout(&output), stderr(&output)).replace("\n         ", " ");
         for part in ["is revoked", "UA's root key", "vatra node init"] {
-            assert!(shown.contains(part), "{line}: {part} in {shown}");
+            assert!(printed.contains(part), "{line}: {part} in {printed}");
         }
         output.status.code()
     };
-    let ua = Running::start(home);
+    let ua = RunningNode::start(home);
     succeed(home, PUBLISH);
     succeed(home, "bundle export ua.bundle --dir lab/ua-1");
     succeed(home, "charter new --from lab/ua-1/charter.vatra --out draft-2");
@@ -399,25 +404,25 @@ fn a_revoked_node_says_so_and_what_to_do() {
     }
     succeed(home, "charter verify draft-2 --out charter-2.vatra");
     fs::copy(home.join("charter-2.vatra"), home.join("lab/lt-1/charter.vatra")).unwrap();
-    let lt = Running::start_in(home, "lab/lt-1");
-    let error = refuse(home, "bundle import ua.bundle --dir lab/lt-1");
+    let lt = RunningNode::start_in(home, "lab/lt-1");
+    let error = fail(home, "bundle import ua.bundle --dir lab/lt-1");
     assert!(error.contains("is revoked") && !error.contains("joined lately"), "{error}");
     succeed(home, "bundle export lt.bundle --dir lab/lt-1");
     lt.stop();
 
     // A bundle brings the charter to a node that nobody links with any more.
     succeed(home, "bundle import lt.bundle --dir lab/ua-1");
-    assert_eq!(says_so(PUBLISH), Some(1));
-    assert_eq!(says_so("doctor --dir lab/ua-1"), Some(1));
+    assert_eq!(assert_reports_revocation(PUBLISH), Some(1));
+    assert_eq!(assert_reports_revocation("doctor --dir lab/ua-1"), Some(1));
     let status: Value = serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
-    assert_eq!(status["troubles"][0]["code"], "key-revoked", "{status}");
+    assert_eq!(status["issues"][0]["code"], "key-revoked", "{status}");
     ua.stop();
     for command in ["doctor", "node check", "node run"] {
-        assert_eq!(says_so(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
+        assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
     }
     // The same with the newer charter beside the configuration.
     fs::copy(home.join("charter-2.vatra"), home.join("lab/ua-1/charter.vatra")).unwrap();
     for command in ["doctor", "node check", "node run"] {
-        assert_eq!(says_so(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
+        assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
     }
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
 
-use crate::{Running, lab, refuse, stderr, stdout, succeed, vatra};
+use crate::{RunningNode, fail, lab, stderr, stdout, succeed, vatra};
 
-fn refuse_unreachable(home: &Path, line: &str) {
+fn assert_unreachable(home: &Path, line: &str) {
     let output = vatra(home, line);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
 }
@@ -21,19 +21,22 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names");
+        let mut params = CertificateParams::new(Vec::new()).expect("failed to create CA parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        Authority { certificate: params.self_signed(&key).expect("signed"), key }
+        let key = KeyPair::generate().expect("failed to generate key");
+        Authority { certificate: params.self_signed(&key).expect("failed to sign certificate"), key }
     }
 
     /// Writes `NAME.pem` and `NAME.key` for a host, and both together as `NAME.both`.
     fn issue(&self, home: &Path, name: &str) {
-        let key = KeyPair::generate().expect("a key");
-        let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
-        let certificate = params.signed_by(&key, &self.certificate, &self.key).expect("signed").pem();
+        let key = KeyPair::generate().expect("failed to generate key");
+        let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("valid host name");
+        let certificate =
+            params.signed_by(&key, &self.certificate, &self.key).expect("failed to sign certificate").pem();
         let key = key.serialize_pem();
-        let write = |end: &str, text: &str| fs::write(home.join(format!("{name}.{end}")), text).expect("writable");
+        let write = |extension: &str, text: &str| {
+            fs::write(home.join(format!("{name}.{extension}")), text).expect("failed to write file")
+        };
         write("both", &format!("{certificate}{key}"));
         write("pem", &certificate);
         write("key", &key);
@@ -41,16 +44,16 @@ impl Authority {
 }
 
 #[test]
-fn a_desk_elsewhere_works_over_tls_with_a_certificate_of_its_own() {
+fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     lab(home);
-    let (site, stranger) = (Authority::new(), Authority::new());
+    let (site, other_ca) = (Authority::new(), Authority::new());
     fs::write(home.join("ca.pem"), site.certificate.pem()).unwrap();
-    fs::write(home.join("stranger.pem"), stranger.certificate.pem()).unwrap();
+    fs::write(home.join("stranger.pem"), other_ca.certificate.pem()).unwrap();
     site.issue(home, "node");
     site.issue(home, "desk");
-    stranger.issue(home, "thief");
+    other_ca.issue(home, "thief");
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let file = home.join("lab/ua-1/node.toml");
     let section = format!(
@@ -58,49 +61,49 @@ fn a_desk_elsewhere_works_over_tls_with_a_certificate_of_its_own() {
          key_file = \"../../node.key\"\nclient_ca_file = \"../../ca.pem\"\n"
     );
     fs::write(&file, format!("{}\n{section}", fs::read_to_string(&file).unwrap())).unwrap();
-    assert!(succeed(home, "node check --dir lab/ua-1").contains("API over TLS on 127.0.0.1:"));
-    let node = Running::start(home);
+    assert!(succeed(home, "node check --dir lab/ua-1").contains("TLS API on 127.0.0.1:"));
+    let node = RunningNode::start(home);
 
-    let ask = |options: &str| format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}");
-    succeed(home, &ask("--ca ca.pem --cert desk.both"));
+    let command = |options: &str| format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}");
+    succeed(home, &command("--ca ca.pem --cert desk.both"));
     let token = fs::read_to_string(home.join("lab/ua-1/admin.token")).unwrap();
     for (options, expected) in [
-        ("--ca stranger.pem --cert desk.both", "name the authority that signed the node's certificate with --ca"),
-        ("--ca ca.pem", "Name yours with --cert FILE"),
-        ("--ca ca.pem --cert thief.both", "is not trusted"),
+        ("--ca stranger.pem --cert desk.both", "pass the CA certificate that signed the node's certificate with --ca"),
+        ("--ca ca.pem", "pass it with --cert FILE"),
+        ("--ca ca.pem --cert thief.both", "TLS handshake with the node"),
     ] {
-        let error = refuse(home, &ask(options));
+        let error = fail(home, &command(options));
         assert!(error.contains(expected) && !error.contains(token.trim()), "{options}: {error}");
     }
     // The two schemes, mistaken for each other.
-    let error = refuse(home, &ask("").replace("https", "http"));
+    let error = fail(home, &command("").replace("https", "http"));
     assert!(error.contains("this port speaks TLS: ask it with https://"), "{error}");
     let plain = fs::read_to_string(&file).unwrap();
     let plain = plain.split("[api]\nlisten = \"127.0.0.1:").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
-    let error = refuse(home, &ask("--ca ca.pem").replace(&port.to_string(), plain));
-    assert!(error.contains("this port has no TLS: ask it with http://"), "{error}");
+    let error = fail(home, &command("--ca ca.pem").replace(&port.to_string(), plain));
+    assert!(error.contains("this port does not use TLS; connect with http://"), "{error}");
 
     // A renewal, by another authority.
-    stranger.issue(home, "node");
+    other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");
-    succeed(home, &ask("--ca stranger.pem --cert desk.both"));
-    refuse(home, &ask("--ca ca.pem --cert desk.both"));
+    succeed(home, &command("--ca stranger.pem --cert desk.both"));
+    fail(home, &command("--ca ca.pem --cert desk.both"));
     // A renewal that is half done changes nothing for those who are served, nor for anything else, and is told.
     fs::copy(home.join("desk.key"), home.join("node.key")).unwrap();
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, "token add --name siem --role subscriber --dir lab/ua-1");
     succeed(home, "token remove siem --dir lab/ua-1");
-    succeed(home, &ask("--ca stranger.pem --cert desk.both"));
-    assert!(refuse(home, "node check --dir lab/ua-1").contains("the key belongs to another certificate"));
+    succeed(home, &command("--ca stranger.pem --cert desk.both"));
+    assert!(fail(home, "node check --dir lab/ua-1").contains("the key belongs to another certificate"));
     assert!(stdout(&vatra(home, "doctor --dir lab/ua-1")).contains("api-certificate"));
     node.stop();
     // Not even a start needs a certificate; once it is right, others are served again.
-    let node = Running::start(home);
-    refuse_unreachable(home, &ask("--ca stranger.pem --cert desk.both"));
-    stranger.issue(home, "node");
+    let node = RunningNode::start(home);
+    assert_unreachable(home, &command("--ca stranger.pem --cert desk.both"));
+    other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");
-    succeed(home, &ask("--ca stranger.pem --cert desk.both"));
+    succeed(home, &command("--ca stranger.pem --cert desk.both"));
     node.stop();
     let error = String::from_utf8(vatra(home, "status --api http://192.0.2.7:4101 --token secret").stderr).unwrap();
-    assert!(error.contains("the token would go over the network unencrypted"), "{error}");
+    assert!(error.contains("the token would be sent unencrypted"), "{error}");
 }

@@ -16,7 +16,7 @@ fn read(node: usize, reader: Reader, id: &str, alert: Alert) -> Event {
 }
 
 /// Node 0 publishes, updates and cancels an alert, and both nodes show that. Then these things happen, and node 1 holds more.
-fn broken(planted: Vec<Event>, more: &[Alert]) -> Vec<String> {
+fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
     let scenario = "schema = 1\nname = 'x'\nduration = '1s'\nmesh.nodes = 2".to_owned();
     let mut events = vec![Event::Began { scenario, nodes: vec!["n1".into(), "n2".into()], reproduce: String::new() }];
     events.extend(
@@ -24,7 +24,7 @@ fn broken(planted: Vec<Event>, more: &[Alert]) -> Vec<String> {
             .map(|(verb, mark)| Event::Write(write(verb, mark, 1))),
     );
     events.extend([0, 1].map(|node| read(node, Reader::Subscriber(0), "e", alert(1, &[2], true))));
-    events.extend(planted);
+    events.extend(injected);
     events.extend([(0, &[][..]), (1, more)].map(|(node, more)| Event::Holds {
         node,
         alerts: [&[alert(1, &[2], true)], more].concat(),
@@ -33,13 +33,13 @@ fn broken(planted: Vec<Event>, more: &[Alert]) -> Vec<String> {
     }));
     events.push(Event::Ended { bitten: BTreeMap::new(), counters: BTreeMap::new() });
     let lines = (300_000..).zip(events).map(|(at, event)| serde_json::json!(Record { at, event }).to_string() + "\n");
-    let (outcome, _) = judge(&String::from_iter(lines)).expect("a history");
+    let (outcome, _) = check_history(&String::from_iter(lines)).expect("valid history");
     assert_eq!(outcome.verdict == Verdict::Pass, outcome.violations.is_empty());
     BTreeSet::from_iter(outcome.violations.into_iter().map(|violation| violation.invariant)).into_iter().collect()
 }
 
 #[test]
-fn every_planted_mistake_is_found() {
+fn checker_detects_injected_violations() {
     let (new, shown) = (write(Verb::Publish, 4, 4), |alert| read(1, Reader::Subscriber(0), "f", alert));
     let (published, arrived) = (|| Event::Write(new.clone()), || shown(alert(4, &[], false)));
     let states = vec![("f".into(), "a".into()), ("f".into(), "b".into())];
@@ -65,9 +65,9 @@ fn every_planted_mistake_is_found() {
         (vec![Event::Usage { node: 0, memory: 1 << 30, files: 999, dials: 101 }], &["L3", "R1", "R3"]),
         (vec![Event::Died { node: 0, how: String::new() }], &["O4"]),
     ];
-    for (planted, invariants) in cases {
-        assert_eq!(broken(planted.clone(), &[]), invariants, "{planted:?}");
+    for (injected, invariants) in cases {
+        assert_eq!(violated_invariants(injected.clone(), &[]), invariants, "{injected:?}");
     }
-    assert_eq!(broken(vec![published(), arrived()], &[alert(4, &[], false)]), ["L2"], "stuck");
-    assert_eq!(broken(vec![published()], &[alert(4, &[], false)]), ["L2", "S8"], "never told");
+    assert_eq!(violated_invariants(vec![published(), arrived()], &[alert(4, &[], false)]), ["L2"], "stuck");
+    assert_eq!(violated_invariants(vec![published()], &[alert(4, &[], false)]), ["L2", "S8"], "never delivered");
 }

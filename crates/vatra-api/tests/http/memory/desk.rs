@@ -10,7 +10,7 @@ use vatra_model::{Incarnation, NodeKey, WallMs};
 use super::{Memory, member, origin};
 
 pub(super) fn charter() -> CharterStatus {
-    let ua = NamedMember {
+    let ua = MemberInfo {
         code: member("UA"),
         name: "Ukraine, CERT-UA".to_owned(),
         role: "member",
@@ -41,15 +41,15 @@ pub(super) fn mesh() -> MeshStatus {
 }
 
 /// Alerts that LT has received.
-pub(super) fn marked(mut page: Page<ViewJson>) -> Page<ViewJson> {
-    let mark = MemberMark { mark: Mark::Received, assessment: None, at: None };
+pub(super) fn with_progress(mut page: Page<ViewJson>) -> Page<ViewJson> {
+    let mark = MemberProgress { mark: AlertProgress::Received, assessment: None, at: None };
     for item in &mut page.items {
         item.json = with_field(item.json.to_vec(), "members", &BTreeMap::from([(member("LT"), mark.clone())])).into();
     }
     page
 }
 
-pub(super) fn duty(since: Option<WallMs>) -> Duty {
+pub(super) fn duty(since: Option<WallMs>) -> DutyReport {
     let on_call = OnCall {
         member: member("LT"),
         contact: None,
@@ -60,7 +60,7 @@ pub(super) fn duty(since: Option<WallMs>) -> Duty {
         as_of: None,
         unreachable: true,
     };
-    Duty {
+    DutyReport {
         at: WallMs(5),
         since: since.unwrap_or(WallMs(1)),
         new: Vec::new(),
@@ -71,10 +71,10 @@ pub(super) fn duty(since: Option<WallMs>) -> Duty {
     }
 }
 
-const BEHIND: Behind = Behind { entries: 4, seconds: 2, eta_seconds: None };
+const LAG: ReplicationLag = ReplicationLag { entries: 4, seconds: 2, eta_seconds: None };
 
 pub(super) fn status(memory: &Memory) -> Status {
-    let troubles = diagnosis().troubles();
+    let issues = diagnosis().issues();
     Status {
         node: origin().node,
         name: "kyiv-1".to_owned(),
@@ -99,20 +99,20 @@ pub(super) fn status(memory: &Memory) -> Status {
             bytes_out: 2,
             reason: None,
         }],
-        behind: [(member("LT"), BEHIND)].into(),
+        behind: [(member("LT"), LAG)].into(),
         members: vec![MemberStatus {
             member: member("LT"),
-            standing: Standing::Linked,
+            reachability: Reachability::Linked,
             since: Some(WallMs(1)),
             reason: None,
             heard_at: Some(WallMs(1)),
-            behind: BEHIND,
+            behind: LAG,
             forks: 0,
             strays: 0,
             quarantined: 0,
             nodes: Vec::new(),
         }],
-        lives: vec![IncarnationStatus { incarnation: Incarnation(0xff), opened: WallMs(1), reason: None }],
+        incarnations: vec![IncarnationStatus { incarnation: Incarnation(0xff), opened: WallMs(1), reason: None }],
         forks: Vec::new(),
         quarantined: 0,
         quarantine: Vec::new(),
@@ -122,7 +122,7 @@ pub(super) fn status(memory: &Memory) -> Status {
         cuts: Vec::new(),
         state: RunState::Running,
         healthy: false,
-        troubles,
+        issues,
         frontier: FrontierStatus { logs: 1, entries: 2, hash: "00".to_owned() },
     }
 }
@@ -132,12 +132,12 @@ pub(super) fn diagnosis() -> Diagnosis {
         severity,
         code,
         subject: None,
-        what: "something is".to_owned(),
-        remedy: "do something".to_owned(),
+        message: "test finding".to_owned(),
+        remedy: "test remedy".to_owned(),
         since: None,
         records: Vec::new(),
     };
-    let findings = vec![finding(Gravity::Note, "small"), finding(Gravity::Critical, "grave")];
+    let findings = vec![finding(IssueSeverity::Note, "small"), finding(IssueSeverity::Critical, "grave")];
     let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
     Diagnosis::new(node, WallMs(5), RunState::Running, findings)
 }

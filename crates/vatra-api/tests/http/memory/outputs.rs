@@ -1,13 +1,13 @@
 //! The node in memory belongs to no site.
 
 use vatra_api::*;
-use vatra_api::{Act, Administration, Erasure, ExerciseStatus};
+use vatra_api::{Administration, AuditEvent, Erasure, ExerciseStatus};
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
 use vatra_stream::Start;
 
-fn no_site<T>() -> Result<T, Refusal> {
-    Err(Refusal::new(RefusalKind::Unavailable, "there is no site"))
+fn no_site<T>() -> Result<T, ServiceError> {
+    Err(ServiceError::new(ServiceErrorKind::Unavailable, "the fake node has no site"))
 }
 
 impl Subscriptions for super::Node {
@@ -15,34 +15,39 @@ impl Subscriptions for super::Node {
         Vec::new()
     }
 
-    async fn put_subscription(&self, _: String, _: SubscriptionOrder) -> Result<NamedSubscription, Refusal> {
+    async fn put_subscription(&self, _: String, _: SubscriptionRequest) -> Result<NamedSubscription, ServiceError> {
         no_site()
     }
 
-    async fn open_subscription(&self, _: &Caller, _: String, _: Start) -> Result<Opened, Refusal> {
+    async fn open_subscription(&self, _: &Caller, _: String, _: Start) -> Result<OpenedSubscription, ServiceError> {
         no_site()
     }
 
-    async fn steer_subscription(&self, _: &Caller, _: String, _: Steering) -> Result<NamedSubscription, Refusal> {
+    async fn control_subscription(
+        &self,
+        _: &Caller,
+        _: String,
+        _: SubscriptionAction,
+    ) -> Result<NamedSubscription, ServiceError> {
         no_site()
     }
 }
 
 /// These are tested on real nodes.
 impl Administration for super::Node {
-    async fn erase(&self, _: &Caller, _: RecordId, _: String) -> Result<(), Refusal> {
+    async fn erase(&self, _: &Caller, _: RecordId, _: String) -> Result<(), ServiceError> {
         Ok(())
     }
 
-    async fn erasure(&self, id: RecordId) -> Result<Erasure, Refusal> {
+    async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
         Ok(Erasure { id, at: None, by: None, reason: String::new(), confirmed: 0, members: Vec::new() })
     }
 
-    async fn exercises(&self, _: Tlp) -> Result<Vec<ExerciseStatus>, Refusal> {
+    async fn exercises(&self, _: Tlp) -> Result<Vec<ExerciseStatus>, ServiceError> {
         Ok(Vec::new())
     }
 
-    fn audit(&self, _: Act) {}
+    fn audit(&self, _: AuditEvent) {}
 
     async fn flush_audit(&self) {}
 }

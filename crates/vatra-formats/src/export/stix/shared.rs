@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::{Handling, Sector, Tlp};
 
-use crate::export::{Publisher, label, named_uuid, pruned, sector_words};
+use crate::export::{Publisher, named_uuid, sector_names, strip_empty, tlp_label};
 
 /// What holds the fields for which STIX has no property.
 pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
@@ -19,7 +19,7 @@ fn object(kind: &str, name: &str, mut fields: Value) -> Value {
     fields["id"] = format!("{kind}--{}", named_uuid(&[kind.as_bytes(), name.as_bytes()])).into();
     fields["created"] = CREATED.into();
     fields["modified"] = (kind != "marking-definition").then_some(CREATED).into();
-    pruned(fields)
+    strip_empty(fields)
 }
 
 /// The definition of our extension, after its author.
@@ -32,7 +32,7 @@ fn extension() -> [Value; 2] {
     let project = object("identity", "vatra", json!({"name": "Vatra", "identity_class": "system"}));
     let fields = json!({
         "name": "Vatra", "created_by_ref": project["id"], "version": "1.0.0", "extension_types": ["property-extension"],
-        "schema": "Fields of alerts, answers and contacts as the OpenAPI description of a Vatra node has them.",
+        "schema": "Fields of alerts, responses and contacts, as defined in the OpenAPI description of a Vatra node.",
     });
     let mut definition = object("extension-definition", "", fields);
     definition["id"] = EXTENSION.into();
@@ -50,7 +50,7 @@ fn tlp(tlp: Tlp) -> Value {
     };
     json!({
         "type": "marking-definition", "spec_version": "2.1", "id": format!("marking-definition--{uuid}"),
-        "created": "2022-10-01T00:00:00.000Z", "name": label(tlp),
+        "created": "2022-10-01T00:00:00.000Z", "name": tlp_label(tlp),
         "extensions": {"extension-definition--60a3c5c5-0d10-413e-aab3-9e08dde9e88d": {
             "extension_type": "property-extension", "tlp_2_0": tlp,
         }},
@@ -70,7 +70,7 @@ fn sector(sector: Sector) -> Value {
     object(
         "identity",
         sector.as_str(),
-        json!({"name": sector, "identity_class": "class", "sectors": [sector_words(sector).0]}),
+        json!({"name": sector, "identity_class": "class", "sectors": [sector_names(sector).0]}),
     )
 }
 

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use crate::import::json::Fields;
 
 /// Branches around each other that are read; the item's own nesting is bounded too.
-const BRANCHES_DEEP_MAX: usize = 32;
+const BRANCH_DEPTH_MAX: usize = 32;
 
 /// Names of products by id.
 #[derive(Debug, Default)]
 pub(super) struct Products(BTreeMap<String, String>);
 
 impl Products {
-    pub(super) fn of(tree: &Fields<'_>) -> Products {
+    pub(super) fn from_tree(tree: &Fields<'_>) -> Products {
         let mut products = Products::default();
         for product in tree.objects("full_product_names") {
             products.add(&product);
         }
-        products.branches(tree, 0);
+        products.add_branches(tree, 0);
         for relationship in tree.objects("relationships") {
-            products.add(&relationship.within("full_product_name"));
+            products.add(&relationship.object("full_product_name"));
         }
         for group in tree.objects("product_groups") {
             let ids = group.texts("product_ids");
@@ -32,13 +32,13 @@ impl Products {
         products
     }
 
-    fn branches(&mut self, parent: &Fields<'_>, deep: usize) {
-        if deep == BRANCHES_DEEP_MAX {
+    fn add_branches(&mut self, parent: &Fields<'_>, depth: usize) {
+        if depth == BRANCH_DEPTH_MAX {
             return;
         }
         for branch in parent.objects("branches") {
-            self.add(&branch.within("product"));
-            self.branches(&branch, deep + 1);
+            self.add(&branch.object("product"));
+            self.add_branches(&branch, depth + 1);
         }
     }
 

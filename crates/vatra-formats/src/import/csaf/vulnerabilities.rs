@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use vatra_model::schema::enums::{Action, Severity};
 
-use crate::import::builder::Finding;
-use crate::import::csaf::external;
+use crate::import::builder::DraftBuilder;
+use crate::import::csaf::add_external_reference;
 use crate::import::csaf::products::Products;
 use crate::import::json::{Fields, texts};
-use crate::import::text::{line, paragraph};
+use crate::import::text::{push_paragraph, single_line};
 
 /// Names of products in one list.
 const PRODUCTS_NAMED_MAX: usize = 40;
@@ -23,41 +23,41 @@ const NOTE_CHARS_MAX: usize = 800;
 struct Statuses<'a> {
     affected: BTreeSet<Cow<'a, str>>,
     fixed: BTreeSet<Cow<'a, str>>,
-    open: BTreeSet<Cow<'a, str>>,
+    under_investigation: BTreeSet<Cow<'a, str>>,
 }
 
 /// Puts the vulnerabilities into the alert.
-pub(super) fn read(found: &mut Finding, vulnerabilities: &[Fields<'_>], products: &Products) {
+pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], products: &Products) {
     let mut statuses = Statuses::default();
     for vulnerability in vulnerabilities {
         statuses.add(vulnerability);
     }
-    list(found, "Affected products", &statuses.affected, products);
-    list(found, "Fixed in", &statuses.fixed, products);
-    list(found, "Under investigation", &statuses.open, products);
+    add_product_list(builder, "Affected products", &statuses.affected, products);
+    add_product_list(builder, "Fixed in", &statuses.fixed, products);
+    add_product_list(builder, "Under investigation", &statuses.under_investigation, products);
     let (mut highest, mut remedies) = (None, BTreeSet::new());
     for vulnerability in vulnerabilities {
-        let (id, score) = (number(vulnerability), highest_score(vulnerability));
+        let (id, score) = (vulnerability_id(vulnerability), highest_score(vulnerability));
         match &id {
-            Some(id) => found.vulnerability(id),
-            None => found.note("A vulnerability has no number."),
+            Some(id) => builder.add_vulnerability(id),
+            None => builder.add_note("A vulnerability has no number."),
         }
         let weaknesses = vulnerability.objects("cwe").into_iter().chain(vulnerability.objects("cwes"));
         for weakness in weaknesses.filter_map(|weakness| weakness.text("id")) {
-            found.classify(&format!("cwe:{weakness}"));
+            builder.add_classification(&format!("cwe:{weakness}"));
         }
-        describe(found, vulnerability, id.as_deref().unwrap_or("A vulnerability"), score);
-        remediations(found, vulnerability, &mut remedies);
+        describe(builder, vulnerability, id.as_deref().unwrap_or("A vulnerability"), score);
+        add_remediations(builder, vulnerability, &mut remedies);
         for reference in vulnerability.objects("references") {
-            external(found, &reference);
+            add_external_reference(builder, &reference);
         }
         highest = highest.max(score);
     }
-    found.severity = highest.map_or(found.severity, |score| found.severity.max(severity(score)));
+    builder.severity = highest.map_or(builder.severity, |score| builder.severity.max(severity(score)));
 }
 
 /// Its CVE number, else the first other id.
-fn number(vulnerability: &Fields<'_>) -> Option<String> {
+fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
     let other = || vulnerability.objects("ids").iter().find_map(|id| Some(id.text("text")?.into_owned()));
     vulnerability.text("cve").map(|cve| cve.into_owned()).or_else(other)
 }
@@ -67,10 +67,10 @@ fn highest_score(vulnerability: &Fields<'_>) -> Option<u32> {
     // 2.0 has `scores`, 2.1 `metrics` with the scores under `content`.
     let metrics = vulnerability.objects("metrics");
     let scores = vulnerability.objects("scores").into_iter();
-    let scores = scores.chain(metrics.iter().map(|metric| metric.within("content")));
+    let scores = scores.chain(metrics.iter().map(|metric| metric.object("content")));
     let score = |fields: Fields<'_>| {
         ["cvss_v4", "cvss_v3", "cvss_v2"].iter().find_map(|version| {
-            let score: f64 = fields.within(version).text("baseScore")?.parse().ok()?;
+            let score: f64 = fields.object(version).text("baseScore")?.parse().ok()?;
             (0.0..=10.0).contains(&score).then_some((score * 10.0).round() as u32)
         })
     };
@@ -87,48 +87,48 @@ fn severity(score: u32) -> Severity {
     }
 }
 
-fn describe(found: &mut Finding, vulnerability: &Fields<'_>, id: &str, score: Option<u32>) {
-    let mut said: Vec<String> = Vec::new();
-    said.extend(score.map(|score| format!("CVSS {}.{}.", score / 10, score % 10)));
-    said.extend(vulnerability.text("title").filter(|title| title != id).map(|title| format!("{title}.")));
-    said.extend(vulnerability.objects("notes").iter().filter_map(|note| Some(note.text("text")?.into_owned())));
+fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, score: Option<u32>) {
+    let mut parts: Vec<String> = Vec::new();
+    parts.extend(score.map(|score| format!("CVSS {}.{}.", score / 10, score % 10)));
+    parts.extend(vulnerability.text("title").filter(|title| title != id).map(|title| format!("{title}.")));
+    parts.extend(vulnerability.objects("notes").iter().filter_map(|note| Some(note.text("text")?.into_owned())));
     for threat in vulnerability.objects("threats") {
         if let (Some(category), Some(details)) = (threat.text("category"), threat.text("details")) {
-            said.push(format!("{}: {details}.", category.replace('_', " ")));
+            parts.push(format!("{}: {details}.", category.replace('_', " ")));
         }
     }
-    if !said.is_empty() {
-        paragraph(&mut found.body, &format!("{id}: {}", line(&said.join(" "), NOTE_CHARS_MAX).text));
+    if !parts.is_empty() {
+        push_paragraph(&mut builder.body, &format!("{id}: {}", single_line(&parts.join(" "), NOTE_CHARS_MAX).text));
     }
 }
 
 /// What to do, each once, with its address where there is one.
-fn remediations(found: &mut Finding, vulnerability: &Fields<'_>, known: &mut BTreeSet<String>) {
+fn add_remediations(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, seen: &mut BTreeSet<String>) {
     for remediation in vulnerability.objects("remediations") {
         let category = remediation.text("category").unwrap_or_default();
         let details = remediation.text("details").unwrap_or_default();
         let url = remediation.text("url").filter(|url| !details.contains(&**url)).unwrap_or_default();
         if matches!(&*category, "vendor_fix" | "optional_patch") {
-            found.actions.insert(Action::Patch);
+            builder.actions.insert(Action::Patch);
         }
         let text = match &*category {
             "no_fix_planned" => format!("No fix is planned: {details} {url}"),
             "none_available" => format!("No fix is available: {details} {url}"),
             _ => format!("{details} {url}"),
         };
-        if known.insert(text.clone()) {
-            paragraph(&mut found.instruction, &text);
+        if seen.insert(text.clone()) {
+            push_paragraph(&mut builder.instruction, &text);
         }
     }
 }
 
 impl<'a> Statuses<'a> {
     fn add(&mut self, vulnerability: &Fields<'a>) {
-        for (status, ids) in vulnerability.within("product_status").iter() {
+        for (status, ids) in vulnerability.object("product_status").iter() {
             let list = match status {
                 "known_affected" | "first_affected" | "last_affected" => &mut self.affected,
                 "fixed" | "first_fixed" | "recommended" => &mut self.fixed,
-                "under_investigation" => &mut self.open,
+                "under_investigation" => &mut self.under_investigation,
                 _ => continue,
             };
             list.extend(texts(ids));
@@ -136,17 +136,17 @@ impl<'a> Statuses<'a> {
     }
 }
 
-fn list(found: &mut Finding, what: &str, ids: &BTreeSet<Cow<'_, str>>, products: &Products) {
+fn add_product_list(builder: &mut DraftBuilder, heading: &str, ids: &BTreeSet<Cow<'_, str>>, products: &Products) {
     if ids.is_empty() {
         return;
     }
     let names: BTreeSet<&str> = ids.iter().map(|id| products.name(id)).collect();
-    let mut text = format!("{what}:\n");
+    let mut text = format!("{heading}:\n");
     for name in names.iter().take(PRODUCTS_NAMED_MAX) {
-        text.push_str(&format!("\n- {}", line(name, PRODUCT_CHARS_MAX).text));
+        text.push_str(&format!("\n- {}", single_line(name, PRODUCT_CHARS_MAX).text));
     }
     if names.len() > PRODUCTS_NAMED_MAX {
         text.push_str(&format!("\n- and {} more", names.len() - PRODUCTS_NAMED_MAX));
     }
-    paragraph(&mut found.body, &text);
+    push_paragraph(&mut builder.body, &text);
 }

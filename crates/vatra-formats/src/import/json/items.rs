@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::import::ImportProblem;
 use crate::import::json::{Key, scalar};
-use crate::import::text::shown;
+use crate::import::text::excerpt;
 
 /// Items that one file may have.
 pub const ITEMS_MAX: usize = 1_000_000;
@@ -23,36 +23,36 @@ pub(crate) struct Items<'a> {
     /// The items up to [`ITEMS_MAX`], or up to the place where the document broke off.
     pub(crate) items: Vec<&'a RawValue>,
     /// Items past [`ITEMS_MAX`].
-    pub(crate) left_out: usize,
+    pub(crate) excess: usize,
     /// Whether there was such a list at all.
-    pub(crate) found: bool,
+    pub(crate) has_list: bool,
     /// Short values of the document's other keys.
     head: BTreeMap<String, String>,
     /// Why the document could not be read to its end.
-    pub(crate) broken: Option<String>,
+    pub(crate) parse_error: Option<String>,
 }
 
 impl<'a> Items<'a> {
     /// The elements of the list under `key` of the document, or of the document itself if it is a list.
-    pub(crate) fn of_document(bytes: &'a [u8], key: &str) -> Items<'a> {
+    pub(crate) fn from_document(bytes: &'a [u8], key: &str) -> Items<'a> {
         let mut items = Items::default();
         let mut reader = serde_json::Deserializer::from_slice(bytes);
         let document = Document { key, items: &mut items };
         let end = document.deserialize(&mut reader).and_then(|()| reader.end());
         // Its position counts from the start of the file, so it is kept.
-        items.broken = end.err().map(|error| shown(&error.to_string()));
+        items.parse_error = end.err().map(|error| excerpt(&error.to_string()));
         items
     }
 
     /// As [`Items::of_document`]; a document without such a list is the one item.
-    pub(crate) fn or_whole(bytes: &'a [u8], key: &str) -> Items<'a> {
-        let mut items = Items::of_document(bytes, key);
-        if !items.found && items.broken.is_none() {
+    pub(crate) fn from_list_or_single(bytes: &'a [u8], key: &str) -> Items<'a> {
+        let mut items = Items::from_document(bytes, key);
+        if !items.has_list && items.parse_error.is_none() {
             match serde_json::from_slice::<&RawValue>(bytes) {
                 Ok(document) => items.items.push(document),
-                Err(error) => items.broken = Some(shown(&error.to_string())),
+                Err(error) => items.parse_error = Some(excerpt(&error.to_string())),
             }
-            items.found = true;
+            items.has_list = true;
         }
         items
     }
@@ -64,11 +64,11 @@ impl<'a> Items<'a> {
 
     /// What is wrong with the document beyond its items, said after them.
     pub(crate) fn problem(&self, key: &str) -> Option<ImportProblem> {
-        match &self.broken {
-            Some(why) => Some(ImportProblem::new("", format!("cannot be read further: {why}"))),
-            None if !self.found => Some(ImportProblem::new(key, "is missing")),
-            None if self.left_out > 0 => {
-                let detail = format!("{} more were left out, the limit is {ITEMS_MAX}", self.left_out);
+        match &self.parse_error {
+            Some(error) => Some(ImportProblem::new("", format!("invalid JSON: {error}"))),
+            None if !self.has_list => Some(ImportProblem::new(key, "is missing")),
+            None if self.excess > 0 => {
+                let detail = format!("{} items were skipped because the limit is {ITEMS_MAX}", self.excess);
                 Some(ImportProblem::new(key, detail))
             }
             None => None,
@@ -140,7 +140,7 @@ impl<'de: 'a, 'a> Visitor<'de> for List<'_, 'a> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
-        self.items.found = true;
+        self.items.has_list = true;
         while self.items.items.len() < self.count_max {
             match seq.next_element::<&'a RawValue>()? {
                 Some(item) => self.items.items.push(item),
@@ -148,7 +148,7 @@ impl<'de: 'a, 'a> Visitor<'de> for List<'_, 'a> {
             }
         }
         while seq.next_element::<IgnoredAny>()?.is_some() {
-            self.items.left_out += 1;
+            self.items.excess += 1;
         }
         Ok(())
     }

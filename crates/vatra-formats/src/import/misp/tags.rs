@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use vatra_model::schema::enums::{AlertKind, Handling, Sector, Tlp};
 
-use crate::import::json::{Fields, elements, inner, scalar};
+use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::sectors;
 
 /// Taxonomies of classified or otherwise restricted information, whose words are not known here.
-const RESTRICTING: &[&str] = &[
+const RESTRICTIVE_TAXONOMIES: &[&str] = &[
     "cssa:sharing-class=",
     "data-classification:",
     "de-vs:",
@@ -38,7 +38,7 @@ pub(super) struct Tags {
 
 impl Tags {
     /// The value of a tag that our own feed writes, such as `vatra:severity="extreme"`.
-    pub(super) fn ours(&self, name: &str) -> Option<&str> {
+    pub(super) fn vatra_value(&self, name: &str) -> Option<&str> {
         self.classification
             .iter()
             .find_map(|tag| tag.strip_prefix("vatra:")?.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
@@ -46,49 +46,49 @@ impl Tags {
 
     /// Reads the tags of an event or a part of it, and those of its galaxy clusters, which usually stand among
     /// the tags as well.
-    pub(super) fn of(part: &Fields<'_>) -> Tags {
+    pub(super) fn parse(part: &Fields<'_>) -> Tags {
         let mut tags = Tags::default();
         for (name, _) in names(part) {
-            tags.read(&name);
+            tags.add(&name);
         }
         for cluster in part.objects("Galaxy").iter().flat_map(|galaxy| galaxy.objects("GalaxyCluster")) {
             if let Some(name) = cluster.text("tag_name") {
-                tags.read(&name);
+                tags.add(&name);
             }
         }
         tags
     }
 
     /// Reads the tags that an attribute has from its event.
-    pub(super) fn read_inherited(&mut self, attribute: &Fields<'_>) {
+    pub(super) fn add_inherited(&mut self, attribute: &Fields<'_>) {
         for (name, _) in names(attribute).into_iter().filter(|(_, inherited)| *inherited) {
-            self.read(&name);
+            self.add(&name);
         }
     }
 
-    fn read(&mut self, tag: &str) {
+    fn add(&mut self, tag: &str) {
         if let Some(tlp) = tlp(tag) {
-            return self.label.add(Label::of(Some(tlp)));
+            return self.label.merge(Label::from_tlp(Some(tlp)));
         }
         let lower = tag.to_ascii_lowercase();
         if let Some(handling) = handling(&lower) {
             self.handling.insert(handling);
             return;
         }
-        if RESTRICTING.iter().any(|taxonomy| lower.starts_with(taxonomy)) {
+        if RESTRICTIVE_TAXONOMIES.iter().any(|taxonomy| lower.starts_with(taxonomy)) {
             self.label.unknown.insert(tag.to_owned());
         }
         if lower.strip_prefix("exercise").is_some_and(|rest| !rest.starts_with(char::is_alphanumeric)) {
             self.exercise.get_or_insert_with(|| tag.to_owned());
         }
-        self.sectors.extend(sectors::of_tag(tag));
+        self.sectors.extend(sectors::from_tag(tag));
         self.confidence = self.confidence.or(confidence(&lower));
         if let Some(kind) = kind(&lower) {
             // Our own word for it wins over a taxonomy's.
-            let ours = lower.starts_with("vatra:");
-            self.kind = if ours { Some(kind) } else { self.kind.or(Some(kind)) };
+            let is_vatra_tag = lower.starts_with("vatra:");
+            self.kind = if is_vatra_tag { Some(kind) } else { self.kind.or(Some(kind)) };
         }
-        if !self.classification.iter().any(|known| known == tag) {
+        if !self.classification.iter().any(|existing| existing == tag) {
             self.classification.push(tag.to_owned());
         }
     }
@@ -101,8 +101,8 @@ fn names<'a>(part: &Fields<'a>) -> Vec<(Cow<'a, str>, bool)> {
     for tag in ["Tag", "EventTag", "AttributeTag"].iter().flat_map(|key| part.all(key)) {
         let list = if tag.get().starts_with('"') { vec![tag] } else { elements(Some(tag)).0 };
         for tag in list {
-            let fields = inner(tag).unwrap_or_default();
-            let name = fields.text("name").or_else(|| fields.within("Tag").text("name")).or_else(|| scalar(tag));
+            let fields = parse_object(tag).unwrap_or_default();
+            let name = fields.text("name").or_else(|| fields.object("Tag").text("name")).or_else(|| scalar(tag));
             names.extend(name.map(|name| (name, fields.is_true("inherited"))));
         }
     }
@@ -116,9 +116,9 @@ fn tlp(tag: &str) -> Option<Tlp> {
         let (predicate, value) = lower.split_once('=')?;
         let predicate = predicate.trim_end();
         let is_tlp = predicate.ends_with(":tlp") || predicate.ends_with("traffic-light-protocol");
-        is_tlp.then(|| label::word_of(value))
+        is_tlp.then(|| label::parse_tlp_colour(value))
     };
-    label::spelled(tag).or_else(of_other)
+    label::parse_tlp_tag(tag).or_else(of_other)
 }
 
 /// Restrictions on use, with any blanks in them.
@@ -126,7 +126,7 @@ fn handling(tag: &str) -> Option<Handling> {
     if label::is_chatham_house(tag) {
         return Some(Handling::ChathamHouse);
     }
-    label::permissible_actions(tag)
+    label::parse_pap(tag)
 }
 
 /// `vatra:kind="outage"`, or a code of the Reference Security Incident Taxonomy: something that happened,

@@ -16,11 +16,11 @@ use crate::import::timestamps;
 use crate::import::{ImportDefaults, ImportProblem};
 
 /// Types that are alerts of their own when no container refers to them.
-const ALONE: &[&str] = &["incident", "campaign", "vulnerability", "indicator"];
+const STANDALONE_TYPES: &[&str] = &["incident", "campaign", "vulnerability", "indicator"];
 /// Types that are alerts of their own when there is something to look for them by.
-const SUBJECTS: &[&str] = &["infrastructure", "intrusion-set", "malware", "threat-actor", "tool"];
+const SUBJECT_TYPES: &[&str] = &["infrastructure", "intrusion-set", "malware", "threat-actor", "tool"];
 /// Types that say something about other objects.
-pub(super) const REMARKS: &[&str] = &[
+pub(super) const ANNOTATION_TYPES: &[&str] = &[
     "language-content",
     "note",
     "opinion",
@@ -31,20 +31,20 @@ pub(super) const REMARKS: &[&str] = &[
     "x-opencti-task",
 ];
 /// Standard types that refer to other objects without gathering them into something of its own.
-const NO_CONTAINERS: &[&str] = &["malware-analysis", "observed-data", "relationship"];
+const NON_CONTAINER_TYPES: &[&str] = &["malware-analysis", "observed-data", "relationship"];
 /// References to observables inside an object, such as the samples of malware, are properties with these ends.
-const EMBEDDED_ENDS: &[&str] = &["_ref", "_refs"];
+const REF_SUFFIXES: &[&str] = &["_ref", "_refs"];
 /// Properties with such ends that are about something else.
 const NOT_EMBEDDED: &[&str] = &["created_by_ref", "object_marking_refs", "object_refs"];
 /// Bytes of one object: a report that refers to 20,000 indicators has more than one MiB.
 const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bundles around each other that are opened.
-const BUNDLES_DEEP_MAX: usize = 8;
+const BUNDLE_DEPTH_MAX: usize = 8;
 /// How often the text of the whole file may be read, so that a small file with endless references ends soon.
-const READ_TIMES_MAX: usize = 16;
+const READ_BUDGET_FACTOR: usize = 16;
 
 /// What following one reference costs, as bytes that are read.
-const JOINED_BYTES: usize = 64;
+const REFERENCE_COST_BYTES: usize = 64;
 
 /// The objects of a file, still as JSON text, and what is known of them. Objects are named by their index.
 pub(super) struct Bundle<'a> {
@@ -52,17 +52,17 @@ pub(super) struct Bundle<'a> {
     /// The newest version of each id.
     newest: BTreeMap<Cow<'a, str>, usize>,
     /// What containers refer to.
-    referred: BTreeSet<usize>,
+    contained: BTreeSet<usize>,
     /// What the marking definitions of the file say.
     markings: BTreeMap<Cow<'a, str>, Vec<Meaning>>,
     /// What relationships join, both ways.
     related: BTreeMap<usize, Vec<Related>>,
     /// Notes, opinions, sightings and the like, by what they are about.
-    remarks: BTreeMap<usize, Vec<usize>>,
+    annotations: BTreeMap<usize, Vec<usize>>,
     /// What observables and malware name inside themselves, until all objects are known.
     embedded: Vec<(usize, Cow<'a, str>)>,
     /// Subjects that their label keeps from being alerts.
-    refused: BTreeSet<usize>,
+    rejected: BTreeSet<usize>,
     defaults: &'a ImportDefaults,
     bytes_left: Cell<usize>,
 }
@@ -72,7 +72,7 @@ pub(super) struct Bundle<'a> {
 pub(super) struct Object<'a> {
     raw: &'a RawValue,
     /// Where it stands in the file, counted from 1.
-    pub(super) place: usize,
+    pub(super) item_number: usize,
     pub(super) id: Cow<'a, str>,
     pub(super) kind: Cow<'a, str>,
     /// As a time, and as written, because times are finer than ours.
@@ -99,14 +99,14 @@ impl<'a> Bundle<'a> {
         let mut bundle = Bundle {
             objects: Vec::new(),
             newest: BTreeMap::new(),
-            referred: BTreeSet::new(),
+            contained: BTreeSet::new(),
             markings: BTreeMap::new(),
             related: BTreeMap::new(),
-            remarks: BTreeMap::new(),
+            annotations: BTreeMap::new(),
             embedded: Vec::new(),
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             defaults,
-            bytes_left: Cell::new(bytes.saturating_mul(READ_TIMES_MAX)),
+            bytes_left: Cell::new(bytes.saturating_mul(READ_BUDGET_FACTOR)),
         };
         let mut unreadable = Vec::new();
         for item in items {
@@ -121,7 +121,7 @@ impl<'a> Bundle<'a> {
             }
         }
         let subjects = bundle.newest.values().filter(|index| bundle.is_subject(**index));
-        bundle.refused = subjects.copied().filter(|index| bundle.is_refused(*index)).collect();
+        bundle.rejected = subjects.copied().filter(|index| bundle.is_rejected(*index)).collect();
         (bundle, unreadable)
     }
 
@@ -130,11 +130,11 @@ impl<'a> Bundle<'a> {
         let is_large = raw.get().len() > OBJECT_BYTES_MAX;
         let fields = match Fields::read(raw) {
             Ok(fields) => fields,
-            Err(problem) => return self.refuse(problem, unreadable),
+            Err(problem) => return self.reject(problem, unreadable),
         };
         let kind = fields.text("type");
         if let (None | Some("bundle"), Some(objects)) = (kind.as_deref(), fields.get("objects"))
-            && bundles < BUNDLES_DEEP_MAX
+            && bundles < BUNDLE_DEPTH_MAX
         {
             for object in elements_up_to(Some(objects), ITEMS_MAX).0 {
                 self.add(object, bundles + 1, unreadable);
@@ -146,55 +146,56 @@ impl<'a> Bundle<'a> {
             return;
         }
         let Some(id) = fields.text("id") else {
-            return self.refuse(ImportProblem::new("id", "is missing"), unreadable);
+            return self.reject(ImportProblem::new("id", "is missing"), unreadable);
         };
         if is_large {
             let detail = format!("has {} bytes, the limit is {OBJECT_BYTES_MAX}", raw.get().len());
-            return self.refuse(ImportProblem::new("", detail), unreadable);
+            return self.reject(ImportProblem::new("", detail), unreadable);
         }
         let kind = kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
         if kind == "marking-definition" {
             // Two definitions of one id: the stricter counts, whichever is newer.
-            let (meanings, meaning) = (self.markings.entry(id.clone()).or_default(), marking::defined(&fields));
+            let (meanings, meaning) =
+                (self.markings.entry(id.clone()).or_default(), marking::parse_definition(&fields));
             if !meanings.contains(&meaning) {
                 meanings.push(meaning);
             }
         }
-        let modified = fields.text("modified").and_then(|text| Some((timestamps::read(&text)?, text)));
-        let gathers = |kind: &str| !REMARKS.contains(&kind) && !NO_CONTAINERS.contains(&kind);
+        let modified = fields.text("modified").and_then(|text| Some((timestamps::parse(&text)?, text)));
+        let can_contain = |kind: &str| !ANNOTATION_TYPES.contains(&kind) && !NON_CONTAINER_TYPES.contains(&kind);
         let refers = fields.get("object_refs").is_some_and(|refs| refs.get().starts_with('['));
-        let is_container = matches!(&*kind, "report" | "grouping") || (refers && gathers(&kind));
+        let is_container = matches!(&*kind, "report" | "grouping") || (refers && can_contain(&kind));
         let index = self.objects.len();
-        let is_newer = self.newest.get(&id).is_none_or(|known| self.objects[*known].modified < modified);
+        let is_newer = self.newest.get(&id).is_none_or(|existing| self.objects[*existing].modified < modified);
         if is_newer {
             self.newest.insert(id.clone(), index);
         }
         if observables::is_observable(&kind) || matches!(&*kind, "malware" | "malware-analysis") {
             let is_embedded =
-                |key: &str| EMBEDDED_ENDS.iter().any(|end| key.ends_with(end)) && !NOT_EMBEDDED.contains(&key);
+                |key: &str| REF_SUFFIXES.iter().any(|end| key.ends_with(end)) && !NOT_EMBEDDED.contains(&key);
             let refs = fields.iter().filter(|(key, _)| is_embedded(key)).flat_map(|(_, value)| texts(value));
             self.embedded.extend(refs.map(|id| (index, id)));
         }
         let is_revoked = fields.is_true("revoked");
-        let place = self.place(unreadable);
-        self.objects.push(Object { raw, place, id, kind, modified, is_container, is_revoked });
+        let item_number = self.next_item_number(unreadable);
+        self.objects.push(Object { raw, item_number, id, kind, modified, is_container, is_revoked });
     }
 
     /// The place of the object that is being added.
-    fn place(&self, unreadable: &[(usize, ImportProblem)]) -> usize {
+    fn next_item_number(&self, unreadable: &[(usize, ImportProblem)]) -> usize {
         self.objects.len() + unreadable.len() + 1
     }
 
     /// Keeps the place of an object that cannot be read.
-    fn refuse(&self, problem: ImportProblem, unreadable: &mut Vec<(usize, ImportProblem)>) {
-        unreadable.push((self.place(unreadable), problem));
+    fn reject(&self, problem: ImportProblem, unreadable: &mut Vec<(usize, ImportProblem)>) {
+        unreadable.push((self.next_item_number(unreadable), problem));
     }
 
     /// Notes down what an object refers to.
     fn link(&mut self, index: usize) {
         let object = &self.objects[index];
-        let is_remark = REMARKS.contains(&&*object.kind);
-        let joins = is_remark || object.kind == "relationship";
+        let is_annotation = ANNOTATION_TYPES.contains(&&*object.kind);
+        let joins = is_annotation || object.kind == "relationship";
         // What a withdrawn report gathered is withdrawn with it, not set free.
         if !object.is_container && (!joins || object.is_revoked) {
             return;
@@ -205,21 +206,21 @@ impl<'a> Bundle<'a> {
             // Custom containers may refer to each other; only a report takes another one in.
             let standard = matches!(&*object.kind, "report" | "grouping");
             let mut refs = ends("object_refs");
-            refs.retain(|at| !self.objects[*at].is_container || (standard && !self.is_standard(*at)));
-            self.referred.extend(refs);
+            refs.retain(|at| !self.objects[*at].is_container || (standard && !self.is_standard_container(*at)));
+            self.contained.extend(refs);
             return;
         }
         // Who may not know that two things belong together must not see them side by side.
-        if !self.label(&fields).lets_in(self.defaults) {
+        if !self.label(&fields).allows_inclusion(self.defaults) {
             return;
         }
-        if is_remark {
+        if is_annotation {
             let (observed, sighted) = (ends("observed_data_refs"), ends("sighting_of_ref"));
             let mut about = [ends("object_refs"), ends("object_ref"), sighted.clone()].concat();
             about.sort_unstable();
             about.dedup();
             for at in about {
-                self.remarks.entry(at).or_default().push(index);
+                self.annotations.entry(at).or_default().push(index);
             }
             for (at, observed) in sighted.iter().flat_map(|at| observed.iter().map(move |observed| (*at, *observed))) {
                 self.join(at, observed, false);
@@ -241,7 +242,7 @@ impl<'a> Bundle<'a> {
             .newest
             .values()
             .copied()
-            .filter(|index| self.is_container(*index) || (self.is_loose(*index) && self.stands_alone(*index)))
+            .filter(|index| self.is_container(*index) || (self.is_uncontained(*index) && self.is_standalone(*index)))
             .map(|index| (!self.is_container(index), index))
             .collect();
         alerts.sort_unstable();
@@ -251,15 +252,15 @@ impl<'a> Bundle<'a> {
     /// Whether an object gathers others into one alert.
     fn is_container(&self, index: usize) -> bool {
         let object = &self.objects[index];
-        object.is_container && (self.is_standard(index) || self.is_loose(index))
+        object.is_container && (self.is_standard_container(index) || self.is_uncontained(index))
     }
 
     /// Whether it is one of the two containers of the standard, which are alerts whoever refers to them.
-    fn is_standard(&self, index: usize) -> bool {
+    fn is_standard_container(&self, index: usize) -> bool {
         matches!(&*self.objects[index].kind, "report" | "grouping")
     }
 
-    fn stands_alone(&self, index: usize) -> bool {
+    fn is_standalone(&self, index: usize) -> bool {
         let kind = &*self.objects[index].kind;
         let related = || self.related(index).iter().map(|related| related.other);
         let subjects = || related().filter(|other| self.is_subject(*other));
@@ -268,26 +269,27 @@ impl<'a> Bundle<'a> {
             // refused for its label, the indicator must not be lost with it.
             "indicator" => {
                 subjects().next().is_none()
-                    || (subjects().all(|other| self.refused.contains(&other)) && !self.is_refused(index))
+                    || (subjects().all(|other| self.rejected.contains(&other)) && !self.is_rejected(index))
             }
-            _ if ALONE.contains(&kind) => true,
-            _ if SUBJECTS.contains(&kind) => {
-                self.objects[index].is_revoked || related().any(|other| self.is_loose(other) && self.is_evidence(other))
+            _ if STANDALONE_TYPES.contains(&kind) => true,
+            _ if SUBJECT_TYPES.contains(&kind) => {
+                self.objects[index].is_revoked
+                    || related().any(|other| self.is_uncontained(other) && self.is_evidence(other))
             }
             _ => false,
         }
     }
 
     /// Whether an object would be an alert of its own, but for its label.
-    fn is_refused(&self, index: usize) -> bool {
+    fn is_rejected(&self, index: usize) -> bool {
         let is_open = |object: Fields<'_>| self.label(&object).decide("", self.defaults).is_ok();
-        self.is_loose(index) && !Fields::read(self.objects[index].raw).is_ok_and(is_open)
+        self.is_uncontained(index) && !Fields::read(self.objects[index].raw).is_ok_and(is_open)
     }
 
     /// Whether an object may have indicators of its own.
     fn is_subject(&self, index: usize) -> bool {
         let kind = &*self.objects[index].kind;
-        SUBJECTS.contains(&kind) || (ALONE.contains(&kind) && kind != "indicator")
+        SUBJECT_TYPES.contains(&kind) || (STANDALONE_TYPES.contains(&kind) && kind != "indicator")
     }
 
     /// Whether an object says what to look for: an indicator, an observation, an observable.
@@ -297,8 +299,8 @@ impl<'a> Bundle<'a> {
     }
 
     /// Whether no container refers to an object.
-    pub(super) fn is_loose(&self, index: usize) -> bool {
-        !self.referred.contains(&index)
+    pub(super) fn is_uncontained(&self, index: usize) -> bool {
+        !self.contained.contains(&index)
     }
 
     pub(super) fn related(&self, index: usize) -> &[Related] {
@@ -306,8 +308,8 @@ impl<'a> Bundle<'a> {
     }
 
     /// Notes, opinions, sightings and the like about an object.
-    pub(super) fn remarks(&self, index: usize) -> &[usize] {
-        self.remarks.get(&index).map_or(&[], Vec::as_slice)
+    pub(super) fn annotations(&self, index: usize) -> &[usize] {
+        self.annotations.get(&index).map_or(&[], Vec::as_slice)
     }
 
     /// The newest version of the object with this id.
@@ -328,9 +330,9 @@ impl<'a> Bundle<'a> {
     /// Reads an object.
     pub(super) fn read(&self, index: usize) -> Result<Fields<'a>, ImportProblem> {
         let raw = self.objects[index].raw;
-        let joined = self.related(index).len() + self.remarks(index).len();
-        let Some(left) = self.bytes_left.get().checked_sub(raw.get().len() + joined * JOINED_BYTES) else {
-            let detail = "the file refers to its objects so often that reading it would take too long";
+        let joined = self.related(index).len() + self.annotations(index).len();
+        let Some(left) = self.bytes_left.get().checked_sub(raw.get().len() + joined * REFERENCE_COST_BYTES) else {
+            let detail = "too many references between objects: processing the file would take too long";
             return Err(ImportProblem::new("object_refs", detail).with_remedy("split the file"));
         };
         self.bytes_left.set(left);
@@ -339,11 +341,11 @@ impl<'a> Bundle<'a> {
 
     /// Who may read an object, by all that is said of it.
     pub(super) fn label(&self, object: &Fields<'_>) -> Label {
-        let mut label = marking::unmarked(object);
+        let mut label = marking::inline_label(object);
         for id in marking::ids(object) {
             for meaning in self.meanings(&id) {
                 match meaning {
-                    Meaning::Tlp(tlp) => label.add(Label::of(Some(tlp))),
+                    Meaning::Tlp(tlp) => label.merge(Label::from_tlp(Some(tlp))),
                     Meaning::Unknown => drop(label.unknown.insert(id.clone())),
                     Meaning::Handling(_) | Meaning::Statement => {}
                 }
@@ -362,7 +364,7 @@ impl<'a> Bundle<'a> {
 
     /// What a marking says; one that nobody here knows may say anything.
     fn meanings(&self, id: &str) -> Vec<Meaning> {
-        match (marking::known(id), self.markings.get(id)) {
+        match (marking::well_known(id), self.markings.get(id)) {
             (Some(known), _) => vec![known],
             (None, Some(defined)) => defined.clone(),
             (None, None) => vec![Meaning::Unknown],

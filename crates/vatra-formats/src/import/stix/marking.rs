@@ -2,12 +2,12 @@
 
 use vatra_model::schema::enums::{Handling, Tlp};
 
-use crate::import::json::{Fields, elements, inner, scalar};
+use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 
 /// Marking definitions that everybody knows: TLP 1 (STIX 2.1 section 7.2.1.4), TLP 2.0 (FIRST) and the
 /// AMBER+STRICT of OpenCTI, which is older than that of FIRST.
-const KNOWN: &[(&str, Tlp)] = &[
+const WELL_KNOWN_MARKINGS: &[(&str, Tlp)] = &[
     ("marking-definition--613f2e26-407d-48c7-9eca-b8e91df99dc9", Tlp::Clear),
     ("marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da", Tlp::Green),
     ("marking-definition--f88d31f6-486f-44da-b317-01333bde0b82", Tlp::Amber),
@@ -40,20 +40,20 @@ pub(super) enum Meaning {
 }
 
 /// The meaning of a marking that needs no definition.
-pub(super) fn known(id: &str) -> Option<Meaning> {
-    KNOWN.iter().find(|(known, _)| *known == id).map(|(_, tlp)| Meaning::Tlp(*tlp))
+pub(super) fn well_known(id: &str) -> Option<Meaning> {
+    WELL_KNOWN_MARKINGS.iter().find(|(candidate, _)| *candidate == id).map(|(_, tlp)| Meaning::Tlp(*tlp))
 }
 
 /// The meaning of a marking definition. OpenCTI writes TLP with a type and a name alone, or as a statement that
 /// says "custom" with the real words in properties of its own.
-pub(super) fn defined(marking: &Fields<'_>) -> Meaning {
-    let extensions = marking.within("extensions");
-    if let Some(word) = extensions.iter().find_map(|(_, extension)| inner(extension)?.text("tlp_2_0")) {
+pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
+    let extensions = marking.object("extensions");
+    if let Some(word) = extensions.iter().find_map(|(_, extension)| parse_object(extension)?.text("tlp_2_0")) {
         return Meaning::Tlp(tlp(&word));
     }
     let kind = marking.text("x_opencti_definition_type").or_else(|| marking.text("definition_type"));
     let kind = kind.unwrap_or_default().to_ascii_lowercase();
-    let definition = marking.within("definition");
+    let definition = marking.object("definition");
     let inside = definition.iter().find(|(key, _)| key.eq_ignore_ascii_case(&kind)).and_then(|(_, text)| scalar(text));
     let text = marking.text("x_opencti_definition").or(inside).or_else(|| marking.text("definition"));
     let text = text.or_else(|| marking.text("name")).unwrap_or_default();
@@ -64,7 +64,11 @@ pub(super) fn defined(marking: &Fields<'_>) -> Meaning {
     if !extensions.iter().all(|extension| is_technical(&extension)) {
         return Meaning::Unknown;
     }
-    match (kind.as_str(), label::spelled(&text).or_else(|| label::in_prose(&text)), label::permissible_actions(&text)) {
+    match (
+        kind.as_str(),
+        label::parse_tlp_tag(&text).or_else(|| label::find_tlp_in_text(&text)),
+        label::parse_pap(&text),
+    ) {
         (_, Some(tlp), _) => Meaning::Tlp(tlp),
         (_, None, Some(handling)) => Meaning::Handling(handling),
         ("pap", None, None) => Meaning::Handling(Handling::PapRed),
@@ -87,7 +91,7 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
         }
     }
     for granular in object.all("granular_markings").flat_map(|list| elements(Some(list)).0) {
-        match inner(granular) {
+        match parse_object(granular) {
             // A part may be marked with its language alone.
             Some(marking) => marking.all("marking_ref").for_each(&mut add),
             None => add(granular),
@@ -98,14 +102,15 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
 
 /// What an object says about its readers without markings: labels such as `tlp:amber`, and the organisations
 /// that OpenCTI restricts it to.
-pub(super) fn unmarked(object: &Fields<'_>) -> Label {
-    let tlp = object.texts("labels").iter().filter_map(|text| label::spelled(text)).max();
+pub(super) fn inline_label(object: &Fields<'_>) -> Label {
+    let tlp = object.texts("labels").iter().filter_map(|text| label::parse_tlp_tag(text)).max();
     let is_granted = |fields: &Fields<'_>| fields.get("granted_refs").is_some_and(|refs| refs.get() != "[]");
-    let narrow = object.within("extensions").iter().filter_map(|(_, value)| inner(value)).any(|ext| is_granted(&ext));
-    Label { tlp, narrow, ..Label::default() }
+    let is_restricted =
+        object.object("extensions").iter().filter_map(|(_, value)| parse_object(value)).any(|ext| is_granted(&ext));
+    Label { tlp, is_restricted, ..Label::default() }
 }
 
 /// `GREEN`, `TLP:GREEN`.
 fn tlp(text: &str) -> Tlp {
-    label::spelled(text).unwrap_or_else(|| label::word_of(text))
+    label::parse_tlp_tag(text).unwrap_or_else(|| label::parse_tlp_colour(text))
 }

@@ -43,11 +43,11 @@ pub(super) fn indicators<'a>(
 ) -> Vec<Indicator> {
     let kind = observable.text("type").unwrap_or_default();
     let text = |key: &str| observable.text(key).map(|text| text.into_owned());
-    let mut found: Vec<(String, String)> = Vec::new();
-    for (algorithm, hash) in observable.within("hashes").iter() {
+    let mut values: Vec<(String, String)> = Vec::new();
+    for (algorithm, hash) in observable.object("hashes").iter() {
         let prefix = if kind == "x509-certificate" { "x509-fingerprint-" } else { "" };
         if let (Some(name), Some(hash)) = (patterns::hash_type(algorithm), scalar(hash)) {
-            found.push((format!("{prefix}{name}"), hash.into_owned()));
+            values.push((format!("{prefix}{name}"), hash.into_owned()));
         }
     }
     let value = match &*kind {
@@ -66,23 +66,23 @@ pub(super) fn indicators<'a>(
         "network-traffic" => traffic(observable, find),
         _ => None,
     };
-    found.extend(value);
-    let only = found.len() == 1;
-    let made = found.into_iter().map(|(kind, value)| Indicator {
+    values.extend(value);
+    let only = values.len() == 1;
+    let converted = values.into_iter().map(|(kind, value)| Indicator {
         iid: if only { id.to_owned() } else { format!("{id}/{kind}") },
-        pattern: patterns::of_observable(&kind, &value),
+        pattern: patterns::from_observable(&kind, &value),
         kind,
         value: Some(value),
         ..Indicator::default()
     });
-    made.collect()
+    converted.collect()
 }
 
 /// Address and port of the far end.
 fn traffic<'a>(observable: &Fields<'a>, find: impl Fn(&str) -> Option<Fields<'a>>) -> Option<(String, String)> {
-    let far = find(&observable.text("dst_ref")?)?;
-    let (address, port) = (far.text("value")?, observable.text("dst_port")?);
-    let kind = if far.text("type")? == "domain-name" { "hostname|port" } else { "ip-dst|port" };
+    let destination = find(&observable.text("dst_ref")?)?;
+    let (address, port) = (destination.text("value")?, observable.text("dst_port")?);
+    let kind = if destination.text("type")? == "domain-name" { "hostname|port" } else { "ip-dst|port" };
     Some((kind.to_owned(), format!("{address}|{port}")))
 }
 

@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 pub(super) struct ProcessCollector;
 
 /// Facts of a process, as Linux has them.
-struct Facts {
+struct ProcessStats {
     cpu_seconds: f64,
     start_seconds: f64,
     resident_bytes: u64,
@@ -22,18 +22,18 @@ struct Facts {
     threads: u64,
 }
 
-impl Facts {
-    fn read() -> Option<Facts> {
+impl ProcessStats {
+    fn read() -> Option<ProcessStats> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         // The second field is the program's name in brackets, which may contain anything (proc(5)).
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         // Numbers of proc(5), which count from 1 and the two fields before.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        #[expect(clippy::cast_precision_loss, reason = "a rounded number of seconds will do")]
+        #[expect(clippy::cast_precision_loss, reason = "rounding is acceptable for a number of seconds")]
         let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
         let system = fs::read_to_string("/proc/stat").ok()?;
         let booted: f64 = system.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-        Some(Facts {
+        Some(ProcessStats {
             cpu_seconds: seconds(field(14)? + field(15)?),
             start_seconds: booted + seconds(field(22)?),
             resident_bytes: field(24)? * rustix::param::page_size() as u64,
@@ -47,28 +47,28 @@ impl Facts {
 
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(facts) = Facts::read() else { return Ok(()) };
-        let cpu = ConstCounter::new(facts.cpu_seconds);
+        let Some(stats) = ProcessStats::read() else { return Ok(()) };
+        let cpu = ConstCounter::new(stats.cpu_seconds);
         let about = encoder.encode_descriptor(
             "process_cpu_seconds",
-            "Processor time spent",
+            "Total user and system CPU time in seconds",
             None,
             prometheus_client::metrics::MetricType::Counter,
         )?;
         cpu.encode(about)?;
         let integer = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         for (name, help, value) in [
-            ("process_resident_memory_bytes", "Memory in use", integer(facts.resident_bytes)),
-            ("process_virtual_memory_bytes", "Addresses in use", integer(facts.virtual_bytes)),
-            ("process_open_fds", "Open files and sockets", integer(facts.open_files)),
-            ("process_max_fds", "Files and sockets that may be open", integer(facts.open_files_max)),
-            ("process_threads", "Threads", integer(facts.threads)),
+            ("process_resident_memory_bytes", "Resident memory size in bytes", integer(stats.resident_bytes)),
+            ("process_virtual_memory_bytes", "Virtual memory size in bytes", integer(stats.virtual_bytes)),
+            ("process_open_fds", "Number of open file descriptors", integer(stats.open_files)),
+            ("process_max_fds", "Maximum number of open file descriptors", integer(stats.open_files_max)),
+            ("process_threads", "Number of threads", integer(stats.threads)),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
-        let start = ConstGauge::new(facts.start_seconds);
-        let help = "Start of the process, in seconds since 1970";
+        let start = ConstGauge::new(stats.start_seconds);
+        let help = "Start time of the process in seconds since the Unix epoch";
         start.encode(encoder.encode_descriptor("process_start_time_seconds", help, None, start.metric_type())?)
     }
 }

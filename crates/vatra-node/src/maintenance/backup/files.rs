@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use vatra_store::create_private_dir;
 
 /// Files of a store that belong to the process that has it open, not to the store.
-const LEFT_OUT: [&str; 2] = ["LOCK", "ballast"];
+const RUNTIME_FILES: [&str; 2] = ["LOCK", "ballast"];
 /// Bytes of a file that are read at a time.
 const COPY_BUFFER_BYTES: usize = 256 * 1024;
 /// Files that a store may consist of.
@@ -19,82 +19,88 @@ const FILES_MAX: usize = 10_000;
 
 /// A file of a store, and what is in it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct FileSum {
+pub(super) struct FileChecksum {
     pub(super) path: PathBuf,
     bytes: u64,
     sha256: String,
 }
 
 /// Copies the files of a store, durably; gives their sums by path.
-pub(super) fn copy_store(from: &Path, to: &Path) -> anyhow::Result<Vec<FileSum>> {
+pub(super) fn copy_store(from: &Path, to: &Path) -> anyhow::Result<Vec<FileChecksum>> {
     let mut files = Vec::new();
-    copy_below(from, to, Path::new(""), &mut files)?;
+    copy_subtree(from, to, Path::new(""), &mut files)?;
     sync_parent(to)?;
     files.sort();
     Ok(files)
 }
 
-fn copy_below(from: &Path, to: &Path, below: &Path, files: &mut Vec<FileSum>) -> anyhow::Result<()> {
-    let target = to.join(below);
-    create_private_dir(&target).with_context(|| named(&target))?;
-    let source = from.join(below);
-    for item in fs::read_dir(&source).with_context(|| named(&source))? {
-        let item = item.with_context(|| named(&source))?;
-        let below = below.join(item.file_name());
-        let kind = item.file_type().with_context(|| named(&source))?;
+fn copy_subtree(from: &Path, to: &Path, relative: &Path, files: &mut Vec<FileChecksum>) -> anyhow::Result<()> {
+    let target = to.join(relative);
+    create_private_dir(&target).with_context(|| display_path(&target))?;
+    let source = from.join(relative);
+    for item in fs::read_dir(&source).with_context(|| display_path(&source))? {
+        let item = item.with_context(|| display_path(&source))?;
+        let relative = relative.join(item.file_name());
+        let kind = item.file_type().with_context(|| display_path(&source))?;
         if kind.is_dir() {
-            copy_below(from, to, &below, files)?;
-        } else if kind.is_file() && !LEFT_OUT.iter().any(|name| below == Path::new(name)) {
-            ensure!(files.len() < FILES_MAX, "{}: more than {FILES_MAX} files: this is no store", from.display());
-            files.push(copy_file(&from.join(&below), &to.join(&below), below)?);
+            copy_subtree(from, to, &relative, files)?;
+        } else if kind.is_file() && !RUNTIME_FILES.iter().any(|name| relative == Path::new(name)) {
+            ensure!(
+                files.len() < FILES_MAX,
+                "{} is not a store: it contains more than {FILES_MAX} files",
+                from.display()
+            );
+            files.push(copy_file(&from.join(&relative), &to.join(&relative), relative)?);
         }
     }
     sync(&target)
 }
 
-fn copy_file(from: &Path, to: &Path, path: PathBuf) -> anyhow::Result<FileSum> {
-    let bytes = fs::copy(from, to).with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
-    let copied = File::open(to).with_context(|| named(to))?;
-    copied.sync_all().with_context(|| named(to))?;
-    let (hashed, sha256) = sum(&copied).with_context(|| named(to))?;
-    ensure!(hashed == bytes, "{}: {hashed} bytes instead of {bytes}", to.display());
-    Ok(FileSum { path, bytes, sha256 })
+fn copy_file(from: &Path, to: &Path, path: PathBuf) -> anyhow::Result<FileChecksum> {
+    let bytes = fs::copy(from, to).with_context(|| format!("failed to copy {} to {}", from.display(), to.display()))?;
+    let copied = File::open(to).with_context(|| display_path(to))?;
+    copied.sync_all().with_context(|| display_path(to))?;
+    let (hashed, sha256) = checksum(&copied).with_context(|| display_path(to))?;
+    ensure!(hashed == bytes, "{}: read {hashed} bytes, expected {bytes}", to.display());
+    Ok(FileChecksum { path, bytes, sha256 })
 }
 
 /// Takes away what a process that had the store open left in it; gives the sums of its files, which are durable.
-pub(super) fn leave(store: &Path) -> anyhow::Result<Vec<FileSum>> {
-    for name in LEFT_OUT {
+pub(super) fn finalize_store(store: &Path) -> anyhow::Result<Vec<FileChecksum>> {
+    for name in RUNTIME_FILES {
         match fs::remove_file(store.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).with_context(|| named(store)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(error).with_context(|| display_path(store));
+            }
             _ => {}
         }
     }
     let mut files = Vec::new();
-    sums_below(store, Path::new(""), &mut files)?;
+    checksum_subtree(store, Path::new(""), &mut files)?;
     files.sort();
     Ok(files)
 }
 
 /// Sums of the files of a store that was opened, durably.
-fn sums_below(store: &Path, below: &Path, files: &mut Vec<FileSum>) -> anyhow::Result<()> {
-    let dir = store.join(below);
-    for item in fs::read_dir(&dir).with_context(|| named(&dir))? {
-        let item = item.with_context(|| named(&dir))?;
-        let path = below.join(item.file_name());
-        if item.file_type().with_context(|| named(&dir))?.is_dir() {
-            sums_below(store, &path, files)?;
+fn checksum_subtree(store: &Path, relative: &Path, files: &mut Vec<FileChecksum>) -> anyhow::Result<()> {
+    let dir = store.join(relative);
+    for item in fs::read_dir(&dir).with_context(|| display_path(&dir))? {
+        let item = item.with_context(|| display_path(&dir))?;
+        let path = relative.join(item.file_name());
+        if item.file_type().with_context(|| display_path(&dir))?.is_dir() {
+            checksum_subtree(store, &path, files)?;
             continue;
         }
-        let file = File::open(item.path()).with_context(|| named(&item.path()))?;
-        file.sync_all().with_context(|| named(&item.path()))?;
-        let (bytes, sha256) = sum(&file).with_context(|| named(&item.path()))?;
-        files.push(FileSum { path, bytes, sha256 });
+        let file = File::open(item.path()).with_context(|| display_path(&item.path()))?;
+        file.sync_all().with_context(|| display_path(&item.path()))?;
+        let (bytes, sha256) = checksum(&file).with_context(|| display_path(&item.path()))?;
+        files.push(FileChecksum { path, bytes, sha256 });
     }
     sync(&dir)
 }
 
 /// Bytes of a file and their SHA-256.
-fn sum(mut file: &File) -> io::Result<(u64, String)> {
+fn checksum(mut file: &File) -> io::Result<(u64, String)> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     let mut bytes = 0;
@@ -109,28 +115,28 @@ fn sum(mut file: &File) -> io::Result<(u64, String)> {
 }
 
 /// Puts the staged store in place in one step where the file system can, and keeps what was there.
-pub(super) fn exchange(place: &Path, staged: &Path, aside: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let what = || format!("put {} in place of {}", staged.display(), place.display());
-    if !place.try_exists().with_context(|| named(place))? {
-        fs::rename(staged, place).with_context(what)?;
-        sync_parent(place)?;
+pub(super) fn exchange(target: &Path, staged: &Path, aside: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let message = || format!("failed to move {} into place at {}", staged.display(), target.display());
+    if !target.try_exists().with_context(|| display_path(target))? {
+        fs::rename(staged, target).with_context(message)?;
+        sync_parent(target)?;
         return Ok(None);
     }
-    match renameat_with(CWD, staged, CWD, place, RenameFlags::EXCHANGE) {
-        Ok(()) => fs::rename(staged, aside).with_context(what)?,
+    match renameat_with(CWD, staged, CWD, target, RenameFlags::EXCHANGE) {
+        Ok(()) => fs::rename(staged, aside).with_context(message)?,
         Err(_) => {
             // The file system cannot swap. A crash in between leaves the old store beside an empty place, from where
             // the command can be given again.
-            fs::rename(place, aside).with_context(what)?;
-            fs::rename(staged, place).with_context(what)?;
+            fs::rename(target, aside).with_context(message)?;
+            fs::rename(staged, target).with_context(message)?;
         }
     }
-    sync_parent(place)?;
+    sync_parent(target)?;
     Ok(Some(aside.to_owned()))
 }
 
 /// A path beside a store, named after it.
-pub(super) fn beside(store: &Path, suffix: &str) -> PathBuf {
+pub(super) fn sibling_path(store: &Path, suffix: &str) -> PathBuf {
     let mut name = store.file_name().unwrap_or_default().to_owned();
     name.push(".");
     name.push(suffix);
@@ -139,13 +145,13 @@ pub(super) fn beside(store: &Path, suffix: &str) -> PathBuf {
 
 pub(super) fn remove_dir(dir: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).with_context(|| named(dir)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).with_context(|| display_path(dir)),
         _ => Ok(()),
     }
 }
 
 pub(super) fn sync(path: &Path) -> anyhow::Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).with_context(|| named(path))
+    File::open(path).and_then(|file| file.sync_all()).with_context(|| display_path(path))
 }
 
 pub(super) fn sync_parent(path: &Path) -> anyhow::Result<()> {
@@ -155,6 +161,6 @@ pub(super) fn sync_parent(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-pub(super) fn named(path: &Path) -> String {
+pub(super) fn display_path(path: &Path) -> String {
     path.display().to_string()
 }

@@ -9,7 +9,7 @@ fn store(dir: &Path, data: &str) {
 }
 
 #[test]
-fn a_copy_has_all_but_what_belongs_to_the_process() {
+fn copy_excludes_runtime_files() {
     let temp = tempfile::tempdir().unwrap();
     let (from, to) = (temp.path().join("store"), temp.path().join("copies/store"));
     store(&from, "data");
@@ -20,11 +20,11 @@ fn a_copy_has_all_but_what_belongs_to_the_process() {
     assert!(!to.join("LOCK").exists() && !to.join("ballast").exists());
     store(&from, "Data");
     let changed = copy_store(&from, &temp.path().join("again")).unwrap();
-    assert_eq!((files[0] == changed[0], files[1] == changed[1]), (true, false), "sums tell contents apart");
+    assert_eq!((files[0] == changed[0], files[1] == changed[1]), (true, false), "checksums must reflect file contents");
 }
 
 #[test]
-fn what_is_replaced_is_kept() {
+fn exchange_keeps_replaced_store() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
     store(&path("staged"), "new");
@@ -37,16 +37,16 @@ fn what_is_replaced_is_kept() {
 }
 
 #[test]
-fn a_store_is_found_in_whatever_holds_one() {
+fn find_store_accepts_parent_or_store_directory() {
     let temp = tempfile::tempdir().unwrap();
-    assert!(find_store(temp.path()).unwrap_err().to_string().contains("there is no store in it"));
+    assert!(find_store(temp.path()).unwrap_err().to_string().contains("no store found in"));
     store(&temp.path().join("store"), "data");
     assert_eq!(find_store(temp.path()).unwrap(), temp.path().join("store"));
     assert_eq!(find_store(&temp.path().join("store")).unwrap(), temp.path().join("store"));
 }
 
 #[test]
-fn a_manifest_of_another_version_is_refused() {
+fn unsupported_manifest_version_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     assert_eq!(read_manifest(temp.path()).unwrap(), None);
     let manifest = |version: u32| {
@@ -57,5 +57,5 @@ fn a_manifest_of_another_version_is_refused() {
         read_manifest(temp.path())
     };
     assert_eq!(manifest(1).unwrap().unwrap().name, "ua-1");
-    assert!(manifest(2).unwrap_err().to_string().contains("version 2 of a backup"));
+    assert!(manifest(2).unwrap_err().to_string().contains("unsupported backup version 2"));
 }

@@ -8,13 +8,13 @@ use vatra_model::{Incarnation, NodeKey};
 use vatra_replica::Trust;
 use vatra_transport::LinkId;
 
-use super::{Driver, LOOK_EVERY};
-use crate::maintenance::note_whole;
-use crate::runtime::address_book::Whereabouts;
+use super::{Driver, HOUSEKEEPING_INTERVAL};
+use crate::maintenance::mark_own_logs_complete;
+use crate::runtime::address_book::AddressBook;
 use crate::runtime::peer_policy::{Bans, PeerPolicy};
 
 /// How long a node that has just started leaves it to its neighbours in a large mesh to reach the others.
-const STARTING_FOR: Duration = Duration::from_secs(15);
+const STARTUP_PERIOD: Duration = Duration::from_secs(15);
 
 /// What is known of them.
 pub(super) struct Neighbours {
@@ -22,39 +22,49 @@ pub(super) struct Neighbours {
     pub(super) links: BTreeMap<NodeKey, LinkId>,
     pub(super) policy: PeerPolicy,
     pub(super) bans: Bans,
-    pub(super) whereabouts: Whereabouts,
+    pub(super) address_book: AddressBook,
     /// Nodes to which live links led when peers were chosen last, and when that was looked at.
     reachable: (Instant, BTreeSet<NodeKey>),
     /// When the process started, and whether peers were chosen last as for one that has just done so.
-    began: Instant,
-    chose_as_starting: bool,
+    started_at: Instant,
+    selected_during_startup: bool,
     /// The incarnation in which it was noted that the store has all that this node wrote.
-    whole_in: Option<Incarnation>,
+    confirmed_incarnation: Option<Incarnation>,
 }
 
 impl Neighbours {
-    pub(super) fn new(policy: PeerPolicy, whereabouts: Whereabouts) -> Neighbours {
-        let (began, reachable) = (Instant::now(), (Instant::now(), BTreeSet::new()));
+    pub(super) fn new(policy: PeerPolicy, address_book: AddressBook) -> Neighbours {
+        let (started_at, reachable) = (Instant::now(), (Instant::now(), BTreeSet::new()));
         let (links, bans) = (BTreeMap::new(), Bans::default());
-        Neighbours { links, policy, bans, whereabouts, reachable, began, chose_as_starting: true, whole_in: None }
+        Neighbours {
+            links,
+            policy,
+            bans,
+            address_book,
+            reachable,
+            started_at,
+            selected_during_startup: true,
+            confirmed_incarnation: None,
+        }
     }
 }
 
 impl Driver {
     /// Looks now and then whether others are to be linked. In a large mesh whoever cannot be reached through others is
     /// dialled too.
-    pub(super) fn follow_neighbours(&mut self) {
+    pub(super) fn update_neighbours(&mut self) {
         let now = Instant::now();
-        if self.neighbours.bans.have_changed(now) {
+        if self.neighbours.bans.update(now) {
             self.trust_changed();
         }
-        if now.duration_since(self.neighbours.reachable.0) < LOOK_EVERY {
+        if now.duration_since(self.neighbours.reachable.0) < HOUSEKEEPING_INTERVAL {
             return;
         }
         self.neighbours.reachable.0 = now;
-        self.keep_what_others_told(now);
+        self.persist_peer_state(now);
         self.announce_node_changes();
-        let has_settled = self.neighbours.chose_as_starting && self.neighbours.began.elapsed() >= STARTING_FOR;
+        let has_settled =
+            self.neighbours.selected_during_startup && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
             let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
             self.choose_peers(&trust);
@@ -65,7 +75,7 @@ impl Driver {
     pub(super) fn trust_changed(&mut self) {
         let trust = Arc::new(self.core.replica().trust().clone());
         *self.shared.trust.write().unwrap_or_else(PoisonError::into_inner) = trust.clone();
-        let banned = self.neighbours.bans.in_force();
+        let banned = self.neighbours.bans.active();
         self.mesh.set_admission(self.neighbours.policy.admission(&trust, self.mesh.node(), banned));
         self.choose_peers(&trust);
     }
@@ -74,31 +84,32 @@ impl Driver {
     fn choose_peers(&mut self, trust: &Trust) {
         let replica = self.core.replica();
         let reachable = replica.reachable();
-        let known = &mut self.neighbours;
-        known.whereabouts.learn(trust, replica.addresses());
-        known.chose_as_starting = known.began.elapsed() < STARTING_FOR;
-        let (places, is_starting) = (known.whereabouts.iter(), known.chose_as_starting);
-        self.mesh.set_peers(known.policy.peers(trust, self.mesh.node(), places, &reachable, is_starting));
-        known.reachable = (Instant::now(), reachable);
+        let neighbours = &mut self.neighbours;
+        neighbours.address_book.learn(trust, replica.addresses());
+        neighbours.selected_during_startup = neighbours.started_at.elapsed() < STARTUP_PERIOD;
+        let (addresses, is_starting) = (neighbours.address_book.iter(), neighbours.selected_during_startup);
+        self.mesh.set_peers(neighbours.policy.peers(trust, self.mesh.node(), addresses, &reachable, is_starting));
+        neighbours.reachable = (Instant::now(), reachable);
     }
 
     /// Writes down where other nodes are, and that one confirmed that this store has all that the node wrote.
-    pub(super) fn keep_what_others_told(&mut self, now: Instant) {
+    pub(super) fn persist_peer_state(&mut self, now: Instant) {
         if !self.core.is_writable() {
             return;
         }
-        let mut commit = self.neighbours.whereabouts.unwritten(now).unwrap_or_default();
-        let (incarnation, is_whole) = (self.core.replica().incarnation(), self.core.replica().holds_own_logs());
-        if self.neighbours.whole_in != Some(incarnation) && is_whole {
-            note_whole(&mut commit, incarnation);
+        let mut commit = self.neighbours.address_book.take_pending_commit(now).unwrap_or_default();
+        let (incarnation, is_complete) =
+            (self.core.replica().incarnation(), self.core.replica().has_complete_own_logs());
+        if self.neighbours.confirmed_incarnation != Some(incarnation) && is_complete {
+            mark_own_logs_complete(&mut commit, incarnation);
         }
         if commit.meta.is_empty() {
             return;
         }
-        match self.core.keep(&commit) {
-            Ok(()) => self.neighbours.whole_in = Some(incarnation).filter(|_| is_whole),
+        match self.core.commit_rows(&commit) {
+            Ok(()) => self.neighbours.confirmed_incarnation = Some(incarnation).filter(|_| is_complete),
             Err(error) => {
-                tracing::warn!(%error, "what others told of themselves could not be written; they tell it again");
+                tracing::warn!(%error, "failed to save peer addresses and state; peers will announce them again");
             }
         }
     }

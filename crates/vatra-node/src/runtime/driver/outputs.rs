@@ -4,30 +4,30 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use vatra_api::Act;
+use vatra_api::AuditEvent;
 use vatra_model::draft::ResponseDraft;
 use vatra_model::erasure::Statement;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::wire::{Message, REFUSAL_BYTES_MAX};
+use vatra_model::wire::{Message, REJECT_REASON_BYTES_MAX};
 use vatra_model::{CheckedEntry, Class, Entry, NodeKey};
 use vatra_projection::incarnations;
 use vatra_replica::{Batch, Event, Input};
 use vatra_stream::{EventType, StoredEvent};
 use vatra_transport::{Lane, SendError};
 
-use super::{Driver, Item, ROUND_CHANGES_MAX, Urgency, Weight};
-use crate::core::local::{LocalOp, Terms};
+use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
+use crate::core::local::{CallOptions, LocalOp};
 use crate::core::{CoreInput, Output, Request};
 use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
-use crate::runtime::links::{Ended, Sender, encode};
+use crate::runtime::links::{Disconnect, Sender, encode};
 
 /// How long a peer is kept away whose link is renewed.
-const RENEW: Duration = Duration::from_millis(500);
+const RECONNECT_BAN: Duration = Duration::from_millis(500);
 /// How long a peer that does not fit (other federation, other version) is kept away.
-const BAN: Duration = Duration::from_secs(30);
+const INCOMPATIBLE_BAN: Duration = Duration::from_secs(30);
 /// How long its link lasts after it was told why.
-const PARTING: Duration = Duration::from_millis(500);
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Alerts of exercises in one commit whose arrival is confirmed, and how many of these confirmations one round writes.
 const RECEIPTS_MAX: usize = 128;
@@ -36,24 +36,24 @@ const RECEIPTS_PER_ROUND: usize = 8;
 impl Driver {
     /// Does and tells what a round came to. Who waits for an answer comes before those whom a push reaches, urgent pushes come
     /// before others, and subscribers are woken last.
-    pub(super) fn carry_out_all(&mut self, mut outputs: Vec<Output>) {
+    pub(super) fn handle_outputs(&mut self, mut outputs: Vec<Output>) {
         outputs.sort_by_key(|output| match output {
             Output::Push { class, .. } => Some(*class),
             _ => None,
         });
-        let before = self.shown;
-        outputs.into_iter().for_each(|output| self.carry_out(output));
-        if self.shown != before {
-            self.shared.durable.send_replace(self.shown);
+        let before = self.published_to;
+        outputs.into_iter().for_each(|output| self.handle_output(output));
+        if self.published_to != before {
+            self.shared.durable.send_replace(self.published_to);
         }
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn handle_output(&mut self, output: Output) {
         match output {
             Output::Stored(batch) => self.audit_statements(&batch),
-            Output::Readers(news) => {
-                self.confirm_injects(&news.events);
-                self.shown = self.shared.show(news, wall()).unwrap_or(self.shown);
+            Output::Readers(update) => {
+                self.confirm_injects(&update.events);
+                self.published_to = self.shared.publish_update(update, wall()).unwrap_or(self.published_to);
             }
             Output::Send { peer, message } => self.send(peer, &message),
             Output::Push { peers, class, entries } => self.push(&peers, class, &entries),
@@ -69,17 +69,17 @@ impl Driver {
                 }
             }
             Output::Close { peer, reason } => {
-                self.shared.metrics.rejected(&reason);
-                tracing::warn!(peer = %peer.short(), %reason, "the link is closed");
-                let told = reason.to_string().chars().take(REFUSAL_BYTES_MAX / 4).collect();
-                self.send(peer, &Message::Refused { reason: told });
-                let parted = Instant::now() + PARTING;
-                self.neighbours.bans.add(peer, parted, parted + BAN);
+                self.shared.metrics.count_rejection(&reason);
+                tracing::warn!(peer = %peer.short(), %reason, "rejected peer; closing link");
+                let truncated = reason.to_string().chars().take(REJECT_REASON_BYTES_MAX / 4).collect();
+                self.send(peer, &Message::Rejected { reason: truncated });
+                let close_at = Instant::now() + CLOSE_GRACE;
+                self.neighbours.bans.add(peer, close_at, close_at + INCOMPATIBLE_BAN);
             }
             Output::TrustChanged => self.trust_changed(),
-            Output::Event(event) => self.note(event),
+            Output::Event(event) => self.report_event(event),
             // Callers and importers that went away need no answer; what they asked for is done all the same.
-            Output::Answered { call, results } => {
+            Output::CallCompleted { call, results } => {
                 let _ = self.callers.remove(&call).map(|reply| reply.send(results));
             }
             Output::Imported { import, result } => {
@@ -89,10 +89,10 @@ impl Driver {
     }
 
     fn audit_statements(&self, batch: &Batch) {
-        for entry in batch.entries.iter().filter(|_| batch.forgotten.is_some()) {
+        for entry in batch.entries.iter().filter(|_| batch.removals.is_some()) {
             let Some(origin) = self.shared.views.origins.get(&entry.header().log) else { continue };
             for statement in entry.entry().changes.iter().filter_map(|slot| Statement::decode(slot.bytes()?)) {
-                let (act, subjects) = match statement {
+                let (action, subjects) = match statement {
                     Statement::Erase { changes, .. } => (
                         "applyErasure",
                         changes
@@ -105,7 +105,7 @@ impl Driver {
                     ),
                     Statement::Checkpoint(_) => ("applyCheckpoint", Vec::new()),
                 };
-                self.shared.audit.note(Act::done(format!("member {}", origin.member), act, subjects));
+                self.shared.audit.record(AuditEvent::done(format!("member {}", origin.member), action, subjects));
             }
         }
     }
@@ -120,9 +120,9 @@ impl Driver {
         };
         for event in events.iter().filter(is_inject).take(RECEIPTS_MAX) {
             let draft = Box::new(ResponseDraft { received_at: Some(event.received_at), ..ResponseDraft::default() });
-            let call = Item::Call {
+            let call = DriverInput::Call {
                 ops: vec![LocalOp::Respond { record: event.record, draft }],
-                terms: Terms::cleared_for(Tlp::Red),
+                options: CallOptions::with_clearance(Tlp::Red),
                 reply: oneshot::channel().0,
             };
             // A node that has too much to do leaves a blank in the report.
@@ -141,13 +141,13 @@ impl Driver {
             // A new link would only say it again.
             Err(error @ SendError::TooLarge { .. }) => {
                 self.shared.metrics.unsent.inc();
-                tracing::error!(peer = %peer.short(), %error, "a control message was left out");
+                tracing::error!(peer = %peer.short(), %error, "dropped oversized control message");
             }
             Err(error) => {
                 // Nothing repairs a lost hello or frontier on a live link, but a new link says all of it again.
-                tracing::warn!(peer = %peer.short(), %error, "a control message found no room, so the link is renewed");
+                tracing::warn!(peer = %peer.short(), %error, "failed to queue control message; reconnecting link");
                 let now = Instant::now();
-                self.neighbours.bans.add(peer, now, now + RENEW);
+                self.neighbours.bans.add(peer, now, now + RECONNECT_BAN);
             }
         }
     }
@@ -160,13 +160,13 @@ impl Driver {
             let mut last = None;
             for peer in peers {
                 let (mesh, origins) = (&self.mesh, &*shared.views.origins);
-                let sender = &mut Sender { mesh, packer: &mut self.packer, origins, is_tight: false };
+                let sender = &mut Sender { mesh, packer: &mut self.packer, origins, compress_harder: false };
                 match shared.links.send_entries(sender, (*peer, Lane::from(class)), None, &frame, &mut last) {
                     Ok(()) => drop(shared.metrics.pushed.inc_by(frame.len() as u64)),
                     Err(SendError::NoLink) => {}
                     Err(error) => {
                         shared.metrics.shed.inc();
-                        tracing::debug!(peer = %peer.short(), %error, "a push was shed; catch-up will repair it");
+                        tracing::debug!(peer = %peer.short(), %error, "dropped push; catch-up will deliver it");
                         self.late_inputs.push(CoreInput::Replica(Input::Shed { peer: *peer }));
                     }
                 }
@@ -174,61 +174,61 @@ impl Driver {
         }
     }
 
-    fn note(&self, event: Event) {
+    fn report_event(&self, event: Event) {
         match event {
-            Event::Joined { peer } => tracing::info!(peer = %self.name(&peer), "a peer is linked"),
-            Event::RefusedBy { peer, reason } => {
-                let reason = format!("it refuses this node: {reason}");
-                tracing::warn!(peer = %self.name(&peer), reason, "a peer ends the link");
-                self.shared.links.note_refused_by(peer, Ended { at: wall(), reason });
+            Event::Joined { peer } => tracing::info!(peer = %self.display_name(&peer), "peer connected"),
+            Event::RejectedByPeer { peer, reason } => {
+                let reason = format!("it rejected this node: {reason}");
+                tracing::warn!(peer = %self.display_name(&peer), reason, "peer rejected this node and is closing the link");
+                self.shared.links.record_rejected_by(peer, Disconnect { at: wall(), reason });
             }
             Event::Rejected { peer, reject } => {
-                self.shared.metrics.rejected(&reject);
-                let peer = peer.map(|peer| self.name(&peer));
-                tracing::warn!(peer, %reject, "refused");
+                self.shared.metrics.count_rejection(&reject);
+                let peer = peer.map(|peer| self.display_name(&peer));
+                tracing::warn!(peer, %reject, "rejected data from peer");
             }
             Event::Forked { log, seq } => {
                 self.shared.metrics.forks.inc();
-                let whose = self.shared.views.origins.get(&log).map(|origin| self.name(&origin.node));
-                tracing::error!(%log, seq, whose, "a log is forked: its origin, or a copy of it, contradicted itself");
+                let origin_name = self.shared.views.origins.get(&log).map(|origin| self.display_name(&origin.node));
+                tracing::error!(%log, seq, origin_name, "log is forked: its origin or a copy of it signed conflicting entries");
             }
-            Event::Damaged { log, seq } => {
-                self.shared.metrics.damaged.inc();
-                tracing::warn!(%log, seq = seq.0, "an entry is damaged in the store; it is fetched again from peers");
+            Event::Corrupt { log, seq } => {
+                self.shared.metrics.corrupt.inc();
+                tracing::warn!(%log, seq = seq.0, "stored entry is corrupt; fetching it from peers");
             }
-            Event::Mended { log, seq } => {
-                self.shared.metrics.mended.inc();
-                tracing::info!(%log, seq = seq.0, "a damaged entry was fetched again and put back");
+            Event::Repaired { log, seq } => {
+                self.shared.metrics.repaired.inc();
+                tracing::info!(%log, seq = seq.0, "repaired corrupt entry");
             }
-            Event::DoubtDropped { log } => {
-                self.shared.metrics.doubts_dropped.inc();
-                tracing::debug!(%log, "an entry in doubt was not looked into: enough others wait");
+            Event::ForkCheckDropped { log } => {
+                self.shared.metrics.fork_checks_dropped.inc();
+                tracing::debug!(%log, "skipped fork check; too many are pending");
             }
-            Event::NewIncarnation { incarnation, why } => tracing::warn!(
-                incarnation = incarnations::shown(incarnation),
-                why = incarnations::reason_of(why),
-                "a new incarnation is opened, and what may be missing of the last is fetched back"
+            Event::NewIncarnation { incarnation, reason: why } => tracing::warn!(
+                incarnation = incarnations::format_incarnation(incarnation),
+                why = incarnations::describe_reason(why),
+                "opened new incarnation; missing entries of the previous one will be fetched from peers"
             ),
             Event::CharterInstalled { epoch } => {
-                tracing::info!(epoch, "the charter in force says something new");
-                self.shared.charter_news.notify_one();
+                tracing::info!(epoch, "applied charter update");
+                self.shared.charter_changed.notify_one();
                 let charter = self.core.replica().trust().charter();
                 let state = format!(
                     "epoch {epoch} with {} revoked keys, state {}",
                     charter.revocations().len(),
-                    hex::encode(charter.short_state())
+                    hex::encode(charter.short_state_hash())
                 );
-                self.shared.audit.note(Act::done("node".into(), "applyCharter", vec![state]));
+                self.shared.audit.record(AuditEvent::done("node".into(), "applyCharter", vec![state]));
             }
             Event::ClockSkew { peer, ahead_ms } => {
-                tracing::warn!(peer = %self.name(&peer), ahead_ms, "a peer's clock differs from ours");
+                tracing::warn!(peer = %self.display_name(&peer), ahead_ms, "peer clock is skewed");
             }
-            Event::FileTaken { new, held } => tracing::debug!(new, held, "entries of a file were taken in"),
+            Event::FileImported { new, duplicates: held } => tracing::debug!(new, held, "imported bundle entries"),
             Event::CaughtUp { log, height } => tracing::debug!(%log, height, "caught up"),
         }
     }
 
-    fn name(&self, node: &NodeKey) -> String {
+    fn display_name(&self, node: &NodeKey) -> String {
         match self.core.replica().trust().node(node) {
             Some(certificate) => format!("{}/{}", certificate.member, certificate.node),
             None => node.short(),

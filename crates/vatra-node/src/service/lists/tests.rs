@@ -1,36 +1,36 @@
 use vatra_api::Since;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
-use vatra_projection::testing::{Desk, LT, UA, answer, create};
+use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};
 use vatra_store::{Commit, EntryRow};
 use vatra_stream::Filter;
 
 use super::*;
 
 /// So many alerts, each in an entry of its own, and what lists need.
-fn listed(count: u32) -> (Desk, RwLock<Listing>) {
-    let mut desk = Desk::new();
-    let entries = (0..count).map(|number| desk.entry(UA, &[Change::Create(create(number))])).collect();
-    desk.take(entries);
-    let listing = RwLock::new(Listing::load(&desk.projector.views).expect("readable"));
-    (desk, listing)
+fn store_with_alerts(count: u32) -> (ProjectorFixture, RwLock<Listing>) {
+    let mut fixture = ProjectorFixture::new();
+    let entries = (0..count).map(|number| fixture.entry(UA, &[Change::Create(create(number))])).collect();
+    fixture.ingest(entries);
+    let listing = RwLock::new(Listing::load(&fixture.projector.views).expect("readable"));
+    (fixture, listing)
 }
 
 fn query(text: Option<&str>, limit: usize) -> ListQuery {
-    let filter = Filter::parse(text.map(|text| ("text", text))).expect("a good filter");
+    let filter = Filter::parse(text.map(|text| ("text", text))).expect("filter is valid");
     let (is_grouped, bytes_max, wants_total) = (false, usize::MAX, true);
     let (clearance, id, since, before) = (Tlp::Green, None, None, None);
     ListQuery { filter, id, clearance, since, before, limit, is_grouped, bytes_max, wants_total }
 }
 
 /// Follows pages to the end: positions of pages by their number of items, and the totals that they told.
-fn follow(mut query: ListQuery, read: impl Fn(&ListQuery) -> Page<PageItem>) -> (Vec<usize>, Vec<u64>) {
+fn read_all_pages(mut query: ListQuery, read: impl Fn(&ListQuery) -> Page<PageItem>) -> (Vec<usize>, Vec<u64>) {
     let (mut sizes, mut totals) = (Vec::new(), Vec::new());
     loop {
         let page = read(&query);
         sizes.push(page.items.len());
         totals.push(page.total);
-        assert!(sizes.len() < 20, "pages come to an end");
+        assert!(sizes.len() < 20, "paging must terminate");
         match page.next {
             Some(next) => query.before = Some(next),
             None => return (sizes, totals),
@@ -39,88 +39,95 @@ fn follow(mut query: ListQuery, read: impl Fn(&ListQuery) -> Page<PageItem>) -> 
 }
 
 #[test]
-fn pages_hold_everything_once_and_tell_the_total() {
-    let (desk, listing) = listed(10);
-    let views = &desk.projector.views;
+fn pages_contain_each_record_once_and_report_total() {
+    let (fixture, listing) = store_with_alerts(10);
+    let views = &fixture.projector.views;
     let read = |query: &ListQuery| page(&listing, views, RecordKind::Alert, query).expect("readable");
-    assert_eq!(follow(query(None, 4), read), (vec![4, 4, 2], vec![10; 3]));
-    assert_eq!(follow(query(None, 5), read), (vec![5, 5], vec![10; 2]));
+    assert_eq!(read_all_pages(query(None, 4), read), (vec![4, 4, 2], vec![10; 3]));
+    assert_eq!(read_all_pages(query(None, 5), read), (vec![5, 5], vec![10; 2]));
     let one = read(&query(None, 1)).items[0].view.json.len();
     let small = ListQuery { bytes_max: 3 * one - 9, ..query(None, 9) };
     assert_eq!(
-        follow(small, read),
+        read_all_pages(small, read),
         (vec![3, 3, 3, 1], vec![10; 4]),
-        "a page ends with the item that reaches its bytes"
+        "a page must end with the item that reaches the byte limit"
     );
     let rest = ListQuery { wants_total: false, before: read(&query(None, 8)).next, ..query(None, 1) };
     assert_eq!((read(&rest).items.len(), read(&rest).next.is_some()), (1, true));
 }
 
 #[test]
-fn a_search_that_is_cut_goes_on_with_the_next_page() {
-    let (desk, listing) = listed(10);
-    let views = &desk.projector.views;
+fn truncated_search_continues_on_next_page() {
+    let (fixture, listing) = store_with_alerts(10);
+    let views = &fixture.projector.views;
     let read = |max: usize| {
         let listing = &listing;
         move |query: &ListQuery| search(listing, views, RecordKind::Alert, query, max).expect("readable")
     };
-    assert_eq!(follow(query(Some("t"), 4), read(10)), (vec![4, 4, 2], vec![10; 3]), "all can be looked into");
-    assert_eq!(follow(query(Some("t"), 4), read(6)).0.iter().sum::<usize>(), 10, "six at a time");
-    assert_eq!(follow(query(Some("none like it"), 4), read(3)), (vec![0; 4], vec![0; 4]));
+    assert_eq!(
+        read_all_pages(query(Some("t"), 4), read(10)),
+        (vec![4, 4, 2], vec![10; 3]),
+        "all views fit within the limit"
+    );
+    assert_eq!(read_all_pages(query(Some("t"), 4), read(6)).0.iter().sum::<usize>(), 10, "six views are read per page");
+    assert_eq!(read_all_pages(query(Some("none like it"), 4), read(3)), (vec![0; 4], vec![0; 4]));
 }
 
 #[test]
-fn what_was_listed_before_follows_its_alert() {
-    let (mut desk, listing) = listed(2);
-    let read = |desk: &Desk, listing: &RwLock<Listing>| {
-        let page = page(listing, &desk.projector.views, RecordKind::Alert, &query(None, 9)).expect("readable");
-        let text = |item: PageItem| (item.shown.record, String::from_utf8(item.view.json.to_vec()).expect("JSON"));
+fn cached_list_item_is_refreshed_after_change() {
+    let (mut fixture, listing) = store_with_alerts(2);
+    let read = |fixture: &ProjectorFixture, listing: &RwLock<Listing>| {
+        let page = page(listing, &fixture.projector.views, RecordKind::Alert, &query(None, 9)).expect("readable");
+        let text = |item: PageItem| (item.list_item.record, String::from_utf8(item.view.json.to_vec()).expect("JSON"));
         page.items.into_iter().map(text).collect::<Vec<_>>()
     };
-    let before = read(&desk, &listing);
-    assert_eq!(read(&desk, &listing), before);
+    let before = read(&fixture, &listing);
+    assert_eq!(read(&fixture, &listing), before);
     let (record, _) = before[1];
-    let entry = desk.entry(LT, &[answer(record, "seen here")]);
-    desk.take(vec![entry]);
-    let after = read(&desk, &RwLock::new(Listing::load(&desk.projector.views).expect("readable")));
+    let entry = fixture.entry(LT, &[response_edit(record, "seen here")]);
+    fixture.ingest(vec![entry]);
+    let after = read(&fixture, &RwLock::new(Listing::load(&fixture.projector.views).expect("readable")));
     assert!(after[1].1.contains("seen here"), "{after:?}");
     assert_eq!(after[0], before[0]);
 }
 
 #[test]
-fn a_list_begins_at_a_position_or_at_a_time() {
+fn since_filters_by_position_or_time() {
     let begun = wall();
-    let (desk, listing) = listed(5);
-    let found = |since: Since| {
+    let (fixture, listing) = store_with_alerts(5);
+    let total_since = |since: Since| {
         let query = ListQuery { since: Some(since), ..query(None, 9) };
-        page(&listing, &desk.projector.views, RecordKind::Alert, &query).expect("readable").total
+        page(&listing, &fixture.projector.views, RecordKind::Alert, &query).expect("readable").total
     };
-    let last = listing.read().expect("whole").newest_first(None).next().expect("five").latest;
-    assert_eq!((found(Since::Position(Position(0))), found(Since::Position(Position(last.0 - 1)))), (5, 1));
-    assert_eq!((found(Since::Time(begun)), found(Since::Time(WallMs(wall().0 + 60_000)))), (5, 0));
+    let last =
+        listing.read().expect("lock is not poisoned").newest_first(None).next().expect("listing is not empty").latest;
+    assert_eq!((total_since(Since::Position(Position(0))), total_since(Since::Position(Position(last.0 - 1)))), (5, 1));
+    assert_eq!((total_since(Since::Time(begun)), total_since(Since::Time(WallMs(wall().0 + 60_000)))), (5, 0));
 }
 
 #[test]
-fn a_label_that_became_stricter_is_heeded() {
-    let (desk, listing) = listed(3);
+fn label_is_rechecked_when_view_is_loaded() {
+    let (fixture, listing) = store_with_alerts(3);
     let stricter = ListQuery { clearance: Tlp::Clear, ..query(None, 9) };
-    let read = |query: &ListQuery| page(&listing, &desk.projector.views, RecordKind::Alert, query).expect("readable");
+    let read =
+        |query: &ListQuery| page(&listing, &fixture.projector.views, RecordKind::Alert, query).expect("readable");
     assert_eq!((read(&stricter).items.len(), read(&query(None, 9)).items.len()), (0, 3));
-    let snapshot = desk.store.reader().snapshot().expect("memory");
-    let row = *listing.read().expect("whole").newest_first(None).next().expect("three");
-    let seen = shown(&desk.projector.views, &snapshot, &row, &stricter).expect("readable");
-    assert!(seen.is_none(), "the row was chosen by the label before");
+    let snapshot = fixture.store.reader().snapshot().expect("memory");
+    let row = *listing.read().expect("lock is not poisoned").newest_first(None).next().expect("listing is not empty");
+    let seen = load_item(&fixture.projector.views, &snapshot, &row, &stricter).expect("readable");
+    assert!(seen.is_none(), "a row selected under an earlier label must be dropped");
 }
 
 #[test]
-fn one_damaged_entry_does_not_take_the_list_away() {
-    let (mut desk, listing) = listed(9);
-    let damaged = listing.read().expect("whole").oldest_first(None).next().copied().expect("nine");
-    let snapshot = desk.store.reader().snapshot().expect("memory");
-    let place = snapshot.stream_row(damaged.created).expect("readable").expect("there");
+fn corrupt_entry_does_not_fail_list() {
+    let (mut fixture, listing) = store_with_alerts(9);
+    let corrupt =
+        listing.read().expect("lock is not poisoned").oldest_first(None).next().copied().expect("listing is not empty");
+    let snapshot = fixture.store.reader().snapshot().expect("memory");
+    let row = snapshot.stream_row(corrupt.created).expect("readable").expect("stream row exists");
     drop(snapshot);
-    let entries = vec![EntryRow { log: place.log, seq: place.seq, bytes: b"damaged".to_vec() }];
-    desk.store.commit(&Commit { entries, ..Commit::default() }).expect("memory has room");
-    let page = page(&listing, &desk.projector.views, RecordKind::Alert, &query(None, 20)).expect("a list");
+    let entries = vec![EntryRow { log: row.log, seq: row.seq, bytes: b"damaged".to_vec() }];
+    fixture.store.commit(&Commit { entries, ..Commit::default() }).expect("in-memory commit succeeds");
+    let page = page(&listing, &fixture.projector.views, RecordKind::Alert, &query(None, 20)).expect("listing succeeds");
     assert_eq!(page.items.len(), 8);
 }

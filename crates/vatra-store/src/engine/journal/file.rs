@@ -15,19 +15,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::durable_file::sync_parent;
 use crate::engine::{Batch, OpRef};
 use crate::owner::inherit_owner;
-use crate::rows::Fields;
+use crate::rows::FieldReader;
 use crate::space::Space;
 
 /// Bytes of a file.
 pub(super) const JOURNAL_BYTES: u64 = 1024 * 1024;
 
 /// With what a file begins that holds commits; the salt follows.
-const TITLE: &[u8; 8] = b"vatra-j1";
-const HEAD_BYTES: usize = TITLE.len() + 8;
+const MAGIC: &[u8; 8] = b"vatra-j1";
+const FILE_HEADER_BYTES: usize = MAGIC.len() + 8;
 /// Length of the rows, number and checksum.
-const RECORD_BYTES: usize = 4 + 8 + 8;
+const RECORD_HEADER_BYTES: usize = 4 + 8 + 8;
 /// Space, whether there is a value, lengths of key and value.
-const OP_BYTES: usize = 1 + 1 + 4 + 4;
+const OP_HEADER_BYTES: usize = 1 + 1 + 4 + 4;
 
 /// A file that commits are appended to.
 pub(super) struct JournalFile {
@@ -56,7 +56,7 @@ impl JournalFile {
         let (records, len) = read_records(&bytes);
         let file = prepare(path, bytes.len() as u64);
         if let Err(error) = &file {
-            tracing::warn!(file = %path.display(), %error, "the store goes without its journal");
+            tracing::warn!(file = %path.display(), %error, "failed to open the write-ahead log for writing; committing directly to the engine");
         }
         Ok((JournalFile { path: path.to_path_buf(), file: file.ok(), len, salt: 0 }, records))
     }
@@ -69,22 +69,24 @@ impl JournalFile {
         self.len == 0
     }
 
-    pub(super) fn has_room(&self, batch: &Batch) -> bool {
-        let needed = HEAD_BYTES + RECORD_BYTES + batch.len() * OP_BYTES + batch.byte_len();
+    pub(super) fn has_capacity(&self, batch: &Batch) -> bool {
+        let needed = FILE_HEADER_BYTES + RECORD_HEADER_BYTES + batch.len() * OP_HEADER_BYTES + batch.byte_len();
         self.file.is_some() && self.len + needed as u64 <= JOURNAL_BYTES
     }
 
     /// Appends a commit, durably. After an error it may be there or not, until the file is cleared.
     pub(super) fn append(&mut self, number: u64, batch: &Batch) -> io::Result<()> {
         let file = self.file.as_ref().ok_or(io::ErrorKind::ReadOnlyFilesystem)?;
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + RECORD_BYTES + batch.len() * OP_BYTES + batch.byte_len());
+        let mut bytes = Vec::with_capacity(
+            FILE_HEADER_BYTES + RECORD_HEADER_BYTES + batch.len() * OP_HEADER_BYTES + batch.byte_len(),
+        );
         if self.len == 0 {
             self.salt = new_salt();
-            bytes.extend(TITLE);
+            bytes.extend(MAGIC);
             bytes.extend(self.salt.to_be_bytes());
         }
         let begin = bytes.len();
-        bytes.extend([0; RECORD_BYTES]);
+        bytes.extend([0; RECORD_HEADER_BYTES]);
         for op in batch.sorted() {
             let value = op.value.unwrap_or_default();
             bytes.extend([op.space as u8, u8::from(op.value.is_some())]);
@@ -93,13 +95,13 @@ impl JournalFile {
             bytes.extend(op.key);
             bytes.extend(value);
         }
-        let rows = &bytes[begin + RECORD_BYTES..];
+        let rows = &bytes[begin + RECORD_HEADER_BYTES..];
         let (len, sum) = (rows.len() as u32, checksum(self.salt, number, rows));
         let head = [&len.to_be_bytes()[..], &number.to_be_bytes(), &sum.to_be_bytes()].concat();
-        bytes[begin..begin + RECORD_BYTES].copy_from_slice(&head);
+        bytes[begin..begin + RECORD_HEADER_BYTES].copy_from_slice(&head);
         let at = self.len;
         // It is not clear any more, whatever comes of this.
-        self.len = at.max(HEAD_BYTES as u64);
+        self.len = at.max(FILE_HEADER_BYTES as u64);
         file.write_all_at(&bytes, at)?;
         file.sync_data()?;
         self.len = at + bytes.len() as u64;
@@ -109,7 +111,7 @@ impl JournalFile {
     /// Overwrites what earlier turns have left in a cleared file.
     pub(super) fn wipe(&mut self) -> io::Result<()> {
         if !self.is_clear() {
-            return Err(io::Error::other("the journal has commits that the engine lacks"));
+            return Err(io::Error::other("the write-ahead log contains commits that are not checkpointed"));
         }
         // After a failure it is opened anew.
         self.file = None;
@@ -129,7 +131,7 @@ impl JournalFile {
             None => prepare(&self.path, JOURNAL_BYTES)?,
         };
         // After a failure it is opened anew.
-        file.write_all_at(&[0; HEAD_BYTES], 0)?;
+        file.write_all_at(&[0; FILE_HEADER_BYTES], 0)?;
         file.sync_data()?;
         (self.file, self.len) = (Some(file), 0);
         Ok(())
@@ -139,7 +141,7 @@ impl JournalFile {
 impl Record {
     /// Its rows, up to the first that no version of this program has written.
     pub(super) fn ops(&self) -> impl Iterator<Item = OpRef<'_>> {
-        let mut fields = Fields(&self.rows);
+        let mut fields = FieldReader(&self.rows);
         std::iter::from_fn(move || {
             let [space, has_value] = fields.take()?;
             let space = Space::ALL.into_iter().find(|known| *known as u8 == space)?;
@@ -155,20 +157,20 @@ impl Record {
 /// The commits that a file holds, and where the last one ends.
 fn read_records(bytes: &[u8]) -> (Vec<Record>, u64) {
     let mut records = Vec::new();
-    let mut fields = Fields(bytes);
-    if fields.take() != Some(*TITLE) {
+    let mut fields = FieldReader(bytes);
+    if fields.take() != Some(*MAGIC) {
         return (records, 0);
     }
     let Some(salt) = fields.u64() else { return (records, 0) };
-    let mut end = HEAD_BYTES;
+    let mut end = FILE_HEADER_BYTES;
     while let Some(record) = read_record(&mut fields, salt) {
-        end += RECORD_BYTES + record.rows.len();
+        end += RECORD_HEADER_BYTES + record.rows.len();
         records.push(record);
     }
     (records, end as u64)
 }
 
-fn read_record(fields: &mut Fields<'_>, salt: u64) -> Option<Record> {
+fn read_record(fields: &mut FieldReader<'_>, salt: u64) -> Option<Record> {
     let (len, number, sum) = (u32::from_be_bytes(fields.take()?), fields.u64()?, fields.u64()?);
     let (rows, rest) = fields.0.split_at_checked(len as usize)?;
     fields.0 = rest;
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_are_read_back_up_to_the_first_that_is_not_whole() {
+    fn replay_stops_at_first_invalid_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let numbers = || JournalFile::open(&path).unwrap().1.iter().map(|record| record.number).collect::<Vec<_>>();
@@ -246,13 +248,13 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_failed_must_be_cleared_before_the_next() {
+    fn failed_append_requires_clear_before_reuse() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let (mut file, _) = JournalFile::open(&path).unwrap();
         // It cannot be written.
         file.file = Some(File::open(&path).unwrap());
-        assert!(file.append(1, &batch(1)).is_err() && !file.is_clear(), "a part of it may be there");
+        assert!(file.append(1, &batch(1)).is_err() && !file.is_clear(), "a failed append may have left data");
         assert!(file.clear().is_err() && !file.is_clear());
         // Once it can be, it is opened again.
         file.clear().unwrap();

@@ -42,7 +42,7 @@ impl Memtable {
     }
 
     /// Forgets the rows that no later commit than this one has written.
-    pub(super) fn forget_to(&mut self, number: u64) {
+    pub(super) fn evict_through(&mut self, number: u64) {
         if self.last <= number {
             *self = Memtable { last: self.last, ..Memtable::default() };
             return;
@@ -70,7 +70,7 @@ impl Memtable {
 
 /// A snapshot of the engine with the rows that it lacked.
 pub(super) struct MemtableSnapshot {
-    pub(super) below: Box<dyn EngineSnapshot>,
+    pub(super) base: Box<dyn EngineSnapshot>,
     pub(super) rows: Memtable,
 }
 
@@ -78,7 +78,7 @@ impl EngineSnapshot for MemtableSnapshot {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
         match self.rows.spaces[space.slot()].get(key) {
             Some(row) => Ok(row.value.clone()),
-            None => self.below.get(space, key),
+            None => self.base.get(space, key),
         }
     }
 
@@ -91,7 +91,7 @@ impl EngineSnapshot for MemtableSnapshot {
     ) -> Result<(), EngineError> {
         let rows = &self.rows.spaces[space.slot()];
         if rows.is_empty() || range.is_empty() {
-            return self.below.scan(space, range, direction, visit);
+            return self.base.scan(space, range, direction, visit);
         }
         let mut recent = rows.range::<[u8], _>((bound(range.from), bound(range.to)));
         let mut next = || match direction {
@@ -99,8 +99,8 @@ impl EngineSnapshot for MemtableSnapshot {
             Direction::Reverse => recent.next_back(),
         };
         let mut head = next();
-        let mut is_ended = false;
-        self.below.scan(space, range, direction, &mut |key, value| {
+        let mut is_stopped = false;
+        self.base.scan(space, range, direction, &mut |key, value| {
             while let Some((recent_key, row)) = head {
                 let order = recent_key.as_slice().cmp(key);
                 let order = if direction == Direction::Forward { order } else { order.reverse() };
@@ -111,7 +111,7 @@ impl EngineSnapshot for MemtableSnapshot {
                 if let Some(value) = &row.value
                     && visit(recent_key, value).is_break()
                 {
-                    is_ended = true;
+                    is_stopped = true;
                     return ControlFlow::Break(());
                 }
                 if order == Ordering::Equal {
@@ -119,20 +119,20 @@ impl EngineSnapshot for MemtableSnapshot {
                 }
             }
             let flow = visit(key, value);
-            is_ended = flow.is_break();
+            is_stopped = flow.is_break();
             flow
         })?;
-        while let Some((key, row)) = head.filter(|_| !is_ended) {
+        while let Some((key, row)) = head.filter(|_| !is_stopped) {
             head = next();
-            is_ended = row.value.as_ref().is_some_and(|value| visit(key, value).is_break());
+            is_stopped = row.value.as_ref().is_some_and(|value| visit(key, value).is_break());
         }
         Ok(())
     }
 
     fn len(&self, space: Space) -> Result<u64, EngineError> {
-        let mut len = self.below.len(space)?;
+        let mut len = self.base.len(space)?;
         for (key, row) in &self.rows.spaces[space.slot()] {
-            let was_there = self.below.get(space, key)?.is_some();
+            let was_there = self.base.get(space, key)?.is_some();
             len = len + u64::from(row.value.is_some()) - u64::from(was_there);
         }
         Ok(len)

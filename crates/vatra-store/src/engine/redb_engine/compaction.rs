@@ -19,29 +19,29 @@ use crate::{MetaKey, Space, inherit_owner};
 
 const EXTENSION: &str = "compacting";
 /// Bytes that are copied with one flush. The flush of an alert may have to wait for it.
-const PORTION_BYTES: usize = 512 << 10;
+const COPY_BATCH_BYTES: usize = 512 << 10;
 /// Bytes of commits that wait for the copy; with more, it is given up.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// Time that readers of the old file get to finish.
-const READERS_MAX: Duration = Duration::from_secs(30);
+const READER_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn remove_copy(path: &Path) {
     // Mostly there is none.
     let _ = fs::remove_file(path.with_extension(EXTENSION));
 }
 
-pub(super) fn note_commit(waiting: &mut Option<Vec<Batch>>, batch: &Batch) {
-    waiting.take_if(|batches| batches.iter().map(Batch::byte_len).sum::<usize>() > WAITING_BYTES_MAX);
-    waiting.iter_mut().for_each(|batches| batches.push(batch.clone()));
+pub(super) fn queue_commit(queue: &mut Option<Vec<Batch>>, batch: &Batch) {
+    queue.take_if(|batches| batches.iter().map(Batch::byte_len).sum::<usize>() > QUEUED_BYTES_MAX);
+    queue.iter_mut().for_each(|batches| batches.push(batch.clone()));
 }
 
 impl RedbEngine {
     pub(super) fn rewrite(&self, path: &Path) -> Result<(), EngineError> {
-        let old = guarded("the whole file", || self.copy_and_replace(path));
+        let old = guarded("the database file", || self.copy_and_replace(path));
         *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = None;
         remove_copy(path);
         let (old, since) = (old?, Instant::now());
-        while Arc::strong_count(&old.readers) > 1 && since.elapsed() < READERS_MAX {
+        while Arc::strong_count(&old.readers) > 1 && since.elapsed() < READER_DRAIN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
@@ -71,7 +71,7 @@ impl RedbEngine {
                 if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
                     batch.put(space, key, value);
                 }
-                if batch.byte_len() >= PORTION_BYTES && added.is_ok() {
+                if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
                     added = add(&std::mem::take(&mut batch));
                 }
                 if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -80,7 +80,8 @@ impl RedbEngine {
         added.and_then(|()| add(&batch))?;
 
         // Most of what came meanwhile is added while commits go on, and only the rest while they wait.
-        let too_busy = || EngineError::Io(io::Error::other("too much was written while the store was copied"));
+        let too_busy =
+            || EngineError::Io(io::Error::other("compaction aborted: too much data was written during the copy"));
         let most = writer().as_mut().map(std::mem::take).ok_or_else(too_busy)?;
         most.iter().try_for_each(add)?;
         let mut writer = writer();
@@ -88,7 +89,7 @@ impl RedbEngine {
         let old = self.shared.replace(copy, || fs::rename(&new, path).map_err(from_io))?;
         if let Err(error) = sync_parent(path) {
             // A power cut could bring the old file back, without what is written from now on.
-            self.gate.shut(ReadOnlyReason::Damaged);
+            self.breaker.trip(ReadOnlyReason::Corrupt);
             return Err(from_io(error));
         }
         Ok(old)

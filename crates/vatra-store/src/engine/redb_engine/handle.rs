@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use redb::{Database, ReadableDatabase};
 
-use super::{Failed, Reading, classify, table, write};
-use crate::engine::fault::{caught, guarded};
+use super::{CommitFailure, ReadView, classify, table, write};
+use crate::engine::fault::{catch_engine_panic, guarded};
 use crate::engine::{Batch, EngineError};
 use crate::space::Space;
 
@@ -30,7 +30,7 @@ pub(super) struct RedbFile {
     dead_generation: AtomicU64,
     /// Takes back a batch that may have reached the disk although its commit failed. Readers never see that batch,
     /// and nothing else is committed before this is.
-    owed: Mutex<Option<Batch>>,
+    pending_rollback: Mutex<Option<Batch>>,
 }
 
 /// An opened file, until the next failure.
@@ -43,7 +43,7 @@ pub(super) struct Handle {
     pub(super) readers: Arc<()>,
     /// What snapshots read until the next commit. With a journal before the engine that is seconds away, and opening the
     /// tables anew for each alert takes longer than reading them.
-    reading: Mutex<Option<Arc<Reading>>>,
+    cached_view: Mutex<Option<Arc<ReadView>>>,
 }
 
 impl RedbFile {
@@ -52,14 +52,14 @@ impl RedbFile {
         match open_database(&open, access) {
             Ok(database) => {
                 let handle = RwLock::new(Handle::new(database, access, 1));
-                Ok(RedbFile { open, handle, dead_generation: AtomicU64::new(0), owed: Mutex::default() })
+                Ok(RedbFile { open, handle, dead_generation: AtomicU64::new(0), pending_rollback: Mutex::default() })
             }
             Err(error) => Err((open, error)),
         }
     }
 
     /// A usable handle; opens the file again, for reading, when the last one died.
-    pub(super) fn live(&self) -> Result<RwLockReadGuard<'_, Handle>, EngineError> {
+    pub(super) fn readable(&self) -> Result<RwLockReadGuard<'_, Handle>, EngineError> {
         let handle = self.read();
         if self.is_usable(&handle) {
             return Ok(handle);
@@ -80,7 +80,7 @@ impl RedbFile {
     /// The present handle if it writes the file; opens it for writing otherwise.
     pub(super) fn writable(&self) -> Result<RwLockReadGuard<'_, Handle>, EngineError> {
         // One that died while it was read still holds the file's lock; this closes it.
-        let handle = self.live()?;
+        let handle = self.readable()?;
         if handle.access == Access::Write {
             return Ok(handle);
         }
@@ -93,7 +93,7 @@ impl RedbFile {
         handle.close();
         handle.set(database, Access::Write);
         self.roll_back(&handle)?;
-        *self.owed() = None;
+        *self.pending_rollback() = None;
         drop(handle);
         let handle = self.read();
         // A reader may have met a failure since.
@@ -102,7 +102,7 @@ impl RedbFile {
 
     /// A commit failed: the handle is dead, and what the commit may have left is taken back by whoever opens the next.
     pub(super) fn fail(&self, handle: &Handle, inverse: Option<Batch>) {
-        *self.owed() = inverse;
+        *self.pending_rollback() = inverse;
         self.mark_dead(handle.generation);
     }
 
@@ -124,21 +124,21 @@ impl RedbFile {
 
     /// Takes back, in a newly opened file, what a failed commit may have left there.
     fn roll_back(&self, handle: &Handle) -> Result<(), EngineError> {
-        let owed = self.owed();
-        let Some(inverse) = &*owed else { return Ok(()) };
-        let taken_back = guarded("the whole file", || handle.write(inverse).map_err(|failed| failed.error));
-        if taken_back.is_err() {
+        let pending = self.pending_rollback();
+        let Some(inverse) = &*pending else { return Ok(()) };
+        let result = guarded("the database file", || handle.write(inverse).map_err(|failed| failed.error));
+        if result.is_err() {
             self.mark_dead(handle.generation);
         }
-        taken_back
+        result
     }
 
     fn is_usable(&self, handle: &Handle) -> bool {
         handle.database.is_some() && self.dead_generation.load(Ordering::Acquire) < handle.generation
     }
 
-    fn owed(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.owed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_rollback(&self) -> MutexGuard<'_, Option<Batch>> {
+        self.pending_rollback.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     // Opening is the only thing done under the write lock and is itself guarded against panics.
@@ -153,43 +153,43 @@ impl RedbFile {
 
 impl Handle {
     fn new(database: Database, access: Access, generation: u64) -> Handle {
-        Handle { database: Some(database), access, generation, readers: Arc::default(), reading: Mutex::default() }
+        Handle { database: Some(database), access, generation, readers: Arc::default(), cached_view: Mutex::default() }
     }
 
     /// A transaction that reads all that was committed.
-    pub(super) fn reading(&self) -> Result<Arc<Reading>, EngineError> {
+    pub(super) fn read_view(&self) -> Result<Arc<ReadView>, EngineError> {
         // Held while the transaction begins: one that began before a commit must not be kept after it.
-        let mut kept = self.kept_reading();
-        if let Some(reading) = &*kept {
-            return Ok(Arc::clone(reading));
+        let mut cached = self.cached_view();
+        if let Some(view) = &*cached {
+            return Ok(Arc::clone(view));
         }
-        let transaction = guarded("the whole file", || self.database().begin_read().map_err(classify))?;
-        Ok(Arc::clone(kept.insert(Arc::new(Reading { transaction, tables: Default::default() }))))
+        let transaction = guarded("the database file", || self.database().begin_read().map_err(classify))?;
+        Ok(Arc::clone(cached.insert(Arc::new(ReadView { transaction, tables: Default::default() }))))
     }
 
     /// Writes a batch; snapshots that are taken from then on see it.
-    pub(super) fn write(&self, batch: &Batch) -> Result<(), Failed> {
+    pub(super) fn write(&self, batch: &Batch) -> Result<(), CommitFailure> {
         let written = write(self.database(), batch);
-        self.kept_reading().take();
+        self.cached_view().take();
         written
     }
 
-    fn kept_reading(&self) -> MutexGuard<'_, Option<Arc<Reading>>> {
-        self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached_view(&self) -> MutexGuard<'_, Option<Arc<ReadView>>> {
+        self.cached_view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The database of a handle that [`RedbFile`] gave out.
     fn database(&self) -> &Database {
-        self.database.as_ref().expect("a usable handle has a database")
+        self.database.as_ref().expect("usable handle should have a database")
     }
 
     /// Closes the file and releases its lock; snapshots of it answer `Reopened` from now on.
     fn close(&mut self) {
-        let reading = self.kept_reading().take();
+        let view = self.cached_view().take();
         let old = self.database.take();
         // redb may panic while closing a file that it failed on.
-        let _ = caught(move || drop(reading));
-        let _ = caught(move || drop(old));
+        let _ = catch_engine_panic(move || drop(view));
+        let _ = catch_engine_panic(move || drop(old));
     }
 
     fn set(&mut self, database: Database, access: Access) {
@@ -206,7 +206,7 @@ impl Drop for Handle {
 }
 
 fn open_database(open: &Opener, access: Access) -> Result<Database, EngineError> {
-    guarded("the whole file", || {
+    guarded("the database file", || {
         let database = open(access).map_err(classify)?;
         create_missing_tables(&database)?;
         Ok(database)

@@ -16,14 +16,14 @@ const BLOCK_BYTES: usize = 4096;
 
 /// A file with changes above it.
 pub(super) struct Overlay<B> {
-    below: B,
+    base: B,
     state: RwLock<State>,
 }
 
 struct State {
     len: u64,
     /// Up to here the file's own bytes show where there is no block.
-    shown_below: u64,
+    base_len: u64,
     /// Whole blocks, by their number.
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES]>>,
     is_closed: bool,
@@ -34,14 +34,14 @@ impl<B: StorageBackend> Overlay<B> {
     ///
     /// # Errors
     /// Its length cannot be told, or there is nothing in it.
-    pub(super) fn new(below: B) -> io::Result<Overlay<B>> {
-        let len = below.len()?;
+    pub(super) fn new(base: B) -> io::Result<Overlay<B>> {
+        let len = base.len()?;
         if len == 0 {
             // redb would begin a new database, and an empty store would be served.
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is empty"));
         }
-        let state = State { len, shown_below: len, blocks: BTreeMap::new(), is_closed: false };
-        Ok(Overlay { below, state: RwLock::new(state) })
+        let state = State { len, base_len: len, blocks: BTreeMap::new(), is_closed: false };
+        Ok(Overlay { base, state: RwLock::new(state) })
     }
 
     /// Reads are under this lock from begin to end, so that none is under way once the file is closed and may change.
@@ -55,20 +55,20 @@ impl<B: StorageBackend> Overlay<B> {
     }
 
     /// The file's own bytes, and zeros past them.
-    fn read_below(&self, shown: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let there = usize::try_from(shown.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
-        let (own, past) = out.split_at_mut(there);
+    fn read_base(&self, base_len: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let available = usize::try_from(base_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
+        let (own, past) = out.split_at_mut(available);
         past.fill(0);
-        if own.is_empty() { Ok(()) } else { self.below.read(offset, own) }
+        if own.is_empty() { Ok(()) } else { self.base.read(offset, own) }
     }
 }
 
 /// Where a range of bytes meets the blocks: number of the block, range in it, and range in the caller's bytes.
-fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn split_by_block(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let within = usize::try_from(at % BLOCK_BYTES as u64).expect("below the size of a block");
+        let within = usize::try_from(at % BLOCK_BYTES as u64).expect("offset should be less than the block size");
         let count = (BLOCK_BYTES - within).min(len - done);
         let piece = (at / BLOCK_BYTES as u64, within, done..done + count);
         done += count;
@@ -87,14 +87,14 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         // What is in memory needs no disk: one that fails reads too gives what it can.
-        let is_covered = pieces(offset, out.len()).all(|(number, ..)| state.blocks.contains_key(&number));
+        let is_covered = split_by_block(offset, out.len()).all(|(number, ..)| state.blocks.contains_key(&number));
         if !is_covered {
-            self.read_below(state.shown_below, offset, out)?;
+            self.read_base(state.base_len, offset, out)?;
         }
-        for (number, within, place) in pieces(offset, out.len()) {
+        for (number, within, range) in split_by_block(offset, out.len()) {
             if let Some(block) = state.blocks.get(&number) {
-                let count = place.len();
-                out[place].copy_from_slice(&block[within..within + count]);
+                let count = range.len();
+                out[range].copy_from_slice(&block[within..within + count]);
             }
         }
         Ok(())
@@ -107,9 +107,9 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
             state.blocks.split_off(&kept);
             let (last, within) = (len / BLOCK_BYTES as u64, len % BLOCK_BYTES as u64);
             if let Some(block) = state.blocks.get_mut(&last) {
-                block[usize::try_from(within).expect("below the size of a block")..].fill(0);
+                block[usize::try_from(within).expect("offset should be less than the block size")..].fill(0);
             }
-            state.shown_below = state.shown_below.min(len);
+            state.base_len = state.base_len.min(len);
         }
         state.len = len;
         Ok(())
@@ -121,19 +121,19 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut state = self.state_mut();
-        let shown = state.shown_below;
-        for (number, within, place) in pieces(offset, data.len()) {
+        let base_len = state.base_len;
+        for (number, within, range) in split_by_block(offset, data.len()) {
             let block = match state.blocks.entry(number) {
                 Entry::Occupied(block) => block.into_mut(),
                 Entry::Vacant(free) => {
                     let mut block = Box::new([0; BLOCK_BYTES]);
-                    if place.len() < BLOCK_BYTES {
-                        self.read_below(shown, number * BLOCK_BYTES as u64, &mut block[..])?;
+                    if range.len() < BLOCK_BYTES {
+                        self.read_base(base_len, number * BLOCK_BYTES as u64, &mut block[..])?;
                     }
                     free.insert(block)
                 }
             };
-            block[within..within + place.len()].copy_from_slice(&data[place]);
+            block[within..within + range.len()].copy_from_slice(&data[range]);
         }
         state.len = state.len.max(offset + data.len() as u64);
         Ok(())
@@ -143,7 +143,7 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         let mut state = self.state_mut();
         state.is_closed = true;
         state.blocks.clear();
-        self.below.close()
+        self.base.close()
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
 
     /// The same changes to a file and to an overlay of another one must show the same.
     #[test]
-    fn an_overlay_shows_what_a_written_file_would_and_leaves_its_file_alone() {
+    fn overlay_matches_plain_file_and_leaves_base_unchanged() {
         let base: Vec<u8> = (0..5 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();
         let file = |bytes: &[u8]| {
             let file = InMemoryBackend::new();
@@ -179,7 +179,7 @@ mod tests {
             assert!(expected == found, "{step}");
             let (from, to) = (len / 3, len / 3 + len / 2);
             overlay.read(from as u64, &mut found[from..to]).unwrap();
-            assert!(expected == found, "{step}: a part");
+            assert!(expected == found, "{step}: partial read");
         };
         let both = |change: &dyn Fn(&dyn StorageBackend)| {
             change(&plain);
@@ -187,26 +187,26 @@ mod tests {
         };
         same("untouched");
         both(&|file| file.write(10, &[7; 300]).unwrap());
-        same("a part of a block");
+        same("partial block");
         both(&|file| file.write(BLOCK_BYTES as u64 - 3, &[8; 2 * BLOCK_BYTES]).unwrap());
-        same("over blocks");
+        same("across blocks");
         both(&|file| file.set_len(2 * BLOCK_BYTES as u64 + 5).unwrap());
-        same("cut");
+        same("truncated");
         both(&|file| file.set_len(7 * BLOCK_BYTES as u64).unwrap());
-        same("longer again: what was cut off is gone");
+        same("extended after truncation");
         both(&|file| file.write(6 * BLOCK_BYTES as u64 + 1, &[9; 5]).unwrap());
-        same("past the file's own end");
+        same("past the end of the base file");
         let mut below = vec![0; base.len()];
-        overlay.below.read(0, &mut below).unwrap();
+        overlay.base.read(0, &mut below).unwrap();
         assert!(below == base);
         let mut past = [0; 2];
         assert!(overlay.read(7 * BLOCK_BYTES as u64 - 1, &mut past).is_err());
         overlay.close().unwrap();
-        assert!(overlay.read(0, &mut past).is_err(), "a closed file may change");
+        assert!(overlay.read(0, &mut past).is_err(), "reads must fail after close");
     }
 
     #[test]
-    fn nothing_is_no_store() {
+    fn empty_file_is_rejected() {
         assert!(Overlay::new(InMemoryBackend::new()).is_err());
     }
 }

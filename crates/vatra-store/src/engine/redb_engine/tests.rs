@@ -23,7 +23,7 @@ struct FaultState {
     /// The one change that fails.
     failing_change: Option<u64>,
     /// Every change fails like this.
-    refuses: Option<io::ErrorKind>,
+    write_error: Option<io::ErrorKind>,
     reads_fail: bool,
     /// From this change on the machine is without power.
     power_until: Option<u64>,
@@ -49,13 +49,13 @@ impl FaultDisk {
     }
 
     /// The disk after a power cut: what was synced, and of the rest the sectors that chance kept.
-    fn after_power_cut(&self, random: &mut Random) -> FaultDisk {
+    fn after_power_cut(&self, rng: &mut Random) -> FaultDisk {
         let state = self.state();
         let mut image = state.durable.clone();
-        let keep = [0, 30, 70, 100][random.below(4)];
+        let keep = [0, 30, 70, 100][rng.below(4)];
         for (offset, bytes) in &state.pending {
             for (index, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
-                if random.below(100) < keep {
+                if rng.below(100) < keep {
                     write_at(&mut image, offset + index * SECTOR_BYTES, sector);
                 }
             }
@@ -70,11 +70,11 @@ impl FaultDisk {
 impl FaultState {
     fn change(&mut self) -> io::Result<()> {
         self.changes += 1;
-        if let Some(kind) = self.refuses {
+        if let Some(kind) = self.write_error {
             return Err(kind.into());
         }
         if self.failing_change == Some(self.changes) || self.power_until.is_some_and(|until| self.changes > until) {
-            return Err(io::Error::other("the simulated disk failed"));
+            return Err(io::Error::other("simulated write failure"));
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl redb::StorageBackend for FaultDisk {
         let offset = usize::try_from(offset).unwrap();
         let state = self.state();
         if state.reads_fail {
-            return Err(io::Error::other("the simulated disk gives nothing back"));
+            return Err(io::Error::other("simulated read failure"));
         }
         let bytes = state.visible.get(offset..offset + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(bytes);
@@ -161,7 +161,7 @@ fn value(number: u64) -> Vec<u8> {
 }
 
 /// How many numbered batches there are; all of them must be whole.
-fn whole_batches(engine: &RedbEngine) -> u64 {
+fn count_complete_batches(engine: &RedbEngine) -> u64 {
     let snapshot = engine.snapshot().unwrap();
     let count = snapshot.len(Space::Entries).unwrap();
     for number in 0..count {
@@ -177,33 +177,33 @@ fn whole_batches(engine: &RedbEngine) -> u64 {
 }
 
 #[test]
-fn power_cuts_lose_nothing_acknowledged_and_tear_nothing() {
+fn power_failure_preserves_acknowledged_commits_and_atomicity() {
     let mut in_flight_survived = 0;
     for seed in 1..=150 {
-        let mut random = Random(seed * 0x9E37_79B9);
+        let mut rng = Random(seed * 0x9E37_79B9);
         let disk = FaultDisk::default();
         let engine = disk.engine().unwrap();
         let mut acknowledged = 0;
-        for _ in 0..random.below(12) {
+        for _ in 0..rng.below(12) {
             engine.commit(&numbered(acknowledged)).unwrap();
             acknowledged += 1;
         }
         let now = disk.state().changes;
-        disk.state().power_until = Some(now + random.below(40) as u64);
+        disk.state().power_until = Some(now + rng.below(40) as u64);
         while engine.commit(&numbered(acknowledged)).is_ok() {
             acknowledged += 1;
         }
-        let image = disk.after_power_cut(&mut random);
+        let image = disk.after_power_cut(&mut rng);
         drop(engine);
-        let count = whole_batches(&image.engine().unwrap());
+        let count = count_complete_batches(&image.engine().unwrap());
         assert!(count == acknowledged || count == acknowledged + 1, "seed {seed}: {count} of {acknowledged}");
         in_flight_survived += count - acknowledged;
     }
-    assert!(in_flight_survived > 0, "some cuts came after the data was safe");
+    assert!(in_flight_survived > 0, "some failures must occur after the in-flight commit is durable");
 }
 
 #[test]
-fn a_commit_that_failed_at_any_write_is_never_seen_later() {
+fn commit_that_fails_at_any_write_is_never_visible() {
     for cached_pages_are_kept in [true, false] {
         let mut failures = 0;
         for failing in 1.. {
@@ -216,7 +216,7 @@ fn a_commit_that_failed_at_any_write_is_never_seen_later() {
             disk.state().failing_change = Some(before + failing);
             let result = engine.commit(&numbered(3));
             if result.is_ok() {
-                assert!(failing > 5, "a commit makes several writes");
+                assert!(failing > 5, "a commit must make several writes");
                 break;
             }
             failures += 1;
@@ -226,23 +226,27 @@ fn a_commit_that_failed_at_any_write_is_never_seen_later() {
                 state.visible = state.durable.clone();
                 state.pending.clear();
             }
-            assert_eq!(whole_batches(&engine), 3, "change {failing}: reads go on and do not see the batch");
+            assert_eq!(
+                count_complete_batches(&engine),
+                3,
+                "change {failing}: reads must continue without the failed batch"
+            );
             assert!(matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Io, .. }));
-            let refused = engine.commit(&numbered(3));
-            assert!(matches!(refused, Err(EngineError::ReadOnly(ReadOnlyReason::Io))), "{refused:?}");
-            engine.gate.probe_now();
+            let rejected = engine.commit(&numbered(3));
+            assert!(matches!(rejected, Err(EngineError::ReadOnly(ReadOnlyReason::Io))), "{rejected:?}");
+            engine.breaker.probe_now();
             engine.commit(&numbered(3)).unwrap();
             engine.commit(&numbered(4)).unwrap();
             assert_eq!(engine.health(), Health::Writable);
             drop(engine);
-            assert_eq!(whole_batches(&disk.engine().unwrap()), 5, "change {failing}");
+            assert_eq!(count_complete_batches(&disk.engine().unwrap()), 5, "change {failing}");
         }
-        assert!(failures > 5, "a commit makes several writes");
+        assert!(failures > 5, "a commit must make several writes");
     }
 }
 
 #[test]
-fn a_batch_that_landed_although_its_commit_failed_is_taken_back() {
+fn failed_commit_that_reached_disk_is_rolled_back() {
     // The last sync of a commit fails after its data and its header were written.
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
@@ -258,17 +262,17 @@ fn a_batch_that_landed_although_its_commit_failed_is_taken_back() {
         let before = disk.state().changes;
         disk.state().failing_change = Some(before + failing);
         if engine.commit(&numbered(1)).is_err() {
-            assert_eq!(whole_batches(&engine), 1, "change {failing}");
+            assert_eq!(count_complete_batches(&engine), 1, "change {failing}");
             drop(engine);
             // A process that ended before it could take the batch back finds what the disk has.
-            landed += whole_batches(&disk.engine().unwrap()) - 1;
+            landed += count_complete_batches(&disk.engine().unwrap()) - 1;
         }
     }
-    assert!(landed > 0, "no failure left its batch behind, so the test above shows little");
+    assert!(landed > 0, "no failed batch reached the disk, so the rollback was not exercised");
 }
 
 #[test]
-fn a_full_disk_refuses_reads_go_on_and_writing_resumes() {
+fn full_disk_rejects_commits_serves_reads_and_recovers() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     let size = disk.state().visible.len();
@@ -281,9 +285,9 @@ fn a_full_disk_refuses_reads_go_on_and_writing_resumes() {
         }
     };
     assert!(matches!(error, EngineError::Full(_)), "{error}");
-    assert_eq!(whole_batches(&engine), count);
+    assert_eq!(count_complete_batches(&engine), count);
     for _ in 0..3 {
-        engine.gate.probe_now();
+        engine.breaker.probe_now();
         // Each try may find a little room that the one before gave back.
         let error = loop {
             match engine.commit(&numbered(count)) {
@@ -292,18 +296,18 @@ fn a_full_disk_refuses_reads_go_on_and_writing_resumes() {
             }
         };
         assert!(matches!(error, EngineError::Full(_)), "{error:?}");
-        assert_eq!(whole_batches(&engine), count);
+        assert_eq!(count_complete_batches(&engine), count);
     }
     assert!(matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }));
     disk.state().capacity = None;
-    engine.gate.probe_now();
+    engine.breaker.probe_now();
     engine.commit(&numbered(count)).unwrap();
-    assert_eq!(whole_batches(&engine), count + 1);
+    assert_eq!(count_complete_batches(&engine), count + 1);
     assert_eq!(engine.health(), Health::Writable);
 }
 
 #[test]
-fn a_disk_that_takes_no_writes_is_read_on_and_written_when_it_does_again() {
+fn unwritable_disk_serves_reads_and_recovers() {
     use io::ErrorKind::{Other, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     for (kind, expected) in [
         (Other, ReadOnlyReason::Io),
@@ -317,11 +321,11 @@ fn a_disk_that_takes_no_writes_is_read_on_and_written_when_it_does_again() {
         for number in 0..3 {
             engine.commit(&numbered(number)).unwrap();
         }
-        for is_started_anew in [false, true] {
-            disk.state().refuses = Some(kind);
-            if is_started_anew {
+        for is_restarted in [false, true] {
+            disk.state().write_error = Some(kind);
+            if is_restarted {
                 drop(engine);
-                engine = disk.engine().expect("what is there can be read");
+                engine = disk.engine().expect("existing data should be readable");
             } else {
                 engine.commit(&numbered(3)).unwrap_err();
             }
@@ -329,65 +333,65 @@ fn a_disk_that_takes_no_writes_is_read_on_and_written_when_it_does_again() {
             let written = disk.state().visible.clone();
             for _ in 0..3 {
                 assert!(matches!(engine.health(), Health::ReadOnly { reason, .. } if reason == expected), "{kind}");
-                engine.gate.probe_now();
+                engine.breaker.probe_now();
                 engine.commit(&numbered(3)).unwrap_err();
-                assert_eq!(whole_batches(&engine), 3, "{kind}");
+                assert_eq!(count_complete_batches(&engine), 3, "{kind}");
             }
-            assert_eq!(snapshot.len(Space::Entries).unwrap(), 3, "a try to write does not end what reads");
-            assert!(written == disk.state().visible, "nothing changes under readers");
-            disk.state().refuses = None;
-            engine.gate.probe_now();
+            assert_eq!(snapshot.len(Space::Entries).unwrap(), 3, "a write attempt must not invalidate snapshots");
+            assert!(written == disk.state().visible, "the file must not change under readers");
+            disk.state().write_error = None;
+            engine.breaker.probe_now();
             engine.commit(&Batch::new()).unwrap();
-            assert_eq!((engine.health(), whole_batches(&engine)), (Health::Writable, 3), "{kind}");
+            assert_eq!((engine.health(), count_complete_batches(&engine)), (Health::Writable, 3), "{kind}");
         }
         engine.commit(&numbered(3)).unwrap();
         drop(engine);
-        assert_eq!(whole_batches(&disk.engine().unwrap()), 4, "{kind}");
+        assert_eq!(count_complete_batches(&disk.engine().unwrap()), 4, "{kind}");
     }
 }
 
 #[test]
-fn a_disk_that_gives_nothing_back_is_read_again_when_it_does() {
+fn reads_resume_after_disk_recovers() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     engine.commit(&numbered(0)).unwrap();
     let fails = |fails: bool| {
         let mut state = disk.state();
-        (state.reads_fail, state.refuses) = (fails, fails.then_some(io::ErrorKind::Other));
+        (state.reads_fail, state.write_error) = (fails, fails.then_some(io::ErrorKind::Other));
     };
     fails(true);
     engine.commit(&numbered(1)).unwrap_err();
     assert!(engine.snapshot().is_err());
     fails(false);
-    assert_eq!(whole_batches(&engine), 1);
-    engine.gate.probe_now();
+    assert_eq!(count_complete_batches(&engine), 1);
+    engine.breaker.probe_now();
     engine.commit(&numbered(1)).unwrap();
-    assert_eq!(whole_batches(&engine), 2);
+    assert_eq!(count_complete_batches(&engine), 2);
 }
 
 #[test]
-fn a_read_that_failed_keeps_no_commit_from_the_file() {
+fn failed_read_does_not_block_commits() {
     let temp = tempfile::tempdir().unwrap();
     let engine = RedbEngine::open(&temp.path().join("store.redb"), 4 * 1024 * 1024).unwrap();
     engine.commit(&numbered(0)).unwrap();
     for number in 1..3 {
         // As after a bad sector: nobody has read since, so the file is still locked by the handle that died.
-        let generation = engine.shared.live().unwrap().generation;
+        let generation = engine.shared.readable().unwrap().generation;
         engine.shared.mark_dead(generation);
         engine.commit(&numbered(number)).unwrap();
     }
-    assert_eq!(whole_batches(&engine), 3);
+    assert_eq!(count_complete_batches(&engine), 3);
 }
 
 #[test]
-fn an_empty_file_on_a_disk_without_room_is_no_store() {
+fn empty_file_on_full_disk_fails_to_open() {
     let disk = FaultDisk::default();
-    disk.state().refuses = Some(io::ErrorKind::StorageFull);
+    disk.state().write_error = Some(io::ErrorKind::StorageFull);
     assert!(matches!(disk.engine(), Err(EngineError::Full(_))));
 }
 
 #[test]
-fn what_readers_have_seen_never_goes_away_again() {
+fn reads_are_monotonic_across_failed_commits() {
     for _ in 0..5 {
         let disk = FaultDisk::default();
         let engine = disk.engine().unwrap();
@@ -408,22 +412,22 @@ fn what_readers_have_seen_never_goes_away_again() {
                 for changes in 0.. {
                     let now = disk.state().changes;
                     disk.state().power_until = Some(now + changes);
-                    engine.gate.probe_now();
+                    engine.breaker.probe_now();
                     if engine.commit(&numbered(number)).is_ok() {
-                        assert!(changes > 5, "a commit makes several writes");
+                        assert!(changes > 5, "a commit must make several writes");
                         break;
                     }
                 }
             }
             is_done.store(true, Ordering::Release);
-            assert_eq!(reader.join().unwrap(), Ok(()), "a refused batch was shown");
+            assert_eq!(reader.join().unwrap(), Ok(()), "a rejected batch was visible");
         });
-        assert_eq!(whole_batches(&engine), 3);
+        assert_eq!(count_complete_batches(&engine), 3);
     }
 }
 
 #[test]
-fn a_snapshot_taken_before_a_failure_says_so_and_a_new_one_works() {
+fn snapshot_from_before_failure_never_returns_wrong_data() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     engine.commit(&numbered(0)).unwrap();
@@ -436,34 +440,34 @@ fn a_snapshot_taken_before_a_failure_says_so_and_a_new_one_works() {
         Ok(found) => assert_eq!(found, Some(value(0))),
         Err(error) => assert!(matches!(error, EngineError::Reopened), "{error}"),
     }
-    assert_eq!(whole_batches(&engine), 1);
+    assert_eq!(count_complete_batches(&engine), 1);
 }
 
 #[test]
-fn flipped_bits_and_cut_files_give_errors_and_no_panic() {
+fn bit_flips_and_truncation_cause_errors_not_panics() {
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     for number in 0..40 {
         engine.commit(&numbered(number)).unwrap();
     }
     drop(engine);
-    let whole = disk.state().visible.clone();
-    let mut random = Random(7);
+    let intact = disk.state().visible.clone();
+    let mut rng = Random(7);
     let mut errors = 0;
     for round in 0..200 {
-        let mut image = whole.clone();
+        let mut image = intact.clone();
         if round % 10 == 0 {
-            image.truncate(random.below(image.len()));
+            image.truncate(rng.below(image.len()));
         } else {
-            let byte = random.below(image.len().min(400 * 1024));
-            image[byte] ^= 1 << random.below(8);
+            let byte = rng.below(image.len().min(400 * 1024));
+            image[byte] ^= 1 << rng.below(8);
         }
         let state = FaultState { durable: image.clone(), visible: image, ..FaultState::default() };
         let disk = FaultDisk(Arc::new(Mutex::new(state)));
         let engine = match disk.engine() {
             Ok(engine) => engine,
             Err(error) => {
-                assert!(matches!(error, EngineError::Damaged { .. } | EngineError::Io(_)), "{error}");
+                assert!(matches!(error, EngineError::Corrupt { .. } | EngineError::Io(_)), "{error}");
                 errors += 1;
                 continue;
             }
@@ -478,5 +482,5 @@ fn flipped_bits_and_cut_files_give_errors_and_no_panic() {
         }
         let _ = engine.commit(&numbered(40));
     }
-    assert!(errors > 0, "some of the damage is in the structure");
+    assert!(errors > 0, "some corruption must hit the engine's data structures");
 }

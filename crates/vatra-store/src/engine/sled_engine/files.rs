@@ -71,7 +71,7 @@ impl SyncedFiles {
 /// Opens the database, or creates it, and its files to sync.
 pub(super) fn open_database(path: &Path, cache_bytes: usize) -> Result<(sled::Db, SyncedFiles), EngineError> {
     await_lock(&path.join("db"), || thread::sleep(LOCK_RETRY));
-    let database = guarded("the whole directory", || {
+    let database = guarded("the database directory", || {
         sled::Config::new()
             .path(path)
             .cache_capacity(cache_bytes as u64)
@@ -87,11 +87,11 @@ pub(super) fn open_database(path: &Path, cache_bytes: usize) -> Result<(sled::Db
 /// Waits until nobody holds the lock that sled takes and does not wait for itself, as far as that can be seen. Other
 /// processes are kept out by the directory's own lock, so only what is left of an earlier sled of this process can hold
 /// it. After [`LOCK_TRIES_MAX`], and of a file that cannot be tried, it is sled's to say what is wrong.
-fn await_lock(log: &Path, mut rest: impl FnMut()) {
+fn await_lock(log: &Path, mut sleep: impl FnMut()) {
     for _ in 0..LOCK_TRIES_MAX {
         // A new handle each time: the lock goes with it, whatever became of the file.
         match File::open(log).map(|file| file.try_lock()) {
-            Ok(Err(TryLockError::WouldBlock)) => rest(),
+            Ok(Err(TryLockError::WouldBlock)) => sleep(),
             _ => return,
         }
     }
@@ -117,14 +117,14 @@ mod tests {
     use crate::engine::sled_engine::SledEngine;
 
     #[test]
-    fn a_sled_that_is_still_closing_is_waited_for_but_not_for_ever() {
+    fn wait_for_closing_database_is_bounded() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("sled");
         let log = path.join("db");
         let open = SledEngine::open(&path, 1 << 20).unwrap();
-        let mut rests = 0;
-        await_lock(&log, || rests += 1);
-        assert_eq!(rests, LOCK_TRIES_MAX, "it is this file that sled locks");
+        let mut sleeps = 0;
+        await_lock(&log, || sleeps += 1);
+        assert_eq!(sleeps, LOCK_TRIES_MAX, "sled must lock this file");
         drop(open);
         let take = || {
             let held = File::open(&log).unwrap();
@@ -132,22 +132,22 @@ mod tests {
             held
         };
         let mut held = Some(take());
-        let mut rests = 0;
+        let mut sleeps = 0;
         await_lock(&log, || {
-            rests += 1;
-            if rests == 3 {
+            sleeps += 1;
+            if sleeps == 3 {
                 held = None;
             }
         });
-        assert_eq!(rests, 3);
+        assert_eq!(sleeps, 3);
 
         let held = take();
-        let mut rests = 0;
-        await_lock(&log, || rests += 1);
-        assert_eq!(rests, LOCK_TRIES_MAX);
+        let mut sleeps = 0;
+        await_lock(&log, || sleeps += 1);
+        assert_eq!(sleeps, LOCK_TRIES_MAX);
         drop(held);
-        await_lock(&log, || panic!("nobody holds it"));
-        await_lock(&path.join("not there"), || panic!("nobody holds it"));
+        await_lock(&log, || panic!("the lock must be free"));
+        await_lock(&path.join("not there"), || panic!("the lock must be free"));
         SledEngine::open(&path, 1 << 20).unwrap();
     }
 }

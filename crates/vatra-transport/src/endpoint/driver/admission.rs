@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use vatra_model::NodeKey;
 
-use super::dials::{DialFailure, Dialed, NoConnection};
-use super::{ANNOUNCEMENTS_MAX, Owner};
+use super::dials::{DialError, DialFailure, DialResult};
+use super::{Driver, PENDING_EVENTS_MAX};
 use crate::address::DialAddress;
 use crate::config::Admission;
-use crate::counters::count;
+use crate::counters::increment;
 use crate::dialer::{Destination, Outcome};
-use crate::events::{Announcement, DownReason, LinkEvent, RefusedReason};
+use crate::events::{DownReason, LinkEvent, PendingEvent, RejectReason};
 
 /// Addresses of one peer that are dialled.
 pub(super) const ADDRESSES_PER_PEER_MAX: usize = 8;
@@ -26,23 +26,23 @@ const CONNECTIONS_SPARE: usize = 16;
 
 /// Connections of keys that the caller does not know yet. As many as there are links, so that a whole federation can meet
 /// for the first time at once; no more, because anybody can make keys.
-const NEWCOMERS_MAX: usize = 64;
+const PROVISIONAL_LINKS_MAX: usize = 64;
 
-impl Owner {
+impl Driver {
     /// Brings the links in line with the caller's last word.
-    pub(super) fn apply_wanted(&mut self) {
-        self.wanted = self.shared.wanted().clone();
+    pub(super) fn apply_desired_state(&mut self) {
+        self.desired = self.shared.desired().clone();
         let own = self.shared.node();
-        let allowed = self.wanted.admission.allowed.iter().copied();
-        let admitted = allowed.filter(|node| *node != own && !self.wanted.cut.holds(*node)).collect();
+        let allowed = self.desired.admission.allowed.iter().copied();
+        let admitted = allowed.filter(|node| *node != own && !self.desired.cut.contains(*node)).collect();
         let before = std::mem::replace(&mut self.admitted, admitted);
-        let linked: BTreeSet<NodeKey> = self.held.values().map(|held| held.link.node).collect();
+        let linked: BTreeSet<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in linked {
             let was_allowed = before.contains(&node) && !self.admitted.contains(&node);
             if was_allowed || !self.may_link(node) {
-                let reason = if self.wanted.cut.holds(node) { DownReason::Cut } else { DownReason::Revoked };
-                let steps = self.choice.end_node(node, &reason);
-                self.follow(steps);
+                let reason = if self.desired.cut.contains(node) { DownReason::Cut } else { DownReason::Revoked };
+                let actions = self.selector.end_node(node, &reason);
+                self.perform(actions);
             }
         }
         self.plan_dials();
@@ -50,35 +50,35 @@ impl Owner {
 
     /// Whether a key may link: it is allowed, or it is to be found out whose it is.
     fn may_link(&self, node: NodeKey) -> bool {
-        let Admission { refused, admits_others, .. } = &self.wanted.admission;
-        let is_other = || node != self.shared.node() && !refused.contains(&node) && !self.wanted.cut.holds(node);
+        let Admission { denied, admits_others, .. } = &self.desired.admission;
+        let is_other = || node != self.shared.node() && !denied.contains(&node) && !self.desired.cut.contains(node);
         self.admitted.contains(&node) || (*admits_others && is_other())
     }
 
     /// Why a connection must not stay, if that is so; asked before any stream is accepted on it.
-    pub(super) fn refusal_of(&self, node: NodeKey) -> Option<RefusedReason> {
+    pub(super) fn reject_reason(&self, node: NodeKey) -> Option<RejectReason> {
         if !self.may_link(node) {
-            return Some(if self.wanted.cut.holds(node) { RefusedReason::Cut } else { RefusedReason::NotAllowed });
+            return Some(if self.desired.cut.contains(node) { RejectReason::Cut } else { RejectReason::NotAllowed });
         }
-        let of_peer = self.held.values().filter(|held| held.link.node == node).count();
+        let of_peer = self.state.values().filter(|state| state.link.node == node).count();
         let is_full = of_peer >= CONNECTIONS_PER_PEER_MAX
-            || self.held.len() >= self.limits.links_max.saturating_mul(2).saturating_add(CONNECTIONS_SPARE)
-            || (!self.admitted.contains(&node) && self.newcomers().count() >= NEWCOMERS_MAX);
-        is_full.then_some(RefusedReason::Limit)
+            || self.state.len() >= self.limits.links_max.saturating_mul(2).saturating_add(CONNECTIONS_SPARE)
+            || (!self.admitted.contains(&node) && self.provisional_links().count() >= PROVISIONAL_LINKS_MAX);
+        is_full.then_some(RejectReason::Limit)
     }
 
     /// Tells the dialer whom to reach where. At an address whose node nobody has told us, we remember who answered.
     fn plan_dials(&mut self) {
         let mut plan: BTreeMap<Destination, Vec<DialAddress>> = BTreeMap::new();
         let mut configured = BTreeSet::new();
-        for peer in &self.wanted.peers {
-            let to = match peer.node.or_else(|| self.answered.get(&peer.address).copied()) {
+        for peer in &self.desired.peers {
+            let to = match peer.node.or_else(|| self.learned.get(&peer.address).copied()) {
                 Some(node) if node == self.shared.node() || !self.may_link(node) => continue,
                 Some(node) => {
                     configured.insert(node);
                     Destination::Node(node)
                 }
-                None if self.wanted.cut.holds_others() => continue,
+                None if self.desired.cut.contains_unlisted() => continue,
                 None => Destination::Address(peer.address.clone()),
             };
             if peer.dial {
@@ -88,76 +88,76 @@ impl Owner {
                 }
             }
         }
-        self.choice.keep_room_for(configured);
+        self.selector.reserve_for(configured);
         self.shared.failed_dials().retain(|to, _| plan.contains_key(to));
-        self.dialer.plan(Instant::now(), plan, &self.choice.connected());
+        self.dialer.set_targets(Instant::now(), plan, &self.selector.connected());
     }
 
     pub(super) fn dial(&mut self, to: Destination, addresses: &[SocketAddr]) {
         if matches!(to, Destination::Node(node) if !self.may_link(node)) {
-            return self.dialer.attempt_ended(&to, Outcome::Refused);
+            return self.dialer.attempt_ended(&to, Outcome::Rejected);
         }
-        count(&self.shared.totals.dials);
+        increment(&self.shared.totals.dials);
         self.dials.start(&self.listening, to, addresses);
     }
 
-    pub(super) fn on_dialed(&mut self, Dialed { to, met }: Dialed) {
-        let failures = match met {
-            Ok(met) => {
+    pub(super) fn on_dialed(&mut self, DialResult { to, result }: DialResult) {
+        let failures = match result {
+            Ok(result) => {
                 self.dialer.attempt_ended(&to, Outcome::Connected);
                 if let Destination::Address(address) = to {
-                    self.note_answer(address, met.node);
+                    self.record_learned_key(address, result.node);
                 }
-                return self.on_met(met, true);
+                return self.on_authenticated(result, true);
             }
             Err(failures) => failures,
         };
-        tracing::debug!(?to, ?failures, "a dial failed");
-        let other = failures.iter().find_map(|failure| match failure.why {
-            NoConnection::Other(node) => Some((node, failure.address)),
+        tracing::debug!(?to, ?failures, "dial failed");
+        let other = failures.iter().find_map(|failure| match failure.cause {
+            DialError::WrongKey(node) => Some((node, failure.address)),
             _ => None,
         });
-        self.dialer.attempt_ended(&to, if other.is_some() { Outcome::Refused } else { Outcome::TimedOut });
-        count(&self.shared.totals.dials_failed);
+        self.dialer.attempt_ended(&to, if other.is_some() { Outcome::Rejected } else { Outcome::TimedOut });
+        increment(&self.shared.totals.dials_failed);
         match (&to, other) {
-            (Destination::Address(address), Some((own, _))) => return self.note_answer(address.clone(), own),
+            (Destination::Address(address), Some((own, _))) => return self.record_learned_key(address.clone(), own),
             (Destination::Node(expected), Some((node, remote))) => {
-                let known = self.answered.len();
-                self.answered.retain(|_, answered| answered != expected);
-                if self.answered.len() < known {
+                let known = self.learned.len();
+                self.learned.retain(|_, answered| answered != expected);
+                if self.learned.len() < known {
                     // Another node has the address now.
                     self.plan_dials();
                 } else {
-                    self.refuse(node, remote, RefusedReason::WrongKey { expected: *expected });
+                    self.reject(node, remote, RejectReason::WrongKey { expected: *expected });
                 }
             }
             (_, None) => {}
         }
-        if self.dialer.waits_for(&to) {
-            let why = failures.iter().map(DialFailure::to_string).collect::<Vec<_>>().join(", ");
-            self.shared.failed_dials().insert(to, why);
+        if self.dialer.needs_connection(&to) {
+            let reason = failures.iter().map(DialFailure::to_string).collect::<Vec<_>>().join(", ");
+            self.shared.failed_dials().insert(to, reason);
         }
     }
 
     /// We know now whose an address is.
-    fn note_answer(&mut self, address: DialAddress, node: NodeKey) {
-        self.answered.retain(|address, _| self.wanted.peers.iter().any(|peer| peer.address == *address));
-        self.answered.insert(address, node);
+    fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
+        self.learned.retain(|address, _| self.desired.peers.iter().any(|peer| peer.address == *address));
+        self.learned.insert(address, node);
         self.plan_dials();
     }
 
     /// Counts and tells that a key was turned away, or found where it should not be.
-    pub(super) fn refuse(&mut self, node: NodeKey, remote: SocketAddr, reason: RefusedReason) {
-        if reason == RefusedReason::Limit && self.admitted.contains(&node) {
+    pub(super) fn reject(&mut self, node: NodeKey, remote: SocketAddr, reason: RejectReason) {
+        if reason == RejectReason::Limit && self.admitted.contains(&node) {
             // Both ends dial, and attempts overlap: a peer of ours that finds its places taken is no news.
-            return tracing::debug!(%node, %remote, "a surplus connection was refused");
+            return tracing::debug!(%node, %remote, "rejected excess connection");
         }
-        count(&self.shared.totals.refused);
-        let Some(refusals) = self.refusals.note(Instant::now(), node) else { return };
-        tracing::debug!(%node, %remote, %reason, count = refusals, "a connection was refused");
-        let event = LinkEvent::Refused { node, remote, reason, count: refusals };
-        if self.announcements.len() < ANNOUNCEMENTS_MAX {
-            self.announcements.push_back(Announcement { event, starts: None });
+        increment(&self.shared.totals.rejected);
+        let Some(rejections) = self.rejections.record(Instant::now(), node) else { return };
+        tracing::debug!(%node, %remote, %reason, count = rejections, "rejected connection");
+        let event = LinkEvent::Rejected { node, remote, reason, count: rejections };
+        if self.pending_events.len() < PENDING_EVENTS_MAX {
+            self.pending_events.push_back(PendingEvent { event, starts: None });
         }
     }
 }

@@ -12,30 +12,30 @@ use tokio::time::timeout;
 use vatra_model::NodeKey;
 
 use crate::dialer::Destination;
-use crate::endpoint::{dial_only, reaches};
+use crate::endpoint::{can_reach, dial_only};
 use crate::identity::Identity;
-use crate::tls::{Expected, client_config, peer_of};
+use crate::tls::{KeyExpectation, client_config, peer_key};
 
 /// Who answers, as a name for TLS: nobody looks at it, but one has to be given.
-const ANY_NAME: &str = "node";
+const SERVER_NAME: &str = "node";
 
 /// What it takes to dial.
 pub(super) struct Dials {
     identity: Identity,
     provider: Arc<CryptoProvider>,
     transport: Arc<TransportConfig>,
-    within: Duration,
-    pub(super) tasks: JoinSet<Dialed>,
+    handshake_timeout: Duration,
+    pub(super) tasks: JoinSet<DialResult>,
 }
 
 /// What came of an attempt.
-pub(super) struct Dialed {
+pub(super) struct DialResult {
     pub(super) to: Destination,
-    pub(super) met: Result<Met, Vec<DialFailure>>,
+    pub(super) result: Result<AuthenticatedConnection, Vec<DialFailure>>,
 }
 
 /// A connection whose other end has proven its key.
-pub(super) struct Met {
+pub(super) struct AuthenticatedConnection {
     pub(super) connection: Connection,
     pub(super) node: NodeKey,
 }
@@ -44,32 +44,32 @@ pub(super) struct Met {
 #[derive(Debug)]
 pub(super) struct DialFailure {
     pub(super) address: SocketAddr,
-    pub(super) why: NoConnection,
+    pub(super) cause: DialError,
 }
 
 #[derive(Debug)]
-pub(super) enum NoConnection {
-    NoAnswer,
+pub(super) enum DialError {
+    Timeout,
     /// Another node answered, or this one.
-    Other(NodeKey),
+    WrongKey(NodeKey),
     Failed(String),
 }
 
 impl fmt::Display for DialFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let address = self.address;
-        match &self.why {
-            NoConnection::NoAnswer => write!(f, "no answer from {address}"),
-            NoConnection::Other(_) => write!(f, "{address} is held by another key"),
-            NoConnection::Failed(why) => write!(f, "{address}: {why}"),
+        match &self.cause {
+            DialError::Timeout => write!(f, "no response from {address}"),
+            DialError::WrongKey(_) => write!(f, "the node at {address} has a different key"),
+            DialError::Failed(reason) => write!(f, "{address}: {reason}"),
         }
     }
 }
 
 impl Dials {
-    pub(super) fn new(identity: Identity, transport: Arc<TransportConfig>, within: Duration) -> Dials {
+    pub(super) fn new(identity: Identity, transport: Arc<TransportConfig>, handshake_timeout: Duration) -> Dials {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        Dials { identity, provider, transport, within, tasks: JoinSet::new() }
+        Dials { identity, provider, transport, handshake_timeout, tasks: JoinSet::new() }
     }
 
     /// Dials all addresses of a peer at once; the first connection counts.
@@ -79,18 +79,18 @@ impl Dials {
         for &address in addresses {
             match endpoint_for(listening, address) {
                 Ok(endpoint) => drop(attempts.spawn(self.dial(endpoint, &to, address))),
-                Err(error) => failures.push(DialFailure { address, why: NoConnection::Failed(error.to_string()) }),
+                Err(error) => failures.push(DialFailure { address, cause: DialError::Failed(error.to_string()) }),
             }
         }
         self.tasks.spawn(async move {
             while let Some(ended) = attempts.join_next().await {
                 match ended {
-                    Ok(Ok(met)) => return Dialed { to, met: Ok(met) },
+                    Ok(Ok(peer)) => return DialResult { to, result: Ok(peer) },
                     Ok(Err(failure)) => failures.push(failure),
                     Err(_) => {}
                 }
             }
-            Dialed { to, met: Err(failures) }
+            DialResult { to, result: Err(failures) }
         });
     }
 
@@ -99,29 +99,29 @@ impl Dials {
         endpoint: Endpoint,
         to: &Destination,
         address: SocketAddr,
-    ) -> impl Future<Output = Result<Met, DialFailure>> + use<> {
+    ) -> impl Future<Output = Result<AuthenticatedConnection, DialFailure>> + use<> {
         let node = match to {
             Destination::Node(node) => Some(*node),
             Destination::Address(_) => None,
         };
-        let expected = Expected::new(self.identity.node(), node);
+        let expected = KeyExpectation::new(self.identity.node(), node);
         let mut config = ClientConfig::new(client_config(&self.identity, &self.provider, expected.clone()));
         config.transport_config(self.transport.clone());
-        let within = self.within;
+        let handshake_timeout = self.handshake_timeout;
         async move {
-            let failed = |why| DialFailure { address, why };
+            let failed = |cause| DialFailure { address, cause };
             let connecting = endpoint
-                .connect_with(config, address, ANY_NAME)
-                .map_err(|error| failed(NoConnection::Failed(error.to_string())))?;
-            match timeout(within, connecting).await {
-                Ok(Ok(connection)) => match expected.found() {
-                    Some(node) => Ok(Met { connection, node }),
-                    None => Err(failed(NoConnection::Failed("no key was shown".to_owned()))),
+                .connect_with(config, address, SERVER_NAME)
+                .map_err(|error| failed(DialError::Failed(error.to_string())))?;
+            match timeout(handshake_timeout, connecting).await {
+                Ok(Ok(connection)) => match expected.proven_key() {
+                    Some(node) => Ok(AuthenticatedConnection { connection, node }),
+                    None => Err(failed(DialError::Failed("the peer presented no key".to_owned()))),
                 },
-                Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(failed(NoConnection::NoAnswer)),
-                Ok(Err(error)) => Err(failed(match expected.found() {
-                    Some(other) if node != Some(other) => NoConnection::Other(other),
-                    _ => NoConnection::Failed(error.to_string()),
+                Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(failed(DialError::Timeout)),
+                Ok(Err(error)) => Err(failed(match expected.proven_key() {
+                    Some(other) if node != Some(other) => DialError::WrongKey(other),
+                    _ => DialError::Failed(error.to_string()),
                 })),
             }
         }
@@ -130,21 +130,24 @@ impl Dials {
 
 /// The socket that we listen on, or one of its own for a peer that has the other kind of IP address.
 fn endpoint_for(listening: &Endpoint, remote: SocketAddr) -> std::io::Result<Endpoint> {
-    if reaches(listening.local_addr()?, remote) { Ok(listening.clone()) } else { dial_only(remote) }
+    if can_reach(listening.local_addr()?, remote) { Ok(listening.clone()) } else { dial_only(remote) }
 }
 
 /// Takes in a connection that somebody opens to us, until its key is proven.
-pub(super) async fn meet(incoming: Incoming, within: Duration) -> Option<Met> {
+pub(super) async fn accept_incoming(
+    incoming: Incoming,
+    handshake_timeout: Duration,
+) -> Option<AuthenticatedConnection> {
     let remote = incoming.remote_address();
     let connected = async { incoming.accept()?.await };
-    match timeout(within, connected).await {
-        Ok(Ok(connection)) => peer_of(&connection).map(|node| Met { connection, node }),
+    match timeout(handshake_timeout, connected).await {
+        Ok(Ok(connection)) => peer_key(&connection).map(|node| AuthenticatedConnection { connection, node }),
         Ok(Err(error)) => {
-            tracing::debug!(%remote, %error, "an incoming connection failed");
+            tracing::debug!(%remote, %error, "incoming handshake failed");
             None
         }
         Err(_) => {
-            tracing::debug!(%remote, "an incoming connection took too long");
+            tracing::debug!(%remote, "incoming handshake timed out");
             None
         }
     }

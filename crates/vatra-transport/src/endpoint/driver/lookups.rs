@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use tokio::task::JoinSet;
 
-use super::Owner;
+use super::Driver;
 use super::admission::ADDRESSES_PER_PEER_MAX;
 use crate::address::DialAddress;
 use crate::dialer::{Attempt, Destination, Outcome};
@@ -14,12 +14,12 @@ use crate::dialer::{Attempt, Destination, Outcome};
 /// and holds a thread for as long.
 #[derive(Default)]
 pub(super) struct Lookups {
-    tasks: JoinSet<Found>,
-    under_way: BTreeSet<Destination>,
+    tasks: JoinSet<LookupResult>,
+    in_flight: BTreeSet<Destination>,
 }
 
 /// What came of a lookup.
-pub(super) struct Found {
+pub(super) struct LookupResult {
     to: Destination,
     addresses: Vec<SocketAddr>,
     /// Names without an address, with the reason.
@@ -28,33 +28,33 @@ pub(super) struct Found {
 
 impl Lookups {
     /// The next lookup that ends; `None` while there is none.
-    pub(super) async fn next(&mut self) -> Option<Found> {
+    pub(super) async fn next(&mut self) -> Option<LookupResult> {
         // A lookup neither panics nor is aborted.
-        let found = self.tasks.join_next().await?.ok()?;
-        self.under_way.remove(&found.to);
-        Some(found)
+        let result = self.tasks.join_next().await?.ok()?;
+        self.in_flight.remove(&result.to);
+        Some(result)
     }
 
     fn start(&mut self, to: Destination, names: Vec<(String, u16)>) {
-        if self.under_way.insert(to.clone()) {
-            self.tasks.spawn(look_up(to, names));
+        if self.in_flight.insert(to.clone()) {
+            self.tasks.spawn(resolve(to, names));
         }
     }
 }
 
-async fn look_up(to: Destination, names: Vec<(String, u16)>) -> Found {
-    let mut found = Found { to, addresses: Vec::new(), failures: Vec::new() };
+async fn resolve(to: Destination, names: Vec<(String, u16)>) -> LookupResult {
+    let mut result = LookupResult { to, addresses: Vec::new(), failures: Vec::new() };
     for (host, port) in names {
         match tokio::net::lookup_host((host.as_str(), port)).await {
-            Ok(addresses) => found.addresses.extend(addresses.take(ADDRESSES_PER_PEER_MAX)),
-            Err(error) => found.failures.push(format!("the name {host} has no address: {error}")),
+            Ok(addresses) => result.addresses.extend(addresses.take(ADDRESSES_PER_PEER_MAX)),
+            Err(error) => result.failures.push(format!("failed to resolve {host}: {error}")),
         }
     }
-    found.addresses.truncate(ADDRESSES_PER_PEER_MAX);
-    found
+    result.addresses.truncate(ADDRESSES_PER_PEER_MAX);
+    result
 }
 
-impl Owner {
+impl Driver {
     /// Makes an attempt: dials IP addresses at once, and names as soon as they are found.
     pub(super) fn attempt(&mut self, attempt: Attempt) {
         let (mut addresses, mut names) = (Vec::new(), Vec::new());
@@ -66,7 +66,7 @@ impl Owner {
         }
         if addresses.is_empty() {
             // While a name is looked up, the attempt must not take the place of others.
-            self.dialer.attempt_ended(&attempt.to, Outcome::Refused);
+            self.dialer.attempt_ended(&attempt.to, Outcome::Rejected);
         } else {
             self.dial(attempt.to.clone(), &addresses);
         }
@@ -75,9 +75,9 @@ impl Owner {
         }
     }
 
-    pub(super) fn on_found(&mut self, found: Found) {
-        let Found { to, addresses, failures } = found;
-        let is_wanted = self.dialer.waits_for(&to);
+    pub(super) fn on_resolved(&mut self, result: LookupResult) {
+        let LookupResult { to, addresses, failures } = result;
+        let is_wanted = self.dialer.needs_connection(&to);
         if is_wanted && !failures.is_empty() {
             self.shared.failed_dials().insert(to.clone(), failures.join(", "));
         }

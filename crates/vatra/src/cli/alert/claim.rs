@@ -7,7 +7,7 @@ use vatra_model::RecordPrefix;
 
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{moment, text};
+use crate::cli::status::{format_time, text};
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -34,17 +34,17 @@ pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> any
     let mut body = serde_json::Map::new();
     body.extend(args.by.as_ref().map(|by| ("by".to_owned(), json!(by))));
     if args.take_over {
-        let held = api.get(&format!("/api/v1/alerts/{id}"))?;
-        body.extend(held.pointer("/claim/token").map(|token| ("takes_over".to_owned(), token.clone())));
+        let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
+        body.extend(alert.pointer("/claim/token").map(|token| ("takes_over".to_owned(), token.clone())));
     }
     let claim = api.send(Method::POST, &format!("/api/v1/alerts/{id}/claim"), Some(&Value::Object(body)), &[])?.body;
     if out.is_json() {
         out.json(&claim)?;
     } else {
-        let (by, until) = (text(&claim, "by"), moment(&text(&claim, "until")));
-        out.line(&print::clean(&format!("{by} has {id} until {until}")))?;
+        let (by, until) = (text(&claim, "by"), format_time(&text(&claim, "until")));
+        out.line(&print::sanitize(&format!("assigned {id} to {by} until {until}")))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 pub(super) fn release(args: &ReleaseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -52,10 +52,10 @@ pub(super) fn release(args: &ReleaseArgs, target: &Target, out: &mut Printer) ->
     let id = api.alert_id(args.id)?;
     let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
     let Some(token) = alert.pointer("/claim/token") else {
-        out.line(&format!("nobody has {id}"))?;
-        return Ok(Exit::Done);
+        out.line(&format!("{id} is not assigned"))?;
+        return Ok(Exit::Success);
     };
-    let answer = api.send(Method::DELETE, &format!("/api/v1/alerts/{id}/claim?token={token}"), None, &[])?;
-    super::print_written(&answer.body, &format!("nobody has {id} any more"), out)?;
-    Ok(Exit::Done)
+    let response = api.send(Method::DELETE, &format!("/api/v1/alerts/{id}/claim?token={token}"), None, &[])?;
+    super::print_write_result(&response.body, &format!("unassigned {id}"), out)?;
+    Ok(Exit::Success)
 }

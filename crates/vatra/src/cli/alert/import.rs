@@ -21,19 +21,19 @@ use vatra_formats::import::{
 use vatra_model::schema::enums::{Sector, Tlp};
 use vatra_model::{Class, MemberCode};
 
-use self::batch::{Batch, Sent};
-use self::source::Source;
+use self::batch::{Batch, ItemRef};
+use self::source::ImportedAlerts;
 use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
 use crate::cli::exit::Exit;
-use crate::cli::fields::word;
+use crate::cli::fields::enum_parser;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
 /// Items that were refused for their label of which it is looked up whether an earlier state is in force.
-const CLOSED_MAX: usize = 1000;
+const RESTRICTED_MAX: usize = 1000;
 /// How often the progress bar moves when nothing happens.
 const TICK: Duration = Duration::from_millis(200);
 
@@ -45,14 +45,14 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "ndjson|kev|misp|stix|csaf")]
     format: Option<Format>,
     /// Label of what carries none; without it the unlabelled is refused.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     unlabelled_tlp: Option<Tlp>,
     /// Label in place of a stricter one; it discloses more, so the source must have agreed.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     relabel_tlp: Option<Tlp>,
     /// Sectors of what names none.
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
-          value_parser = word(Sector::ALL, Sector::as_str))]
+          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     sectors: Vec<Sector>,
     /// Urgency lane of what names none.
     #[arg(long)]
@@ -81,7 +81,9 @@ pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     let api = if args.dry_run { None } else { Some(target.connect()?) };
     let (tally, sent) = import_file(args, &args.file, api.as_ref())?;
     tally.print(args.dry_run, out)?;
-    sent.with_context(|| format!("alerts taken before this: {}; importing again goes on from there", tally.taken()))?;
+    sent.with_context(|| {
+        format!("import interrupted (alerts imported so far: {}); run the command again to resume", tally.imported())
+    })?;
     Ok(tally.exit())
 }
 
@@ -90,8 +92,8 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
     let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
     let head = bytes.get(..DETECT_HEAD_BYTES).unwrap_or(&bytes);
     let Some(format) = args.format.or_else(|| detect(head, &file.to_string_lossy())) else {
-        let known = Format::ALL.map(Format::as_str).join(", ");
-        anyhow::bail!("{}: this is no format that is known; --format tells which it is: {known}", file.display());
+        let supported = Format::ALL.map(Format::as_str).join(", ");
+        anyhow::bail!("cannot detect the format of {}; specify it with --format ({supported})", file.display());
     };
     let defaults = ImportDefaults {
         unlabelled_tlp: args.unlabelled_tlp,
@@ -101,11 +103,11 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
     };
-    let bar = progress(|| import(&bytes, format, &defaults).count());
+    let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
     let mut importer = import(&bytes, format, &defaults);
     let sent = send_all(&mut importer, api, &mut tally);
-    tally.left_out = importer.left_out().clone();
+    tally.unmapped = importer.skipped().clone();
     bar.finish_and_clear();
     Ok((tally, sent))
 }
@@ -113,45 +115,45 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
 /// Sends the items in batches; `api` is absent in a dry run, where every good item counts as new.
 fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -> anyhow::Result<()> {
     let mut batch = Batch::default();
-    let (mut withdrawn, mut closed) = (Vec::new(), Vec::new());
-    let mut named = BTreeSet::new();
+    let (mut withdrawn, mut restricted) = (Vec::new(), Vec::new());
+    let mut seen_ids = BTreeSet::new();
     for item in importer.by_ref() {
         tally.bar.inc(1);
-        let sent = Sent { place: item.place, external_id: item.external_id };
+        let item_ref = ItemRef { location: item.location, external_id: item.external_id };
         match item.result {
             Ok(ImportedItem::Alert(mut draft)) => {
-                named.insert(sent.external_id.clone());
+                seen_ids.insert(item_ref.external_id.clone());
                 draft.source_modified = item.source_modified.or(draft.source_modified);
-                let line = serde_json::to_vec(&draft).context("an alert is always JSON")?;
-                if !batch.has_room_for(&line) {
+                let line = serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
+                if !batch.has_capacity_for(&line) {
                     flush(&mut batch, api, tally)?;
                 }
-                batch.push(sent, &line);
+                batch.push(item_ref, &line);
             }
-            Ok(ImportedItem::Withdrawn { reason }) => withdrawn.push((sent, item.source_modified, reason)),
+            Ok(ImportedItem::Withdrawn { reason }) => withdrawn.push((item_ref, item.source_modified, reason)),
             Err(problem) => {
-                tally.refuse(&sent, &problem.to_string(), problem.remedy);
-                let is_closed = matches!(problem.cause, ProblemCause::TooStrict | ProblemCause::UnknownMarking);
-                if is_closed && !sent.external_id.is_empty() && closed.len() < CLOSED_MAX {
-                    closed.push(sent);
+                tally.reject(&item_ref, &problem.to_string(), problem.remedy);
+                let is_restricted = matches!(problem.cause, ProblemCause::TooStrict | ProblemCause::UnknownMarking);
+                if is_restricted && !item_ref.external_id.is_empty() && restricted.len() < RESTRICTED_MAX {
+                    restricted.push(item_ref);
                 }
             }
         }
     }
     flush(&mut batch, api, tally)?;
     let Some(api) = api else { return Ok(()) };
-    if withdrawn.is_empty() && closed.is_empty() && importer.catalogue().is_none() {
+    if withdrawn.is_empty() && restricted.is_empty() && importer.catalogue().is_none() {
         return Ok(());
     }
-    let source = Source::new(api)?;
-    for (sent, at, reason) in withdrawn {
-        source.withdraw(&sent, at, reason.as_deref(), tally)?;
+    let source = ImportedAlerts::new(api)?;
+    for (item_ref, at, reason) in withdrawn {
+        source.withdraw(&item_ref, at, reason.as_deref(), tally)?;
     }
-    for sent in closed {
-        source.tell_still_open(&sent, tally)?;
+    for item_ref in restricted {
+        source.warn_if_still_active(&item_ref, tally)?;
     }
-    if let Some(catalogue) = importer.catalogue().filter(|_| !named.is_empty()) {
-        tally.left = source.left(&catalogue, &named)?;
+    if let Some(catalogue) = importer.catalogue().filter(|_| !seen_ids.is_empty()) {
+        tally.delisted = source.delisted(&catalogue, &seen_ids)?;
     }
     Ok(())
 }
@@ -162,16 +164,16 @@ fn flush(batch: &mut Batch, api: Option<&Api>, tally: &mut Tally) -> anyhow::Res
         tally.new += batch.len();
         return Ok(());
     };
-    if batch.len() == 0 { Ok(()) } else { batch.send(api, |sent, outcome| tally.count(sent, outcome)) }
+    if batch.len() == 0 { Ok(()) } else { batch.send(api, |item, outcome| tally.record(item, outcome)) }
 }
 
 /// A bar on a terminal, hidden elsewhere; only a shown bar needs to know how many items there are.
-fn progress(count: impl FnOnce() -> usize) -> ProgressBar {
+fn progress_bar(count: impl FnOnce() -> usize) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
     let bar = ProgressBar::new(count() as u64);
-    let template = "{bar:40} {human_pos}/{human_len} alerts, {per_sec}, {eta} to go";
+    let template = "{bar:40} {human_pos}/{human_len} alerts, {per_sec}, {eta} remaining";
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }

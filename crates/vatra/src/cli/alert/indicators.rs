@@ -26,47 +26,47 @@ pub(crate) struct IndicatorsArgs {
 /// Prints all indicators of an alert. Exit 3 if some have not arrived at the node yet.
 pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.csv && out.is_json() {
-        return Err(usage("--csv and --json exclude each other"));
+        return Err(usage("--csv cannot be used with --json"));
     }
     let api = target.connect()?;
-    let (items, total, missing) = all(api.alert_id(args.id)?, &api)?;
+    let (items, total, missing) = fetch_all(api.alert_id(args.id)?, &api)?;
     if out.is_json() {
         out.json(&json!({"items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
         let mut text = COLUMNS.join(",") + "\n";
         for item in &items {
-            text += &(COLUMNS.map(|column| cell(&item[column])).join(",") + "\n");
+            text += &(COLUMNS.map(|column| csv_cell(&item[column])).join(",") + "\n");
         }
         out.raw(text.as_bytes())?;
     } else {
-        let shown = |item: &Value| {
+        let to_row = |item: &Value| {
             let value = if item["value"].is_null() { &item["pattern"] } else { &item["value"] };
             vec![plain(&item["iid"]), plain(&item["type"]), plain(value)]
         };
-        out.table(&["iid", "type", "value"], items.iter().map(shown).collect())?;
+        out.table(&["iid", "type", "value"], items.iter().map(to_row).collect())?;
         print::note(&format!("{} indicators", items.len()));
     }
     if missing > 0 {
-        print::warning(&format!("{missing} of {total} indicators have not arrived at this node yet"));
-        return Ok(Exit::Partly);
+        print::warning(&format!("{missing} of {total} indicators have not been replicated to this node yet"));
+        return Ok(Exit::Partial);
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The indicators, how many there are, and how many of them are missing.
-fn all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> {
+fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> {
     let (mut items, mut next) = (Vec::new(), None);
     loop {
         let parameters = [("limit", Some(PAGE_ITEMS.to_string())), ("cursor", next.clone())];
         let mut page = api.get(&format!("/api/v1/alerts/{id}/indicators{}", query(&parameters)))?;
-        let Some(Value::Array(found)) = page.get_mut("items").map(Value::take) else {
-            return Err(api.unexpected("a list without items".to_owned()).into());
+        let Some(Value::Array(page_items)) = page.get_mut("items").map(Value::take) else {
+            return Err(api.unexpected("list has no `items` field".to_owned()).into());
         };
-        items.extend(found);
+        items.extend(page_items);
         // Each goes on behind the one before, or this would never end.
-        let has_gone_on = next_page(&page) != next;
+        let has_advanced = next_page(&page) != next;
         next = next_page(&page);
-        if next.is_none() || !has_gone_on {
+        if next.is_none() || !has_advanced {
             let number = |field: &str| page.get(field).and_then(Value::as_u64).unwrap_or(0);
             return Ok((items, number("total"), number("missing")));
         }
@@ -82,7 +82,7 @@ fn plain(value: &Value) -> String {
 }
 
 /// A cell of a table by RFC 4180. What others sent must not run in a spreadsheet.
-fn cell(value: &Value) -> String {
+fn csv_cell(value: &Value) -> String {
     let mut text = plain(value);
     if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         text.insert(0, '\'');
@@ -95,9 +95,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_quoted_and_are_no_formulas() {
+    fn csv_cells_are_quoted_and_formulas_escaped() {
         let cells = [json!("a"), json!("a,\"b\""), json!("=1+1"), json!(null), json!(true), json!("@x\ny")];
         let expected = ["a", "\"a,\"\"b\"\"\"", "'=1+1", "", "true", "\"'@x\ny\""];
-        assert_eq!(cells.map(|value| cell(&value)), expected);
+        assert_eq!(cells.map(|value| csv_cell(&value)), expected);
     }
 }

@@ -8,11 +8,11 @@ use ureq::http::Method;
 use vatra_model::RecordPrefix;
 use vatra_model::schema::enums::Tlp;
 
-use super::print_written;
+use super::print_write_result;
 use crate::cli::api::ApiError;
 use crate::cli::audience::{To, print_preview};
 use crate::cli::exit::{Exit, usage};
-use crate::cli::fields::{AlertFields, CreationFields, word};
+use crate::cli::fields::{AlertFields, CreationFields, enum_parser};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{list, text};
@@ -49,7 +49,7 @@ pub(crate) struct ReaddressArgs {
     #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
     to: Vec<String>,
     /// Its label from now on.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
     /// Why; only the new readers are told.
     #[arg(long, value_name = "TEXT")]
@@ -82,28 +82,28 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
     alert.extend(args.fields.to_json()?);
     args.creation.add_to(&mut alert);
     if args.file.is_none() {
-        require(&alert)?;
+        check_required_fields(&alert)?;
     }
     args.to.add_to(&mut alert);
     if args.dry_run {
-        let answer =
+        let response =
             target.connect()?.send(Method::POST, "/api/v1/alerts?preview=true", Some(&Value::Object(alert)), &[])?;
-        print_preview(&answer.body, out)?;
-        return Ok(Exit::Done);
+        print_preview(&response.body, out)?;
+        return Ok(Exit::Success);
     }
     let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let headers = [("idempotency-key", key.as_str())];
     let sent = target.connect()?.send(Method::POST, "/api/v1/alerts", Some(&Value::Object(alert)), &headers);
-    let answer = sent.inspect_err(|error| {
+    let response = sent.inspect_err(|error| {
         if matches!(error, ApiError::Unreachable { .. }) {
-            print::note(&format!("to repeat without publishing twice, add --idempotency-key {key}"));
+            print::note(&format!("to retry without publishing twice, add --idempotency-key {key}"));
         }
     })?;
-    let id = answer.body.get("id").and_then(Value::as_str).unwrap_or("?");
-    let is_new = answer.body.get("created").and_then(Value::as_bool).unwrap_or(answer.status == 201);
-    let done = if is_new { format!("published {id}") } else { format!("already there: {id}") };
-    print_written(&answer.body, &done, out)?;
-    Ok(Exit::Done)
+    let id = response.body.get("id").and_then(Value::as_str).unwrap_or("?");
+    let is_new = response.body.get("created").and_then(Value::as_bool).unwrap_or(response.status == 201);
+    let summary = if is_new { format!("published {id}") } else { format!("already published: {id}") };
+    print_write_result(&response.body, &summary, out)?;
+    Ok(Exit::Success)
 }
 
 /// Changes fields of an alert.
@@ -113,36 +113,36 @@ pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> a
     let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let answer = api.send(Method::PATCH, &format!("/api/v1/alerts/{id}"), Some(&Value::Object(patch)), &[])?;
-    print_written(&answer.body, &format!("updated {id}"), out)?;
-    Ok(Exit::Done)
+    let response = api.send(Method::PATCH, &format!("/api/v1/alerts/{id}"), Some(&Value::Object(patch)), &[])?;
+    print_write_result(&response.body, &format!("updated {id}"), out)?;
+    Ok(Exit::Success)
 }
 
 /// Gives an alert to other readers.
 pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let order = json!({"audience": args.to, "tlp": args.tlp, "reason": args.reason});
-    let answer = api.send(Method::POST, &format!("/api/v1/alerts/{id}/readdress"), Some(&order), &[])?.body;
-    print_written(&answer, &format!("{} replaces {id}", text(&answer, "id")), out)?;
-    if !list(&answer, "already_delivered_to").is_empty() {
+    let request = json!({"audience": args.to, "tlp": args.tlp, "reason": args.reason});
+    let response = api.send(Method::POST, &format!("/api/v1/alerts/{id}/readdress"), Some(&request), &[])?.body;
+    print_write_result(&response, &format!("{} replaces {id}", text(&response, "id")), out)?;
+    if !list(&response, "already_delivered_to").is_empty() {
         print::warning(&format!(
             "already delivered to {}: the old version cannot be recalled",
-            text(&answer, "already_delivered_to")
+            text(&response, "already_delivered_to")
         ));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn read_base(file: Option<&PathBuf>) -> anyhow::Result<Map<String, Value>> {
     file.map_or_else(|| Ok(Map::new()), |path| input::read_object(path))
 }
 
-fn require(alert: &Map<String, Value>) -> anyhow::Result<()> {
+fn check_required_fields(alert: &Map<String, Value>) -> anyhow::Result<()> {
     let missing: Vec<&str> =
         REQUIRED.iter().filter(|(field, _)| !alert.contains_key(*field)).map(|(_, option)| *option).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    Err(usage(format!("an alert needs {} (or --file)", missing.join(", "))))
+    Err(usage(format!("missing required options: {} (or use --file)", missing.join(", "))))
 }

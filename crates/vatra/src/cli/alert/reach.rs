@@ -6,7 +6,7 @@ use vatra_model::RecordPrefix;
 
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer, health};
-use crate::cli::status::{moment, text};
+use crate::cli::status::{format_time, text};
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -18,22 +18,25 @@ pub(crate) struct ReachArgs {
 /// Shows which members and nodes hold an alert.
 pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let answer = api.get(&format!("/api/v1/alerts/{}/reach", api.alert_id(args.id)?))?;
+    let response = api.get(&format!("/api/v1/alerts/{}/reach", api.alert_id(args.id)?))?;
     if out.is_json() {
-        out.json(&answer)?;
-        return Ok(Exit::Done);
+        out.json(&response)?;
+        return Ok(Exit::Success);
     }
     let (relays, members): (Vec<&Value>, Vec<&Value>) =
-        list(&answer, "members").iter().partition(|member| member["reads"] == false);
-    let holders = members.iter().filter(|member| member["holds"] == true).count();
-    let heading = format!("held by {holders} of {} members", members.len());
-    out.line(&health(holders == members.len(), &heading))?;
-    out.table(&["member", "node", "alert", "node is", "last heard"], members.into_iter().flat_map(rows).collect())?;
+        list(&response, "members").iter().partition(|member| member["reads"] == false);
+    let delivered = members.iter().filter(|member| member["holds"] == true).count();
+    let heading = format!("delivered to {delivered} of {} members", members.len());
+    out.line(&health(delivered == members.len(), &heading))?;
+    out.table(
+        &["member", "node", "delivery", "reachability", "last seen"],
+        members.into_iter().flat_map(rows).collect(),
+    )?;
     if !relays.is_empty() {
         let codes: Vec<String> = relays.iter().map(|member| text(member, "member")).collect();
-        out.line(&print::clean(&format!("relay it and cannot read it: {}", codes.join(", "))))?;
+        out.line(&print::sanitize(&format!("relayed encrypted by: {}", codes.join(", "))))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// A row for each node of a member.
@@ -41,44 +44,46 @@ fn rows(member: &Value) -> Vec<Vec<String>> {
     let code = text(member, "member");
     let nodes = list(member, "delivery");
     if nodes.is_empty() {
-        let state = if member["holds"] == true { "holds it" } else { "unknown" };
-        return vec![vec![code, "no node known".to_owned(), state.to_owned(), "-".to_owned(), heard(member)]];
+        let state = if member["holds"] == true { "delivered" } else { "unknown" };
+        return vec![vec![code, "no known node".to_owned(), state.to_owned(), "-".to_owned(), last_seen(member)]];
     }
-    let row = |node: &Value| vec![code.clone(), text(node, "name"), state(node), standing(node), heard(node)];
+    let row = |node: &Value| {
+        vec![code.clone(), text(node, "name"), delivery_state(node), reachability(node), last_seen(node)]
+    };
     nodes.iter().map(row).collect()
 }
 
 /// How far the alert has come to a node.
-fn state(node: &Value) -> String {
+fn delivery_state(node: &Value) -> String {
     let missing = match node.get("missing").and_then(Value::as_u64) {
         None | Some(0) => String::new(),
-        Some(1) => ": lacks 1 entry".to_owned(),
-        Some(missing) => format!(": lacks {missing} entries"),
+        Some(1) => ": 1 entry missing".to_owned(),
+        Some(missing) => format!(": {missing} entries missing"),
     };
     match text(node, "state").as_str() {
-        "holds" => "holds it".to_owned(),
-        "behind" => format!("not yet{missing}"),
+        "holds" => "delivered".to_owned(),
+        "behind" => format!("pending{missing}"),
         _ if missing.is_empty() => "unknown".to_owned(),
-        _ => format!("not when last heard{missing}"),
+        _ => format!("not delivered when last seen{missing}"),
     }
 }
 
-fn standing(node: &Value) -> String {
-    let standing = match text(node, "standing").as_str() {
-        "own" => return "this one".to_owned(),
+fn reachability(node: &Value) -> String {
+    let label = match text(node, "reachability").as_str() {
+        "own" => return "this node".to_owned(),
         "linked" => return "linked".to_owned(),
-        "relayed" => return "relayed by others".to_owned(),
-        "unreachable" => "out of reach",
-        other => return print::clean(other),
+        "relayed" => return "relayed".to_owned(),
+        "unreachable" => "unreachable",
+        other => return print::sanitize(other),
     };
     match node.get("since").and_then(Value::as_str) {
-        Some(since) => format!("{standing} since {}", moment(since)),
-        None => format!("{standing} since the start"),
+        Some(since) => format!("{label} since {}", format_time(since)),
+        None => format!("{label} since startup"),
     }
 }
 
-fn heard(value: &Value) -> String {
-    value.get("heard_at").and_then(Value::as_str).map_or_else(|| "never".to_owned(), moment)
+fn last_seen(value: &Value) -> String {
+    value.get("heard_at").and_then(Value::as_str).map_or_else(|| "never".to_owned(), format_time)
 }
 
 fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
@@ -92,9 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_node_has_a_row_that_says_who_has_it_and_who_cannot() {
+    fn rows_show_delivery_and_reachability_per_node() {
         let at = "2026-11-24T02:30:05.123Z";
-        let node = |state: &str, missing: Value, standing: &str, at: Value| json!({"name": "n", "state": state, "missing": missing, "standing": standing, "since": at, "heard_at": at});
+        let node = |state: &str, missing: Value, reachability: &str, at: Value| {
+            json!({
+                "name": "n", "state": state, "missing": missing, "reachability": reachability,
+                "since": at, "heard_at": at,
+            })
+        };
         let member = json!({"member": "LT", "holds": true, "delivery": [
             node("holds", json!(0), "own", json!(at)),
             node("behind", json!(1), "relayed", json!(at)),
@@ -105,14 +115,14 @@ mod tests {
         assert_eq!(
             rows,
             [
-                "LT | n | holds it | this one | 2026-11-24 02:30:05",
-                "LT | n | not yet: lacks 1 entry | relayed by others | 2026-11-24 02:30:05",
-                "LT | n | not when last heard: lacks 3 entries | out of reach since 2026-11-24 02:30:05 | \
-             2026-11-24 02:30:05",
-                "LT | n | unknown | out of reach since the start | never",
+                "LT | n | delivered | this node | 2026-11-24 02:30:05",
+                "LT | n | pending: 1 entry missing | relayed | 2026-11-24 02:30:05",
+                "LT | n | not delivered when last seen: 3 entries missing | unreachable since 2026-11-24 \
+                     02:30:05 | 2026-11-24 02:30:05",
+                "LT | n | unknown | unreachable since startup | never",
             ]
         );
         let unknown = json!({"member": "PL", "holds": false, "nodes": [], "heard_at": null});
-        assert_eq!(super::rows(&unknown), [["PL", "no node known", "unknown", "-", "never"].map(str::to_owned)]);
+        assert_eq!(super::rows(&unknown), [["PL", "no known node", "unknown", "-", "never"].map(str::to_owned)]);
     }
 }

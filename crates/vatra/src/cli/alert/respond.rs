@@ -8,9 +8,9 @@ use ureq::http::Method;
 use vatra_model::RecordPrefix;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
-use super::print_written;
+use super::print_write_result;
 use crate::cli::exit::Exit;
-use crate::cli::fields::{insert, json_object, url_or_object, word};
+use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
 use crate::cli::print::Printer;
 use crate::cli::target::Target;
@@ -29,26 +29,26 @@ pub(crate) struct RespondArgs {
     #[arg(long, value_name = "WHO")]
     acknowledge: Option<String>,
     /// How this member is affected.
-    #[arg(long, value_parser = word(Assessment::ALL, Assessment::as_str))]
+    #[arg(long, value_parser = enum_parser(Assessment::ALL, Assessment::as_str))]
     assessment: Option<Assessment>,
     /// Sectors that are hit.
     #[arg(long = "impact-sector", value_name = "SECTOR", value_delimiter = ',',
-          value_parser = word(Sector::ALL, Sector::as_str))]
+          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     impact_sectors: Vec<Sector>,
     /// Where the impact is heading.
-    #[arg(long, value_parser = word(Outlook::ALL, Outlook::as_str))]
+    #[arg(long, value_parser = enum_parser(Outlook::ALL, Outlook::as_str))]
     outlook: Option<Outlook>,
     /// The impact in words.
     #[arg(long, value_name = "TEXT")]
     impact: Option<String>,
     /// Whether this member needs or offers help.
-    #[arg(long, value_parser = word(Assistance::ALL, Assistance::as_str))]
+    #[arg(long, value_parser = enum_parser(Assistance::ALL, Assistance::as_str))]
     assistance: Option<Assistance>,
     /// Which help.
     #[arg(long, value_name = "TEXT")]
     assistance_text: Option<String>,
     /// Opinion of the alert.
-    #[arg(long, value_parser = word(Agreement::ALL, Agreement::as_str))]
+    #[arg(long, value_parser = enum_parser(Agreement::ALL, Agreement::as_str))]
     agreement: Option<Agreement>,
     /// Anything else.
     #[arg(long, value_name = "TEXT")]
@@ -72,15 +72,15 @@ pub(crate) struct RespondArgs {
 
 /// Answers an alert.
 pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let patch = patch(args)?;
+    let patch = build_patch(args)?;
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let answer = api.send(Method::PUT, &format!("/api/v1/alerts/{id}/response"), Some(&Value::Object(patch)), &[])?;
-    print_written(&answer.body, &format!("answered {id}"), out)?;
-    Ok(Exit::Done)
+    let response = api.send(Method::PUT, &format!("/api/v1/alerts/{id}/response"), Some(&Value::Object(patch)), &[])?;
+    print_write_result(&response.body, &format!("responded to {id}"), out)?;
+    Ok(Exit::Success)
 }
 
-fn patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
+fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
     let mut fields = match &args.file {
         Some(path) => input::read_object(path)?,
         None => Map::new(),
@@ -116,15 +116,15 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: RespondArgs,
     }
 
     #[test]
-    fn an_answer_sets_fields_and_adds_advisories() {
+    fn response_patch_sets_fields_and_adds_advisories() {
         let id = "ab".repeat(16);
-        let line = Line::parse_from([
+        let line = TestCli::parse_from([
             "x",
             &id,
             "--assessment=affected",
@@ -137,8 +137,8 @@ mod tests {
             "assessment": "affected", "impact": {"sectors": ["energy", "water"], "outlook": "stable"},
             "advisories": {"add": [{"url": "https://x"}]}, "note": null,
         });
-        assert_eq!(patch(&line.args).map(Value::Object).unwrap(), expected);
-        let line = Line::parse_from(["x", &id]);
-        assert!(patch(&line.args).is_err(), "an empty answer says nothing");
+        assert_eq!(build_patch(&line.args).map(Value::Object).unwrap(), expected);
+        let line = TestCli::parse_from(["x", &id]);
+        assert!(build_patch(&line.args).is_err(), "empty response must be rejected");
     }
 }

@@ -5,10 +5,10 @@ use std::io;
 use serde_json::Value;
 
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{flat, standing, text};
+use crate::cli::status::{effective_status, flat, text};
 
 /// Fields of the head, in order, as far as the alert has them.
-const HEAD: [&str; 24] = [
+const HEADER_FIELDS: [&str; 24] = [
     "id",
     "code",
     "owner",
@@ -40,37 +40,40 @@ pub(crate) const INDICATORS_SHOWN: usize = 10;
 
 /// Prints an alert: head, texts, lists, answers, conflicts.
 pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
-    let title = print::clean(&text(alert, "title"));
+    let title = print::sanitize(&text(alert, "title"));
     out.line(&print::severity(&text(alert, "severity"), &title))?;
     if alert.get("cancel_disputed").and_then(Value::as_bool) == Some(true) {
-        out.line(&print::health(false, "cancel disputed: an update and a cancel were made at the same time"))?;
+        out.line(&print::health(false, "cancellation disputed: the alert was updated and cancelled concurrently"))?;
     }
     if alert.get("newer_than_node").and_then(Value::as_bool) == Some(true) {
-        out.line(&print::health(false, "newer than this node: it does not understand all of this alert"))?;
+        out.line(&print::health(
+            false,
+            "incomplete view: this alert uses features that this node's version does not support",
+        ))?;
     }
-    for name in HEAD {
-        if let Some(value) = alert.get(name).filter(|value| is_given(value)) {
-            let value = if name == "status" { standing(alert) } else { flat(value) };
-            out.line(&format!("  {name:<16}{}", print::clean(&value)))?;
+    for name in HEADER_FIELDS {
+        if let Some(value) = alert.get(name).filter(|value| is_present(value)) {
+            let value = if name == "status" { effective_status(alert) } else { flat(value) };
+            out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
         }
     }
     for name in ["body", "instruction"] {
         if let Some(value) = alert.get(name).and_then(Value::as_str).filter(|value| !value.is_empty()) {
-            out.line(&format!("\n{}\n{}", print::bold(name), print::clean(value)))?;
+            out.line(&format!("\n{}\n{}", print::bold(name), print::sanitize(value)))?;
         }
     }
     for name in ["references", "indicators", "attachments", "timeline", "supersedes", "related", "translations"] {
-        let Some(value) = alert.get(name).filter(|value| is_given(value)) else { continue };
-        let (heading, shown) = heading(name, alert);
+        let Some(value) = alert.get(name).filter(|value| is_present(value)) else { continue };
+        let (heading, limit) = heading(name, alert);
         out.line(&format!("\n{}", print::bold(&heading)))?;
-        for line in lines(value).iter().take(shown) {
-            out.line(&format!("  {}", print::clean(line)))?;
+        for line in lines(value).iter().take(limit) {
+            out.line(&format!("  {}", print::sanitize(line)))?;
         }
-        if shown < usize::MAX {
-            out.line(&format!("  all of them: vatra alert indicators {}", print::clean(&text(alert, "id"))))?;
+        if limit < usize::MAX {
+            out.line(&format!("  to list all: vatra alert indicators {}", print::sanitize(&text(alert, "id"))))?;
         }
     }
-    sections(alert, out)
+    print_responses_and_conflicts(alert, out)
 }
 
 /// Whether an alert has more indicators than are shown with it.
@@ -84,7 +87,7 @@ fn heading(name: &str, alert: &Value) -> (String, usize) {
         return (name.to_owned(), usize::MAX);
     }
     let total = alert.get("indicators_total").and_then(Value::as_u64).unwrap_or(0);
-    (format!("{} indicators, the first {INDICATORS_SHOWN}", thousands(total)), INDICATORS_SHOWN)
+    (format!("{} indicators (first {INDICATORS_SHOWN} shown)", thousands(total)), INDICATORS_SHOWN)
 }
 
 /// A number with commas, as `5,000`.
@@ -95,8 +98,8 @@ fn thousands(number: u64) -> String {
 }
 
 /// The answers by member and the conflicts by field.
-fn sections(alert: &Value, out: &mut Printer) -> io::Result<()> {
-    for (name, heading) in [("responses", "answers"), ("conflicts", "conflicts to settle")] {
+fn print_responses_and_conflicts(alert: &Value, out: &mut Printer) -> io::Result<()> {
+    for (name, heading) in [("responses", "responses"), ("conflicts", "unresolved conflicts")] {
         let Some(fields) = alert.get(name).and_then(Value::as_object).filter(|fields| !fields.is_empty()) else {
             continue;
         };
@@ -104,22 +107,23 @@ fn sections(alert: &Value, out: &mut Printer) -> io::Result<()> {
         for (key, value) in fields {
             let value = match value {
                 Value::Array(values) => values.iter().map(flat).collect::<Vec<_>>().join(" | "),
-                value => answer(value),
+                value => format_response(value),
             };
-            out.line(&format!("  {:<16}{}", print::clean(key), print::clean(&value)))?;
+            out.line(&format!("  {:<16}{}", print::sanitize(key), print::sanitize(&value)))?;
         }
     }
     Ok(())
 }
 
 /// A member's answer; one to a less grave state of the alert says so first.
-fn answer(value: &Value) -> String {
+fn format_response(value: &Value) -> String {
     let Some(fields) = value.as_object() else { return flat(value) };
-    let severity = value.pointer("/answered/severity").and_then(Value::as_str).unwrap_or("less grave");
+    let severity = value.pointer("/answered/severity").and_then(Value::as_str).unwrap_or("lower");
     let is_outdated = fields.get("outdated").and_then(Value::as_bool) == Some(true);
-    let before = if is_outdated { format!("outdated, given when it was {severity}: ") } else { String::new() };
-    let told = fields.iter().filter(|(name, _)| !matches!(name.as_str(), "answered" | "outdated" | "version"));
-    before + &given_fields(&Value::Object(told.map(|(name, value)| (name.clone(), value.clone())).collect()))
+    let prefix = if is_outdated { format!("outdated (severity was {severity}): ") } else { String::new() };
+    let visible = fields.iter().filter(|(name, _)| !matches!(name.as_str(), "answered" | "outdated" | "version"));
+    prefix
+        + &format_present_fields(&Value::Object(visible.map(|(name, value)| (name.clone(), value.clone())).collect()))
 }
 
 /// An RFC 3339 time to the minute, as lists show it.
@@ -136,7 +140,7 @@ pub(crate) fn short_minutes(time: &str) -> String {
     time.get(5..).filter(|rest| rest.len() == 11).map_or(time.clone(), str::to_owned)
 }
 
-fn is_given(value: &Value) -> bool {
+fn is_present(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::String(text) => !text.is_empty(),
@@ -146,16 +150,18 @@ fn is_given(value: &Value) -> bool {
     }
 }
 
-fn given_fields(value: &Value) -> String {
+fn format_present_fields(value: &Value) -> String {
     let Some(fields) = value.as_object() else { return flat(value) };
-    let given = fields.iter().filter(|(_, value)| is_given(value));
-    given.map(|(name, value)| format!("{name} {}", flat(value))).collect::<Vec<_>>().join(", ")
+    let present = fields.iter().filter(|(_, value)| is_present(value));
+    present.map(|(name, value)| format!("{name} {}", flat(value))).collect::<Vec<_>>().join(", ")
 }
 
 fn lines(value: &Value) -> Vec<String> {
     match value {
-        Value::Array(items) => items.iter().map(given_fields).collect(),
-        Value::Object(fields) => fields.iter().map(|(key, value)| format!("{key}: {}", given_fields(value))).collect(),
+        Value::Array(items) => items.iter().map(format_present_fields).collect(),
+        Value::Object(fields) => {
+            fields.iter().map(|(key, value)| format!("{key}: {}", format_present_fields(value))).collect()
+        }
         other => vec![flat(other)],
     }
 }
@@ -167,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_shown_to_the_minute() {
+    fn timestamps_are_truncated_to_minutes() {
         assert_eq!(minutes("2026-11-24T02:30:00.000Z"), "2026-11-24 02:30");
         assert_eq!(minutes("-"), "-");
         assert_eq!(short_minutes("2026-11-24T02:30:00.000Z"), "11-24 02:30");
@@ -175,16 +181,16 @@ mod tests {
     }
 
     #[test]
-    fn of_many_indicators_the_first_are_shown() {
+    fn long_indicator_list_is_truncated() {
         let alert = |total: u64| json!({"indicators_total": total});
-        assert_eq!(heading("indicators", &alert(5000)), ("5,000 indicators, the first 10".to_owned(), 10));
+        assert_eq!(heading("indicators", &alert(5000)), ("5,000 indicators (first 10 shown)".to_owned(), 10));
         assert_eq!(heading("indicators", &alert(10)), ("indicators".to_owned(), usize::MAX));
         assert_eq!(heading("references", &alert(5000)), ("references".to_owned(), usize::MAX));
     }
 
     #[test]
-    fn empty_fields_are_not_shown() {
-        let answer = json!({"assessment": "affected", "note": null, "advisories": [], "impact": {}});
-        assert_eq!(given_fields(&answer), "assessment affected");
+    fn empty_fields_are_omitted() {
+        let response = json!({"assessment": "affected", "note": null, "advisories": [], "impact": {}});
+        assert_eq!(format_present_fields(&response), "assessment affected");
     }
 }

@@ -10,9 +10,9 @@ use super::{Api, ApiError};
 impl Api {
     /// Reads a resource that is a small file.
     pub(crate) fn get_bytes(&self, path: &str, bytes_max: u64) -> Result<Vec<u8>, ApiError> {
-        let answer = self.exchange(Method::GET, path, "", None, &[])?;
-        let reader = answer.into_body().into_with_config().limit(bytes_max);
-        reader.read_to_vec().map_err(|error| self.network(error))
+        let response = self.exchange(Method::GET, path, "", None, &[])?;
+        let reader = response.into_body().into_with_config().limit(bytes_max);
+        reader.read_to_vec().map_err(|error| self.transport_error(error))
     }
 
     /// Posts a small file, or nothing; the answer is a file that the caller reads.
@@ -22,8 +22,8 @@ impl Api {
         content_type: &str,
         body: Option<Vec<u8>>,
     ) -> Result<impl Read + use<>, ApiError> {
-        let answer = self.exchange(Method::POST, path, content_type, Some(body.unwrap_or_default()), &[])?;
-        Ok(answer.into_body().into_with_config().limit(u64::MAX).reader())
+        let response = self.exchange(Method::POST, path, content_type, Some(body.unwrap_or_default()), &[])?;
+        Ok(response.into_body().into_with_config().limit(u64::MAX).reader())
     }
 
     /// Posts a file of so many bytes; the answer is read by the caller, line by line. Nothing of the file goes before
@@ -41,11 +41,11 @@ impl Api {
         }
         let request = request.header("content-type", content_type).header("content-length", bytes);
         let request = request.header("expect", "100-continue").body(SendBody::from_owned_reader(body));
-        let answer = self.agent.run(request.map_err(|error| self.unexpected(error.to_string()))?);
-        let answer = answer.map_err(|error| self.network(error))?;
-        if !answer.status().is_success() {
-            return Err(self.refusal(answer));
+        let response = self.agent.run(request.map_err(|error| self.unexpected(error.to_string()))?);
+        let response = response.map_err(|error| self.transport_error(error))?;
+        if !response.status().is_success() {
+            return Err(self.error_from_response(response));
         }
-        Ok(Box::new(answer.into_body().into_with_config().limit(super::ANSWER_BYTES_MAX).reader()))
+        Ok(Box::new(response.into_body().into_with_config().limit(super::RESPONSE_BYTES_MAX).reader()))
     }
 }

@@ -25,7 +25,7 @@ impl Api {
     }
 
     fn record_id(&self, kind: &str, (filter, any): (&str, &str), id: RecordPrefix) -> anyhow::Result<RecordId> {
-        if let Some(id) = id.whole() {
+        if let Some(id) = id.full_id() {
             return Ok(id);
         }
         let parameters = query(&[
@@ -34,18 +34,22 @@ impl Api {
             ("limit", Some(CANDIDATES_MAX.to_string())),
         ]);
         let page = self.get(&format!("/api/v1/{kind}s{parameters}"))?;
-        let found = page["items"].as_array().map_or(&[][..], Vec::as_slice);
-        let Some(first) = found.first() else { bail!("no {kind} whose id begins with {id} is held here") };
-        ensure!(found.len() == 1, "the ids of several {kind}s begin with {id}; give one of them:{}", list(found));
-        text(first, "id").parse().map_err(|_| self.unexpected("a record without an id".to_owned()).into())
+        let candidates = page["items"].as_array().map_or(&[][..], Vec::as_slice);
+        let Some(first) = candidates.first() else { bail!("no {kind} matches ID {id} on this node") };
+        ensure!(
+            candidates.len() == 1,
+            "ID {id} is ambiguous; use the full ID of one of these {kind}s:{}",
+            format_candidates(candidates)
+        );
+        text(first, "id").parse().map_err(|_| self.unexpected("record has no valid ID".to_owned()).into())
     }
 }
 
 /// A line for each record: its id, and what it is called.
-fn list(records: &[Value]) -> String {
+fn format_candidates(records: &[Value]) -> String {
     let line = |record: &Value| {
         let name = ["title", "name"].into_iter().find_map(|field| record[field].as_str()).unwrap_or_default();
-        format!("\n  {}  {}", text(record, "id"), print::shortened(name, TITLE_CHARS_MAX))
+        format!("\n  {}  {}", text(record, "id"), print::truncate(name, TITLE_CHARS_MAX))
     };
     records.iter().map(line).collect()
 }

@@ -32,14 +32,14 @@ pub(crate) struct TlsArgs {
 
 impl TlsArgs {
     /// Refuses to send a token over a network where everybody can read it. A node directory names lab nodes alone there.
-    pub(crate) fn check(&self, url: &str, is_of_directory: bool) -> anyhow::Result<()> {
+    pub(crate) fn check(&self, url: &str, is_from_node_dir: bool) -> anyhow::Result<()> {
         let address = url.trim().strip_prefix("http://").and_then(|rest| rest.parse::<Authority>().ok());
-        let Some(address) = address.filter(|_| !self.plain && !is_of_directory) else { return Ok(()) };
+        let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else { return Ok(()) };
         let host = address.host().trim_matches(['[', ']']);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return Ok(());
         }
-        Err(usage(format!("{url}: the token would go over the network unencrypted; use https://, or --plain in a lab")))
+        Err(usage(format!("{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab")))
     }
 
     /// What a client does with them.
@@ -50,8 +50,8 @@ impl TlsArgs {
             None => rustls_native_certs::load_native_certs().certs,
         };
         let trusted: Vec<_> = trusted.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-        let own = self.cert.as_deref().map(client_certificate).transpose()?;
-        Ok(TlsConfig::builder().root_certs(RootCerts::new_with_certs(&trusted)).client_cert(own).build())
+        let client_cert = self.cert.as_deref().map(client_certificate).transpose()?;
+        Ok(TlsConfig::builder().root_certs(RootCerts::new_with_certs(&trusted)).client_cert(client_cert).build())
     }
 }
 
@@ -59,19 +59,20 @@ fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<
     let pem = fs::read(file).with_context(|| format!("{option} {}", file.display()))?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
     if found.is_empty() {
-        return Err(usage(format!("{option} {}: no certificate in PEM", file.display())));
+        return Err(usage(format!("{option} {}: no PEM certificate found", file.display())));
     }
     Ok(found)
 }
 
 fn client_certificate(file: &Path) -> anyhow::Result<ClientCert> {
     let chain = certificates("--cert", file)?;
-    let refused = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
-    let key = PrivateKeyDer::from_pem_file(file).map_err(|error| refused(format!("no private key in PEM: {error}")))?;
+    let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
+    let key =
+        PrivateKeyDer::from_pem_file(file).map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
     // The client takes it for granted that they belong together.
     CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
-        .map_err(|error| refused(error.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-    let key = PrivateKey::from_pem(&fs::read(file)?).map_err(|error| refused(error.to_string()))?;
+    let key = PrivateKey::from_pem(&fs::read(file)?).map_err(|error| invalid(error.to_string()))?;
     Ok(ClientCert::new_with_certs(&chain, key))
 }

@@ -12,7 +12,7 @@ use vatra_model::MemberCode;
 use vatra_seal::SealedWriter;
 
 use super::ExportArgs;
-use super::files::{NewFile, with_suffix};
+use super::files::{AtomicFile, with_suffix};
 use super::summary::Summary;
 use crate::cli::api::{Api, query};
 use crate::cli::exit::{Exit, usage};
@@ -26,35 +26,35 @@ const COPY_BYTES: usize = 128 * 1024;
 
 /// Exports a bundle.
 pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let shown = args.file.display();
+    let file_name = args.file.display();
     if !args.force && args.file.exists() {
-        return Err(usage(format!("{shown} is there already; --force replaces it")));
+        return Err(usage(format!("{file_name} already exists; use --force to overwrite it")));
     }
     let since = args.since.as_deref().map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64)).transpose()?;
     // The node takes an empty body for no receipt, and would write everything.
     if let (Some(path), Some([])) = (&args.since, since.as_deref()) {
-        anyhow::bail!("--since {}: {}; it is empty", path.display(), ReceiptError::NotAReceipt);
+        anyhow::bail!("--since {}: {} (the file is empty)", path.display(), ReceiptError::NotAReceipt);
     }
     let api = target.connect()?;
     let path = format!("/api/v1/bundle/export{}", query(&[("for", args.receiver.map(|code| code.to_string()))]));
-    let mut answer = api.post_file(&path, "application/vnd.vatra.receipt", since)?;
-    let mut file = NewFile::begin(&args.file)?;
-    let sealed = args.to.map(|member| seal(&api, member, &mut answer, &mut file)).transpose()?;
+    let mut response = api.post_file(&path, "application/vnd.vatra.receipt", since)?;
+    let mut file = AtomicFile::create(&args.file)?;
+    let sealed = args.to.map(|member| seal(&api, member, &mut response, &mut file)).transpose()?;
     if sealed.is_none() {
-        copy(&api, &mut answer, &mut file)?;
+        copy(&api, &mut response, &mut file)?;
     }
     file.flush()?;
-    let part = || File::open(with_suffix(&args.file, ".part")).with_context(|| shown.to_string());
+    let part = || File::open(with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
     let sha256 = copy(&api, &mut part()?, &mut io::sink())?;
     let summary = match sealed {
         Some(summary) => summary,
         // What cannot be read here cannot be read there either.
-        None => Summary::read(BufReader::new(part()?), None).with_context(|| shown.to_string())?,
+        None => Summary::read(BufReader::new(part()?), None).with_context(|| file_name.to_string())?,
     };
     if let Some(problem) = summary.problem {
-        return Err(anyhow::Error::new(problem).context(format!("the node did not write {shown} to its end")));
+        return Err(anyhow::Error::new(problem).context(format!("the node sent an incomplete bundle for {file_name}")));
     }
-    file.keep()?;
+    file.commit()?;
     let json = summary.json();
     if out.is_json() {
         out.json(&json!({
@@ -63,24 +63,24 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         }))?;
     } else {
         let (entries, bytes) = (summary.entries, summary.bytes);
-        out.line(&format!("{shown}: {entries} entries ({}), {bytes} bytes", summary.by_class()))?;
+        out.line(&format!("{file_name}: {entries} entries ({}), {bytes} bytes", summary.by_class()))?;
         out.line(&format!("bundle  {}", json["bundle"].as_str().unwrap_or_default()))?;
         out.line(&format!("sha256  {}", hex::encode(sha256)))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Checks the answer while it seals it into the file, so that nothing of it is on the medium in clear.
-fn seal(api: &Api, member: MemberCode, answer: impl Read, file: impl Write) -> anyhow::Result<Summary> {
+fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) -> anyhow::Result<Summary> {
     let charter = api.get("/api/v1/charter")?;
-    let named = list(&charter, "members").iter().find(|named| named["code"] == member.as_str());
-    let named = named.with_context(|| format!("--to {member}: the charter names no such member"))?;
+    let recipient = list(&charter, "members").iter().find(|recipient| recipient["code"] == member.as_str());
+    let recipient = recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
     let [mut key, mut founding, mut random] = [[0; 32]; 3];
-    hex::decode_to_slice(text(named, "sealing_key"), &mut key)?;
+    hex::decode_to_slice(text(recipient, "sealing_key"), &mut key)?;
     hex::decode_to_slice(text(&charter, "founding_hash"), &mut founding)?;
-    getrandom::fill(&mut random).context("no random bytes")?;
+    getrandom::fill(&mut random).context("failed to generate random bytes")?;
     let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
-    let summary = Summary::read(BufReader::new(Tee(answer, &mut sealed)), None)?;
+    let summary = Summary::read(BufReader::new(Tee(response, &mut sealed)), None)?;
     sealed.finish()?;
     Ok(summary)
 }
@@ -96,12 +96,12 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
 }
 
 /// Copies the answer into the file; gives the file's SHA-256.
-fn copy(api: &Api, answer: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
-    let bar = progress();
+fn copy(api: &Api, response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
+    let bar = progress_spinner();
     let mut sha256 = Sha256::new();
     let mut buffer = vec![0; COPY_BYTES];
     loop {
-        let count = answer.read(&mut buffer).map_err(|error| api.broken_off(&error))?;
+        let count = response.read(&mut buffer).map_err(|error| api.interrupted(&error))?;
         let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
         file.write_all(bytes)?;
         sha256.update(bytes);
@@ -111,7 +111,7 @@ fn copy(api: &Api, answer: &mut impl Read, file: &mut impl Write) -> anyhow::Res
     Ok(sha256.finalize().into())
 }
 
-fn progress() -> ProgressBar {
+fn progress_spinner() -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }

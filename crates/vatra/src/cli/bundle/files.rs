@@ -15,42 +15,42 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// A file that is being written.
-pub(super) struct NewFile {
+pub(super) struct AtomicFile {
     path: PathBuf,
     part: PathBuf,
     file: File,
-    is_kept: bool,
+    is_committed: bool,
 }
 
-impl NewFile {
+impl AtomicFile {
     /// Begins a file; what an earlier attempt left is replaced.
-    pub(super) fn begin(path: &Path) -> anyhow::Result<NewFile> {
+    pub(super) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
         let part = with_suffix(path, ".part");
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true);
         let file = options.open(&part).with_context(|| part.display().to_string())?;
-        Ok(NewFile { path: path.to_owned(), part, file, is_kept: false })
+        Ok(AtomicFile { path: path.to_owned(), part, file, is_committed: false })
     }
 
     /// Makes the file durable under its own name.
-    pub(super) fn keep(mut self) -> anyhow::Result<()> {
-        let shown = self.path.display().to_string();
-        self.file.sync_all().with_context(|| shown.clone())?;
-        fs::rename(&self.part, &self.path).with_context(|| shown.clone())?;
-        self.is_kept = true;
+    pub(super) fn commit(mut self) -> anyhow::Result<()> {
+        let file_name = self.path.display().to_string();
+        self.file.sync_all().with_context(|| file_name.clone())?;
+        fs::rename(&self.part, &self.path).with_context(|| file_name.clone())?;
+        self.is_committed = true;
         let dir = match self.path.parent() {
             Some(dir) if !dir.as_os_str().is_empty() => dir,
             _ => Path::new("."),
         };
         // Not every file system, as on a memory stick, lets a folder be flushed.
         match File::open(dir).and_then(|dir| dir.sync_all()) {
-            Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(shown),
+            Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(file_name),
             _ => Ok(()),
         }
     }
 }
 
-impl Write for NewFile {
+impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -60,9 +60,9 @@ impl Write for NewFile {
     }
 }
 
-impl Drop for NewFile {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !self.is_committed {
             // What is left of it is no bundle; an error leaves it under the name of a part.
             let _ = fs::remove_file(&self.part);
         }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_there_when_it_is_whole() {
+    fn file_appears_only_after_commit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.bundle");
         let names = || {
@@ -82,14 +82,14 @@ mod tests {
             names.sort();
             names
         };
-        let mut file = NewFile::begin(&path).unwrap();
+        let mut file = AtomicFile::create(&path).unwrap();
         file.write_all(b"half").unwrap();
         assert_eq!(names(), ["a.bundle.part"]);
         drop(file);
-        assert!(names().is_empty(), "what was given up is gone");
-        let mut file = NewFile::begin(&path).unwrap();
+        assert!(names().is_empty(), "uncommitted file must be removed");
+        let mut file = AtomicFile::create(&path).unwrap();
         file.write_all(b"whole").unwrap();
-        file.keep().unwrap();
+        file.commit().unwrap();
         assert_eq!(names(), ["a.bundle"]);
         assert_eq!(fs::read(&path).unwrap(), b"whole");
     }

@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
 use super::ImportArgs;
-use super::files::{NewFile, with_suffix};
+use super::files::{AtomicFile, with_suffix};
 use crate::cli::api::{Api, ApiError, Problem};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
@@ -20,56 +20,54 @@ use crate::cli::target::Target;
 
 /// Imports a bundle.
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let shown = args.file.display();
+    let file_name = args.file.display();
     // Not of the opened file: opening a pipe waits for whoever writes into it.
-    let metadata = fs::metadata(&args.file).with_context(|| shown.to_string())?;
-    anyhow::ensure!(!metadata.is_dir(), "{shown}: a directory is no bundle; name the file in it");
+    let metadata = fs::metadata(&args.file).with_context(|| file_name.to_string())?;
+    anyhow::ensure!(!metadata.is_dir(), "{file_name} is a directory; specify the bundle file inside it");
     // The node is told how long a bundle is before it comes, so that it can refuse one that is too large.
-    anyhow::ensure!(
-        metadata.is_file(),
-        "{shown}: a bundle is imported from a file, not from a pipe or device; write it to a file first"
-    );
-    let file = File::open(&args.file).with_context(|| shown.to_string())?;
-    let bytes = file.metadata().with_context(|| shown.to_string())?.len();
+    anyhow::ensure!(metadata.is_file(), "{file_name} is not a regular file; save the bundle to a file first");
+    let file = File::open(&args.file).with_context(|| file_name.to_string())?;
+    let bytes = file.metadata().with_context(|| file_name.to_string())?.len();
     let receipt = args.receipt.clone().unwrap_or_else(|| with_suffix(&args.file, ".receipt"));
-    refuse_receipt(args, &receipt)?;
+    check_receipt_path(args, &receipt)?;
     let api = target.connect()?;
-    let bar = progress(bytes);
+    let bar = progress_bar(bytes);
     let body = bar.wrap_read(file);
-    let answer = api.upload("/api/v1/bundle/import", "application/vnd.vatra.bundle", body, bytes)?;
-    let result = outcome(&api, answer, &bar)?;
+    let response = api.upload("/api/v1/bundle/import", "application/vnd.vatra.bundle", body, bytes)?;
+    let result = read_result(&api, response, &bar)?;
     bar.finish_and_clear();
-    let kept = keep_receipt(&api, &result, &receipt);
-    print_result(&result, kept.is_ok().then_some(receipt.as_path()), out)?;
+    let saved = save_receipt(&api, &result, &receipt);
+    print_result(&result, saved.is_ok().then_some(receipt.as_path()), out)?;
     for reason in result["reasons"].as_array().into_iter().flatten() {
         let (count, example) = (&reason["entries"], reason["example"].as_str().unwrap_or_default());
-        print::warning(&format!("{count} refused, such as: {example}"));
+        print::warning(&format!("{count} rejected, for example: {example}"));
     }
-    if let Err(error) = kept {
-        print::error(&format!("the entries were taken in, but the receipt could not be written: {error:#}"));
-        print::hint("name another place with --receipt, or let the other side export --for this member");
-        return Ok(Exit::Partly);
+    if let Err(error) = saved {
+        print::error(&format!("imported the entries, but failed to write the receipt: {error:#}"));
+        print::hint("choose another path with --receipt, or have the sender export with --for and this member's code");
+        return Ok(Exit::Partial);
     }
     match (result["refused"].as_u64(), result["entries"].as_u64()) {
-        (Some(0), _) => Ok(Exit::Done),
-        (refused, entries) if refused == entries => Ok(Exit::Refused),
-        _ => Ok(Exit::Partly),
+        (Some(0), _) => Ok(Exit::Success),
+        (rejected, entries) if rejected == entries => Ok(Exit::Failure),
+        _ => Ok(Exit::Partial),
     }
 }
 
 /// Refuses a place for the receipt where it would replace what is there, before anything is sent.
-fn refuse_receipt(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
-    let (bundle, shown) = (&args.file, receipt.display());
+fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
+    let (bundle, receipt_name) = (&args.file, receipt.display());
     // It is written under the second name first.
     if is_same_file(bundle, receipt) || is_same_file(bundle, &with_suffix(receipt, ".part")) {
         return Err(usage(format!(
-            "--receipt {shown}: the receipt would replace the bundle {}; name another file",
+            "--receipt {receipt_name} would overwrite the bundle {}; choose another path",
             bundle.display()
         )));
     }
     if !args.force && fs::symlink_metadata(receipt).is_ok() {
         return Err(usage(format!(
-            "{shown}, where the receipt goes, is there already; --force replaces it, --receipt names another file"
+            "receipt file {receipt_name} already exists; use --force to overwrite it or --receipt to choose \
+                 another path"
         )));
     }
     Ok(())
@@ -77,14 +75,14 @@ fn refuse_receipt(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
 
 /// Whether two paths lead to one file, by whatever names.
 fn is_same_file(one: &Path, other: &Path) -> bool {
-    let place = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
-    place(one).is_some_and(|one| place(other) == Some(one))
+    let file_id = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+    file_id(one).is_some_and(|one| file_id(other) == Some(one))
 }
 
 /// Follows the node's lines to the last, which has the result.
-fn outcome(api: &Api, answer: impl Read, bar: &ProgressBar) -> anyhow::Result<Value> {
-    for line in BufReader::new(answer).lines() {
-        let line = line.map_err(|error| api.broken_off(&error))?;
+fn read_result(api: &Api, response: impl Read, bar: &ProgressBar) -> anyhow::Result<Value> {
+    for line in BufReader::new(response).lines() {
+        let line = line.map_err(|error| api.interrupted(&error))?;
         let mut line: Value = serde_json::from_str(&line).map_err(|error| api.unexpected(error.to_string()))?;
         if let Some(step) = line.get("progress") {
             if let (Some(done), Some(total)) =
@@ -101,43 +99,43 @@ fn outcome(api: &Api, answer: impl Read, bar: &ProgressBar) -> anyhow::Result<Va
             return Err(ApiError::Problem(Problem::from_json(&line["problem"], 0)).into());
         }
     }
-    Err(api.unexpected("the import ended without a result".to_owned()).into())
+    Err(api.unexpected("import ended without a result".to_owned()).into())
 }
 
-fn keep_receipt(api: &Api, result: &Value, path: &Path) -> anyhow::Result<()> {
+fn save_receipt(api: &Api, result: &Value, path: &Path) -> anyhow::Result<()> {
     let text = result["receipt"].as_str().unwrap_or_default();
-    let bytes = BASE64_STANDARD.decode(text).map_err(|error| api.unexpected(format!("the receipt: {error}")))?;
-    let mut file = NewFile::begin(path)?;
+    let bytes = BASE64_STANDARD.decode(text).map_err(|error| api.unexpected(format!("invalid receipt: {error}")))?;
+    let mut file = AtomicFile::create(path)?;
     file.write_all(&bytes)?;
-    file.keep()
+    file.commit()
 }
 
 fn print_result(result: &Value, receipt: Option<&Path>, out: &mut Printer) -> anyhow::Result<()> {
     if out.is_json() {
-        let mut shown = result.clone();
-        shown["receipt"] = receipt.map(|path| path.display().to_string()).into();
-        out.json(&shown)?;
+        let mut output = result.clone();
+        output["receipt"] = receipt.map(|path| path.display().to_string()).into();
+        out.json(&output)?;
         return Ok(());
     }
     let maker = &result["maker"];
     let (name, member) = (maker["name"].as_str().unwrap_or_default(), maker["member"].as_str().unwrap_or_default());
-    let numbers = format!("{} new, {} held already, {} refused", result["new"], result["held"], result["refused"]);
-    out.line(&format!("{numbers}; made by {name} of {member}"))?;
+    let numbers = format!("{} new, {} already stored, {} rejected", result["new"], result["held"], result["refused"]);
+    out.line(&format!("{numbers}; created by {name} of {member}"))?;
     if result["charter_advanced"] == true {
-        out.line(&format!("the charter advanced to epoch {}", result["charter_epoch"]))?;
+        out.line(&format!("charter updated to epoch {}", result["charter_epoch"]))?;
     }
     if let Some(receipt) = receipt {
-        out.line(&format!("receipt to carry back: {}", receipt.display()))?;
+        out.line(&format!("receipt for the sender: {}", receipt.display()))?;
     }
     Ok(())
 }
 
-fn progress(bytes: u64) -> ProgressBar {
+fn progress_bar(bytes: u64) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
     let bar = ProgressBar::new(bytes).with_message("send");
-    if let Ok(style) = ProgressStyle::with_template("{msg:8} {bar:40} {bytes}/{total_bytes}, {eta} to go") {
+    if let Ok(style) = ProgressStyle::with_template("{msg:8} {bar:40} {bytes}/{total_bytes}, {eta} remaining") {
         bar.set_style(style);
     }
     bar

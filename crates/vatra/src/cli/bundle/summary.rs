@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use serde_json::{Value, json};
-use vatra_bundle::{BundleReader, Chunk, Part, ReadError, ReadLimits};
+use vatra_bundle::{BundleItem, BundleReader, Chunk, ReadError, ReadLimits};
 use vatra_model::charter::Charter;
 use vatra_model::{Class, LogId};
 
@@ -42,7 +42,7 @@ impl Summary {
     pub(super) fn read(input: impl Read, charter: Option<&Charter>) -> Result<Summary, ReadError> {
         let mut reader = BundleReader::open(input, charter, LIMITS)?;
         let mut summary = Summary {
-            head: head_of(&reader),
+            head: header_json(&reader),
             logs: BTreeMap::new(),
             classes: [0; 4],
             chunks: 0,
@@ -53,11 +53,11 @@ impl Summary {
             problem: None,
         };
         loop {
-            match reader.next_part() {
+            match reader.next_item() {
                 Ok(None) => break,
-                Ok(Some(Part::Entries(chunk))) => summary.count(&chunk),
-                Ok(Some(Part::Forks(proofs))) => summary.forks += proofs.len() as u64,
-                Ok(Some(Part::Optional { kind, .. })) => summary.optional.push(kind),
+                Ok(Some(BundleItem::Entries(chunk))) => summary.count(&chunk),
+                Ok(Some(BundleItem::Forks(proofs))) => summary.forks += proofs.len() as u64,
+                Ok(Some(BundleItem::Optional { kind, .. })) => summary.optional.push(kind),
                 Err(problem) => {
                     summary.problem = Some(problem);
                     break;
@@ -87,7 +87,7 @@ impl Summary {
     }
 
     /// Whether it was read to its signed end.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.problem.is_none()
     }
 
@@ -102,7 +102,7 @@ impl Summary {
                 "first": log.first, "last": log.last,
             })
         });
-        json["whole"] = self.is_whole().into();
+        json["whole"] = self.is_complete().into();
         json["problem"] = self.problem.as_ref().map(ToString::to_string).into();
         json["bytes"] = self.bytes.into();
         json["entries"] = self.entries.into();
@@ -117,9 +117,9 @@ impl Summary {
     /// Rows of a table of logs.
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |(id, log): (&LogId, &LogSummary)| {
-            let places =
+            let seq_range =
                 if log.first == log.last { log.first.to_string() } else { format!("{}-{}", log.first, log.last) };
-            vec![id.to_string(), log.member.clone(), log.node.clone(), places, log.entries.to_string()]
+            vec![id.to_string(), log.member.clone(), log.node.clone(), seq_range, log.entries.to_string()]
         };
         self.logs.iter().filter(|(_, log)| log.entries > 0).map(row).collect()
     }
@@ -127,15 +127,15 @@ impl Summary {
     /// Entries by class, as `2 flash, 10 routine`.
     pub(super) fn by_class(&self) -> String {
         let counts = Class::ALL.iter().map(|class| (self.classes[*class as usize], class));
-        let shown: Vec<String> =
+        let parts: Vec<String> =
             counts.filter(|(count, _)| *count > 0).map(|(count, class)| format!("{count} {class}")).collect();
-        if shown.is_empty() { "none".to_owned() } else { shown.join(", ") }
+        if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
     }
 }
 
 /// What the head of a bundle says.
-fn head_of<R: Read>(reader: &BundleReader<R>) -> Value {
-    let (manifest, maker) = (reader.manifest(), reader.maker());
+fn header_json<R: Read>(reader: &BundleReader<R>) -> Value {
+    let (manifest, maker) = (reader.manifest(), reader.exporter());
     json!({
         "kind": "bundle",
         "bundle": reader.id().to_string(),

@@ -10,15 +10,16 @@ use vatra_node::config::keys::write_new;
 use super::{members_json, print_members};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
-use crate::founding::{CharterDraft, MemberKeys, PublicMember, note_signature};
+use crate::founding::{CharterDraft, MemberKeys, PublicMember, record_signature};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The founder is the only member of the first epoch, so it alone signs the second, which takes in the others. From then on every \
-change needs more than half of all members. The others agree by starting their nodes with the charter: it names whom they link \
-with. Compare the fingerprint of each request (`vatra charter show FILE`) by telephone before you give this command.
+The founder is the only member of the first epoch, so it alone signs the second epoch, which admits the others. Every later \
+change needs signatures from more than half of the members. The other members consent by starting their nodes with this \
+charter, which determines who they link with. Before you run this command, confirm the fingerprint of each request \
+(`vatra charter show FILE`) by telephone.
 
-Where all members are to sign the first epoch, use `vatra charter new --federation NAME` instead.")]
+To have all members sign the first epoch, use `vatra charter new --federation NAME` instead.")]
 pub(crate) struct FoundArgs {
     /// Name of the federation.
     #[arg(long, value_name = "NAME")]
@@ -47,7 +48,7 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let (mut members, observers) = (read(&args.requests)?, read(&args.observers)?);
     let own = members.iter().position(|member| member.root == founder.public.root);
     // The request has the addresses that the member was asked for last.
-    let own = own.map_or_else(|| founder.public.clone(), |place| members.remove(place));
+    let own = own.map_or_else(|| founder.public.clone(), |index| members.remove(index));
     let mut first = CharterDraft::first(&args.federation);
     first.add(&own, MemberRole::Member)?;
     let mut charter = sign(args, &mut first, &founder)?;
@@ -56,8 +57,12 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         let roles = [(&members, MemberRole::Member), (&observers, MemberRole::Observer)];
         for (member, role) in roles.iter().flat_map(|(members, role)| members.iter().map(move |member| (member, *role)))
         {
-            let is_new = second.members().iter().all(|known| known.code != member.code);
-            anyhow::ensure!(is_new, "two requests are of {}: give the one whose fingerprint is right", member.code);
+            let is_new = second.members().iter().all(|existing| existing.code != member.code);
+            anyhow::ensure!(
+                is_new,
+                "duplicate join requests for {}; pass only the one whose fingerprint you confirmed",
+                member.code
+            );
             second.add(member, role)?;
         }
         charter = sign(args, &mut second, &founder)?;
@@ -69,21 +74,21 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(charter.hash()),
             "charter": args.out, "members": members_json(&current.members),
         }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    out.line(&format!("{} is founded; its members are:", print::clean(&current.federation)))?;
+    out.line(&format!("founded {} with these members:", print::sanitize(&current.federation)))?;
     print_members(&current.members, out)?;
     let file = args.out.display();
     print::hint(&format!(
-        "compare each fingerprint by telephone before you send {file} to all of them; each, you too: vatra join accept {file} \
-         --dir DIR"
+        "confirm each fingerprint by telephone, then send {file} to all members; every member, including you, \
+             runs: vatra join accept {file} --dir DIR"
     ));
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn sign(args: &FoundArgs, draft: &mut CharterDraft, founder: &MemberKeys) -> anyhow::Result<Charter> {
     draft.sign(founder)?;
     let charter = draft.finish()?;
-    note_signature(&args.member, &draft.to_sign()?, args.force)?;
+    record_signature(&args.member, &draft.to_sign()?, args.force)?;
     Ok(charter)
 }

@@ -20,11 +20,11 @@ use crate::founding::CharterDraft;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-What the asked node holds of the logs of that key by now stays valid, unless --keep says less. Everything past that
-loses its effect at every node that has the new epoch, whenever it came there. A key that was revoked stays revoked: its
-machine gets a new key with `vatra node init`.
+Entries of that key which the queried node already stores remain valid, unless --keep sets an earlier limit. Later entries \
+are retracted on every node that has the new epoch, regardless of when they arrived. Revocation is permanent: create a new \
+key for the host with `vatra node init`.
 
-The history of an alert (GET /api/v1/alerts/ID/history) names the log and the place of each of its changes.")]
+An alert's history (GET /api/v1/alerts/ID/history) shows the log and sequence number of each change.")]
 pub(crate) struct RevokeArgs {
     /// Draft file.
     draft: PathBuf,
@@ -38,148 +38,154 @@ pub(in crate::cli) struct RevokedNode {
     /// Name of the node, such as lt-2, or its key.
     node: String,
     /// Keep a log only up to and including the entry in this place; LOG:none keeps nothing of it.
-    #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_kept)]
+    #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
     keep: Vec<(LogId, Option<Seq>)>,
 }
 
-fn parse_kept(text: &str) -> Result<(LogId, Option<Seq>), String> {
-    let (log, seq) = text.split_once(':').ok_or("give LOG:SEQ, or LOG:none")?;
-    let log = log.parse().map_err(|error| format!("{log:?} is no log: {error}"))?;
+fn parse_keep(text: &str) -> Result<(LogId, Option<Seq>), String> {
+    let (log, seq) = text.split_once(':').ok_or("expected LOG:SEQ or LOG:none")?;
+    let log = log.parse().map_err(|error| format!("invalid log ID {log:?}: {error}"))?;
     match seq {
         "none" => Ok((log, None)),
         seq => match seq.parse() {
             Ok(seq) => Ok((log, Some(Seq(seq)))),
-            Err(_) => Err(format!("{seq:?} is no place in a log: give its number, or none")),
+            Err(_) => Err(format!("invalid sequence number {seq:?}: expected a number or `none`")),
         },
     }
 }
 
 /// A key that is to be revoked, as a running node knows it.
-pub(in crate::cli) struct Found {
+pub(in crate::cli) struct RevocationPlan {
     pub(in crate::cli) revocation: Revocation,
     /// Whose it is; not known of a key that wrote nothing.
     pub(in crate::cli) member: Option<MemberCode>,
-    held: Vec<Held>,
+    logs: Vec<LogCutoff>,
 }
 
 /// A log of the node as the asked one holds it.
-struct Held {
+struct LogCutoff {
     log: LogId,
     last: Option<(Seq, EntryHash)>,
 }
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
-    let found = revocation_of(&args.node, target)?;
-    let key = found.revocation.key;
-    draft.revoke(found.revocation.clone())?;
+    let plan = plan_revocation(&args.node, target)?;
+    let key = plan.revocation.key;
+    draft.revoke(plan.revocation.clone())?;
     draft.replace(&args.draft)?;
     if !out.is_json() {
         // What the draft says now, which may be less than was asked for.
         let drafted = draft.revocations().iter().find(|revocation| revocation.key == key);
-        found.print(drafted.unwrap_or(&found.revocation), out)?;
+        plan.print(drafted.unwrap_or(&plan.revocation), out)?;
     }
     print_draft(&draft, out)
 }
 
 /// Asks a running node which key is meant and how far it holds its logs.
-pub(in crate::cli) fn revocation_of(args: &RevokedNode, target: &Target) -> anyhow::Result<Found> {
+pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> anyhow::Result<RevocationPlan> {
     let api = target.connect()?;
-    let mut found = logs_of(&api, &args.node)?;
+    let mut plan = resolve_node(&api, &args.node)?;
     for (log, seq) in &args.keep {
-        let Some(known) = found.held.iter_mut().find(|held| held.log == *log) else {
-            return Err(usage(format!("--keep {log}: the node that was asked holds no such log by {}", args.node)));
+        let Some(entry) = plan.logs.iter_mut().find(|cutoff| cutoff.log == *log) else {
+            return Err(usage(format!("--keep {log}: the queried node has no such log written by {}", args.node)));
         };
-        known.last = match seq {
-            Some(seq) => last_of(&api.get(&format!("/api/v1/logs?log={log}&seq={seq}"))?["logs"][0])?,
+        entry.last = match seq {
+            Some(seq) => last_entry(&api.get(&format!("/api/v1/logs?log={log}&seq={seq}"))?["logs"][0])?,
             None => None,
         };
     }
-    let last_valid = found.held.iter().filter_map(|held| held.last.map(|(seq, hash)| (held.log, seq, hash)));
+    let last_valid = plan.logs.iter().filter_map(|cutoff| cutoff.last.map(|(seq, hash)| (cutoff.log, seq, hash)));
     let last_valid: Vec<_> = last_valid.collect();
     anyhow::ensure!(
         last_valid.len() <= REVOCATION_LOGS_MAX,
-        "{} has {} logs, and a revocation names {REVOCATION_LOGS_MAX} at most; give up some with --keep LOG:none",
+        "{} has {} logs, but a revocation can list at most {REVOCATION_LOGS_MAX}; drop some with --keep LOG:none",
         args.node,
         last_valid.len()
     );
-    found.revocation.last_valid = last_valid;
-    Ok(found)
+    plan.revocation.last_valid = last_valid;
+    Ok(plan)
 }
 
-impl Found {
+impl RevocationPlan {
     /// Tells how much of each log stays valid by what was written down in the end.
     pub(in crate::cli) fn print(&self, written: &Revocation, out: &mut Printer) -> anyhow::Result<()> {
-        print::hint("if the node held a sealing key, its member must replace that too: `vatra member rekey`");
-        let rows = self.held.iter().map(|held| {
-            let kept = written.last_valid.iter().find(|(log, _, _)| *log == held.log);
-            let kept = kept.map_or_else(|| "nothing".to_owned(), |(_, seq, _)| format!("0 to {seq}"));
-            vec![held.log.to_string(), kept]
+        print::hint("if the node had a sealing key, its member must also rotate that key with `vatra member rekey`");
+        let rows = self.logs.iter().map(|cutoff| {
+            let kept = written.last_valid.iter().find(|(log, _, _)| *log == cutoff.log);
+            let kept = kept.map_or_else(|| "none".to_owned(), |(_, seq, _)| format!("0 to {seq}"));
+            vec![cutoff.log.to_string(), kept]
         });
-        out.line(&format!("revokes node key {}; of its logs stay valid:", written.key))?;
+        out.line(&format!("revoking node key {}; these entries remain valid:", written.key))?;
         out.table(&["log", "entries"], rows.collect())?;
-        if self.held.is_empty() {
-            print::hint("the node that was asked holds no log of this key, so nothing of it stays valid");
+        if self.logs.is_empty() {
+            print::hint("the queried node has no logs of this key, so none of its entries remain valid");
         }
         Ok(())
     }
 }
 
 /// A node by its name or key, and the logs of it that the asked one holds.
-fn logs_of(api: &Api, node: &str) -> anyhow::Result<Found> {
-    let named: Option<NodeKey> = node.parse().ok();
-    let (answer, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
-    let list = |value: &Value| value.as_array().cloned().context("the node's answer lacks a list");
-    let logs = list(&answer["logs"])?;
-    let mut known: BTreeMap<String, (String, String)> = BTreeMap::new();
+fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
+    let explicit_key: Option<NodeKey> = node.parse().ok();
+    let (response, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
+    let list = |value: &Value| value.as_array().cloned().context("response is missing a list");
+    let logs = list(&response["logs"])?;
+    let mut candidates: BTreeMap<String, (String, String)> = BTreeMap::new();
     // After a change of its key a node has the same name: the revoked one counts if there is no other.
     let is_present = |log: &&Value| log["ended"].is_null();
     let has_present = logs.iter().filter(is_present).any(|log| text(log, "name") == node);
-    for log in logs.iter().filter(|log| named.is_some() || !has_present || is_present(log)) {
-        known.insert(text(log, "node"), (text(log, "name"), text(log, "member")));
+    for log in logs.iter().filter(|log| explicit_key.is_some() || !has_present || is_present(log)) {
+        candidates.insert(text(log, "node"), (text(log, "name"), text(log, "member")));
     }
     // Some have written nothing yet.
     for member in list(&status["members"])? {
         for node in list(&member["nodes"])? {
-            known.entry(text(&node, "node")).or_insert((text(&node, "name"), text(&member, "member")));
+            candidates.entry(text(&node, "node")).or_insert((text(&node, "name"), text(&member, "member")));
         }
     }
-    known.retain(|key, (name, _)| named.map_or(name == node, |named| *key == named.to_string()));
-    let (key, whose) = match (known.len(), named) {
+    candidates
+        .retain(|key, (name, _)| explicit_key.map_or(name == node, |explicit_key| *key == explicit_key.to_string()));
+    let (key, owner) = match (candidates.len(), explicit_key) {
         (0, Some(key)) => (key, None),
         (0, None) => {
             return Err(usage(format!(
-                "no node named {node:?} is known to the one that was asked; if that has no link yet, wait for one, or give the key"
+                "the queried node does not know a node named {node:?}; wait until it has a link, or specify the \
+                     key instead"
             )));
         }
         (1, _) => {
-            let (key, whose) = known.pop_first().context("there is one")?;
-            (key.parse().context("the node's answer has a key that is none")?, Some(whose))
+            let (key, owner) = candidates.pop_first().context("candidate list is empty")?;
+            (key.parse().context("response contains an invalid node key")?, Some(owner))
         }
         _ => {
-            let keys: Vec<String> = known.into_keys().collect();
-            return Err(usage(format!("several keys have the name {node:?}; give one of them: {}", keys.join(", "))));
+            let keys: Vec<String> = candidates.into_keys().collect();
+            return Err(usage(format!(
+                "node name {node:?} is ambiguous; specify one of these keys: {}",
+                keys.join(", ")
+            )));
         }
     };
     let of_key = logs.iter().filter(|log| text(log, "node") == key.to_string());
     let held = of_key.map(|log| {
-        let id = text(log, "log").parse().context("the node's answer has a log without a name")?;
-        Ok(Held { log: id, last: last_of(log)? })
+        let id = text(log, "log").parse().context("response contains an invalid log ID")?;
+        Ok(LogCutoff { log: id, last: last_entry(log)? })
     });
     let held = held.collect::<anyhow::Result<_>>()?;
-    let name = whose.as_ref().map(|(name, member)| format!("{name} of {member}"));
-    let member = whose.map(|(_, member)| member.parse()).transpose().context("the node's answer has no member")?;
+    let name = owner.as_ref().map(|(name, member)| format!("{name} of {member}"));
+    let member =
+        owner.map(|(_, member)| member.parse()).transpose().context("response contains an invalid member code")?;
     let revocation = Revocation { key, name: name.unwrap_or_default(), only_of: None, last_valid: Vec::new() };
-    Ok(Found { revocation, member, held })
+    Ok(RevocationPlan { revocation, member, logs: held })
 }
 
-fn last_of(log: &Value) -> anyhow::Result<Option<(Seq, EntryHash)>> {
+fn last_entry(log: &Value) -> anyhow::Result<Option<(Seq, EntryHash)>> {
     let last = &log["last"];
     if last.is_null() {
         return Ok(None);
     }
-    let seq = last["seq"].as_u64().context("the node's answer has an entry without its place")?;
-    let hash = text(last, "hash").parse().context("the node's answer has an entry without its hash")?;
+    let seq = last["seq"].as_u64().context("response contains an entry without a sequence number")?;
+    let hash = text(last, "hash").parse().context("response contains an entry without a valid hash")?;
     Ok(Some((Seq(seq), hash)))
 }
 
@@ -188,12 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_a_place_or_nothing() {
+    fn keep_accepts_sequence_number_or_none() {
         let log = LogId([7; 16]);
-        assert_eq!(parse_kept(&format!("{log}:12")), Ok((log, Some(Seq(12)))));
-        assert_eq!(parse_kept(&format!("{log}:none")), Ok((log, None)));
+        assert_eq!(parse_keep(&format!("{log}:12")), Ok((log, Some(Seq(12)))));
+        assert_eq!(parse_keep(&format!("{log}:none")), Ok((log, None)));
         for wrong in [log.to_string(), format!("{log}:"), format!("{log}:-1"), "xy:3".to_owned()] {
-            assert!(parse_kept(&wrong).is_err(), "{wrong}");
+            assert!(parse_keep(&wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use vatra_model::WallMs;
 use vatra_model::schema::enums::{ContactRole, Party, Tlp};
 
-use crate::cli::fields::{insert, json_object, word};
+use crate::cli::fields::{enum_parser, insert, json_object};
 use crate::cli::input;
 
 /// Fields of a contact as options. Lists take several values by repeating the option.
@@ -16,10 +16,10 @@ pub(crate) struct ContactFields {
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// What the contact is.
-    #[arg(long, value_parser = word(Party::ALL, Party::as_str))]
+    #[arg(long, value_parser = enum_parser(Party::ALL, Party::as_str))]
     party: Option<Party>,
     /// What the contact is there for.
-    #[arg(long, value_parser = word(ContactRole::ALL, ContactRole::as_str))]
+    #[arg(long, value_parser = enum_parser(ContactRole::ALL, ContactRole::as_str))]
     role: Option<ContactRole>,
     /// Agency that it belongs to.
     #[arg(long, value_name = "TEXT")]
@@ -37,13 +37,13 @@ pub(crate) struct ContactFields {
     #[arg(long, value_name = "TEXT")]
     constituency: Option<String>,
     /// A phone: a number, or {"number":..,"usage":..,"tz":..,"comment":..}.
-    #[arg(long = "phone", value_name = "NUMBER|JSON", value_parser = |text: &str| part(text, "number"))]
+    #[arg(long = "phone", value_name = "NUMBER|JSON", value_parser = |text: &str| parse_element(text, "number"))]
     phones: Vec<Value>,
     /// An e-mail address, or {"address":..,"usage":..}.
-    #[arg(long = "email", value_name = "ADDRESS|JSON", value_parser = |text: &str| part(text, "address"))]
+    #[arg(long = "email", value_name = "ADDRESS|JSON", value_parser = |text: &str| parse_element(text, "address"))]
     emails: Vec<Value>,
     /// Another address, as matrix:@duty:cert.example.
-    #[arg(long, value_name = "SERVICE:ADDRESS", value_parser = chat)]
+    #[arg(long, value_name = "SERVICE:ADDRESS", value_parser = parse_chat)]
     chat: Vec<Value>,
     /// A public key: {"kind":..,"fingerprint":..,"expires":..}.
     #[arg(long = "key", value_name = "JSON", value_parser = json_object)]
@@ -67,10 +67,10 @@ pub(crate) struct ContactFields {
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
     /// TLP 2.0 label of the contact itself.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
     /// The most restricted label that the contact may read.
-    #[arg(long, value_parser = word(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp_clearance: Option<Tlp>,
     /// From when the contact holds: RFC 3339, or a duration from now.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
@@ -138,15 +138,16 @@ impl ContactFields {
 }
 
 /// An element given by its main part alone, or whole as JSON.
-fn part(text: &str, name: &str) -> Result<Value, String> {
+fn parse_element(text: &str, name: &str) -> Result<Value, String> {
     if text.starts_with('{') { json_object(text) } else { Ok(json!({ name: text })) }
 }
 
-fn chat(text: &str) -> Result<Value, String> {
+fn parse_chat(text: &str) -> Result<Value, String> {
     if text.starts_with('{') {
         return json_object(text);
     }
-    let (service, address) = text.split_once(':').ok_or("SERVICE:ADDRESS is expected, as matrix:@duty:cert.example")?;
+    let (service, address) =
+        text.split_once(':').ok_or("expected SERVICE:ADDRESS, such as matrix:@duty:cert.example")?;
     Ok(json!({"service": service, "address": address}))
 }
 
@@ -157,14 +158,14 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         fields: ContactFields,
     }
 
     #[test]
-    fn options_become_fields() {
-        let line = Line::parse_from([
+    fn options_map_to_json_fields() {
+        let line = TestCli::parse_from([
             "x",
             "--name=Duty desk",
             "--role=duty-officer",

@@ -1,7 +1,7 @@
 //! The report as one page that loads nothing, runs nothing and can be printed.
 
-use super::report::{Inject, Moment, Report};
-use super::script::{Stage, Time, codes};
+use super::report::{EventTime, Inject, Report};
+use super::script::{ExerciseTime, Stage, codes};
 
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -35,40 +35,39 @@ pub(super) fn page(report: &Report) -> String {
         vec![
             format!("<a href='#inject-{number}'>{number}. {}</a>", escaped(inject.step.as_deref().unwrap_or_default())),
             escaped(&verdict.target.text),
-            format!("<b class='{}'>{}</b>", verdict.result, verdict.in_words()),
+            format!("<b class='{}'>{}</b>", verdict.result, verdict.describe()),
         ]
     });
     let cuts = report.cuts.iter().map(|cut| {
         vec![
             cut.from.time.to_string(),
-            cut.to.map_or("not told".to_owned(), |to| to.time.to_string()),
-            escaped(&cut.what),
+            cut.to.map_or("not reported".to_owned(), |to| to.time.to_string()),
+            escaped(&cut.message),
         ]
     });
-    let orders = exercise
-        .orders
-        .iter()
-        .map(|(at, order)| vec![utc(*at), Time(exercise.clock(*at).0).to_string(), escaped(&order.to_string())]);
+    let orders = exercise.orders.iter().map(|(at, command)| {
+        vec![utc(*at), ExerciseTime(exercise.clock(*at).0).to_string(), escaped(&command.to_string())]
+    });
     let sections = [
         if report.incomplete.is_empty() {
             String::new()
         } else {
             format!(
-                "<p class='missed'>Answers of {} may not have come to this node yet.</p>",
+                "<p class='missed'>Responses from {} may not have reached this node yet.</p>",
                 codes(&report.incomplete)
             )
         },
         timeline(report),
         table("<h2>Targets</h2>", &["Inject", "Target", "Result"], targets),
-        table("<h2>Who was cut off</h2>", &["From", "To", "Drill"], cuts),
+        table("<h2>Link cuts</h2>", &["From", "To", "Description"], cuts),
         table(
-            "<h2>Not played</h2>",
+            "<h2>Steps not played</h2>",
             &["Step", "State"],
-            report.not_played.iter().map(|(id, why)| vec![escaped(id), escaped(why)]),
+            report.not_played.iter().map(|(id, reason)| vec![escaped(id), escaped(reason)]),
         ),
         "<h2>Injects</h2>".to_owned(),
         (1..).zip(injects).map(|(number, inject)| section(number, inject)).collect(),
-        table("<h2>The controller's orders</h2>", &["At", "Exercise time", "Order"], orders),
+        table("<h2>Controller commands</h2>", &["Time", "Exercise time", "Command"], orders),
     ];
     format!(
         include_str!("report.html"),
@@ -108,25 +107,25 @@ fn section(number: usize, inject: &Inject) -> String {
                 escaped(detail.unwrap_or_default())
             )
         };
-        let said = reaction.said.iter().map(|text| format!("<q>{}</q>", escaped(text))).collect();
-        [member.to_string()].into_iter().chain(Stage::ALL.map(cell)).chain([said]).collect()
+        let comments = reaction.said.iter().map(|text| format!("<q>{}</q>", escaped(text))).collect();
+        [member.to_string()].into_iter().chain(Stage::ALL.map(cell)).chain([comments]).collect()
     });
-    let Inject { member, severity, sent: Moment { time, .. }, .. } = inject;
+    let Inject { member, severity, sent: EventTime { time, .. }, .. } = inject;
     let (title, body) = (escaped(&inject.title), escaped(inject.body.as_deref().unwrap_or_default()));
-    let table = table("", &["Member", "Received", "Seen", "Acknowledged", "Assessed", "Said"], rows);
+    let table = table("", &["Member", "Received", "Seen", "Acknowledged", "Assessed", "Comments"], rows);
     format!(
-        "<section id='inject-{number}'><h3>{number}. {title}</h3>\n<small>From {member} at {time}, {severity} (played)</small>\
- <p>{body}</p>{table}</section>\n"
+        "<section id='inject-{number}'><h3>{number}. {title}</h3>\n<small>From {member} at {time}, {severity} (simulated)</small>\
+         <p>{body}</p>{table}</section>\n"
     )
 }
 
 /// A lane for each member: its injects, its cuts, and the time from each inject to its acknowledgement.
 fn timeline(report: &Report) -> String {
-    let answers = report
+    let event_times = report
         .injects
         .iter()
         .flat_map(|inject| inject.members.values().flat_map(|reaction| reaction.stages.values()).chain([&inject.sent]));
-    let last = answers
+    let last = event_times
         .chain(report.cuts.iter().map(|cut| cut.to.as_ref().unwrap_or(&cut.from)))
         .map(|moment| moment.time.0)
         .max()
@@ -137,16 +136,16 @@ fn timeline(report: &Report) -> String {
         .find(|tick| last / tick < 9)
         .unwrap_or(last / 8);
     let (ticks, members) = (last / tick + 1, report.exercise.members.members());
-    let x = |time: Time| {
+    let x = |time: ExerciseTime| {
         60 + 860 * u128::from(time.0.min(ticks.saturating_mul(tick))) / (u128::from(ticks) * u128::from(tick))
     };
     let bottom = 36 * members.len() + 4;
     let mut svg = String::new();
-    for time in (0..=ticks).map(|nth| Time(nth.saturating_mul(tick))) {
+    for time in (0..=ticks).map(|nth| ExerciseTime(nth.saturating_mul(tick))) {
         svg += &format!("<path d='M{0} 0V{bottom}'/><text x='{0}' y='{1}'>{time}</text>\n", x(time), bottom + 12);
     }
     for (member, y) in members.iter().zip((20..).step_by(36)) {
-        let bar = |class: &str, from: Moment, to: Moment| {
+        let bar = |class: &str, from: EventTime, to: EventTime| {
             format!("<path class='{class}' d='M{} {y}H{}'/>\n", x(from.time), x(to.time).max(x(from.time) + 2))
         };
         svg += &format!("<text x='22' y='{y}'>{member}</text>");
@@ -169,7 +168,7 @@ fn timeline(report: &Report) -> String {
     }
     format!(
         "<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>\n\
- <small>Circle: an inject is sent. Dark bar: the time until it is acknowledged. Grey: cut off.</small>\n",
+         <small>Circle: inject sent. Dark bar: time to acknowledgement. Grey bar: links cut.</small>\n",
         bottom + 26
     )
 }

@@ -12,8 +12,8 @@ use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
 
-use super::script::{CUT, Script, Stage, Step, Target, Time, codes};
-use super::{Played, all_pages, html};
+use super::script::{CUT_ID_PREFIX, ExerciseTime, Script, Stage, Step, Target, codes};
+use super::{ExerciseState, all_pages, html};
 use crate::cli::api::Api;
 use crate::cli::exit::Exit;
 use crate::cli::input;
@@ -26,7 +26,7 @@ pub(super) struct Report {
     pub(super) title: String,
     /// The strictest label of its alerts.
     pub(super) tlp: Tlp,
-    pub(super) made: Moment,
+    pub(super) made: EventTime,
     pub(super) node: String,
     /// Members of which the node may lack answers: out of reach, or not caught up with.
     pub(super) incomplete: Vec<MemberCode>,
@@ -38,17 +38,17 @@ pub(super) struct Report {
 
 /// A moment by the wall clock and by the exercise's.
 #[derive(Clone, Copy, Serialize)]
-pub(super) struct Moment {
+pub(super) struct EventTime {
     pub(super) at: WallMs,
-    pub(super) time: Time,
+    pub(super) time: ExerciseTime,
 }
 
 #[derive(Serialize)]
 pub(super) struct Cut {
     pub(super) member: MemberCode,
-    pub(super) what: String,
-    pub(super) from: Moment,
-    pub(super) to: Option<Moment>,
+    pub(super) message: String,
+    pub(super) from: EventTime,
+    pub(super) to: Option<EventTime>,
 }
 
 #[derive(Serialize)]
@@ -60,7 +60,7 @@ pub(super) struct Inject {
     pub(super) severity: Severity,
     pub(super) title: String,
     pub(super) body: Option<String>,
-    pub(super) sent: Moment,
+    pub(super) sent: EventTime,
     pub(super) members: BTreeMap<MemberCode, Reaction>,
     pub(super) targets: Vec<Verdict>,
 }
@@ -69,7 +69,7 @@ pub(super) struct Inject {
 pub(super) struct Reaction {
     /// When each was first reached.
     #[serde(flatten)]
-    pub(super) stages: BTreeMap<Stage, Moment>,
+    pub(super) stages: BTreeMap<Stage, EventTime>,
     pub(super) by: Option<String>,
     pub(super) assessment: Option<Assessment>,
     /// Also what was written over later.
@@ -86,31 +86,35 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    pub(super) fn in_words(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         match self.result {
             "met" => "met".to_owned(),
-            "void" => "the exercise ended before it was due".to_owned(),
-            "open" => format!("open for {}", codes(&self.lacking)),
+            "void" => "exercise ended before the deadline".to_owned(),
+            "open" => format!("pending for {}", codes(&self.lacking)),
             _ => format!("missed by {}", codes(&self.lacking)),
         }
     }
 }
 
-impl Played {
+impl ExerciseState {
     /// Without a script the clock never runs; then real time counts, from the start.
-    fn moment(&self, at: WallMs) -> Moment {
+    fn event_time(&self, at: WallMs) -> EventTime {
         let has_run = super::last_speed(&self.exercise).is_some();
-        Moment { at, time: if has_run { self.time(at) } else { Time(at.0.saturating_sub(self.exercise.since.0)) } }
+        EventTime {
+            at,
+            time: if has_run { self.time(at) } else { ExerciseTime(at.0.saturating_sub(self.exercise.since.0)) },
+        }
     }
 
     fn reaction(&self, alert: &AlertView, history: &[Value], member: MemberCode) -> Reaction {
-        let Some(answer) = alert.responses.get(&member) else { return Reaction::default() };
-        let by = answer.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
-        let mut reaction = Reaction { by, assessment: answer.assessment, ..Reaction::default() };
+        let Some(response) = alert.responses.get(&member) else { return Reaction::default() };
+        let by = response.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
+        let mut reaction = Reaction { by, assessment: response.assessment, ..Reaction::default() };
         for change in history.iter().filter(|change| change["section"] == format!("response({member})")) {
             // The time of the change counts, not one that its author has typed.
-            let Some(moment) =
-                WallMs::parse(&text(change, "at")).filter(|at| *at <= self.exercise.end()).map(|at| self.moment(at))
+            let Some(moment) = WallMs::parse(&text(change, "at"))
+                .filter(|at| *at <= self.exercise.end())
+                .map(|at| self.event_time(at))
             else {
                 continue;
             };
@@ -124,9 +128,12 @@ impl Played {
             }
         }
         reaction.stages.extend(
-            answer.received_at.filter(|at| *at <= self.exercise.end()).map(|at| (Stage::Received, self.moment(at))),
+            response
+                .received_at
+                .filter(|at| *at <= self.exercise.end())
+                .map(|at| (Stage::Received, self.event_time(at))),
         );
-        reaction.said.extend(answer.impact.as_ref().and_then(|impact| impact.text.clone()));
+        reaction.said.extend(response.impact.as_ref().and_then(|impact| impact.text.clone()));
         reaction
     }
 
@@ -135,26 +142,27 @@ impl Played {
         api: &Api,
         alert: &AlertView,
         step: Option<&Step>,
-        asked: &[MemberCode],
+        responders: &[MemberCode],
     ) -> anyhow::Result<Inject> {
         let (history, sent) =
-            (all_pages(api, &format!("/api/v1/alerts/{}/history", alert.id), None)?, self.moment(alert.issued_at));
-        let others = asked.iter().filter(|member| **member != alert.owner);
+            (all_pages(api, &format!("/api/v1/alerts/{}/history", alert.id), None)?, self.event_time(alert.issued_at));
+        let others = responders.iter().filter(|member| **member != alert.owner);
         let members = BTreeMap::from_iter(others.map(|member| (*member, self.reaction(alert, &history, *member))));
-        let judge = |target: &Target| {
-            let is_in_time = |moment: &Moment| moment.time.since(sent.time) <= target.within;
+        let check_target = |target: &Target| {
+            let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
             // Whoever has answered has received and seen it.
-            let shows = |stage: Stage| stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage);
+            let satisfies =
+                |stage: Stage| stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage);
             let has_met = |member: &MemberCode| {
                 members.get(member).is_some_and(|reaction| {
-                    reaction.stages.iter().any(|(stage, moment)| shows(*stage) && is_in_time(moment))
+                    reaction.stages.iter().any(|(stage, moment)| satisfies(*stage) && is_in_time(moment))
                 })
             };
             let mut lacking = if target.by.is_empty() { members.keys().copied().collect() } else { target.by.clone() };
             lacking.retain(|member| !has_met(member));
             let result = if lacking.is_empty() {
                 "met"
-            } else if !is_in_time(&self.moment(input::now())) {
+            } else if !is_in_time(&self.event_time(input::now())) {
                 "missed"
             } else if self.exercise.running {
                 "open"
@@ -163,7 +171,7 @@ impl Played {
             };
             Verdict { target: target.clone(), result, lacking }
         };
-        let targets = step.iter().flat_map(|step| &step.targets).map(judge).collect();
+        let targets = step.iter().flat_map(|step| &step.targets).map(check_target).collect();
         Ok(Inject {
             step: step.map(|step| step.id.clone()),
             alert: alert.id,
@@ -178,41 +186,45 @@ impl Played {
     }
 }
 
-fn gather(api: &Api, played: &Played, script: &Script) -> anyhow::Result<Report> {
+fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow::Result<Report> {
     let (status, charter) = (api.get("/api/v1/status")?, api.get("/api/v1/charter")?);
     // Observers cannot answer.
-    let mut asked = played.exercise.members.members().to_vec();
-    asked.retain(|member| {
-        !list(&charter, "members").iter().any(|known| known["code"] == member.as_str() && known["role"] == "observer")
+    let mut responders = progress.exercise.members.members().to_vec();
+    responders.retain(|member| {
+        !list(&charter, "members").iter().any(|entry| entry["code"] == member.as_str() && entry["role"] == "observer")
     });
-    let is_heard = |member: &MemberCode| {
-        list(&status, "members").iter().any(|known| {
-            known["member"] == member.as_str() && known["standing"] != "unreachable" && known["behind"]["entries"] == 0
+    let is_caught_up = |member: &MemberCode| {
+        list(&status, "members").iter().any(|entry| {
+            entry["member"] == member.as_str()
+                && entry["reachability"] != "unreachable"
+                && entry["behind"]["entries"] == 0
         })
     };
-    let (cuts, injects): (Vec<_>, Vec<_>) =
-        played.alerts.iter().partition(|alert| alert.external_id.as_ref().is_some_and(|id| id.starts_with(CUT)));
+    let (cuts, injects): (Vec<_>, Vec<_>) = progress
+        .alerts
+        .iter()
+        .partition(|alert| alert.external_id.as_ref().is_some_and(|id| id.starts_with(CUT_ID_PREFIX)));
     let cut = |alert: &AlertView| Cut {
         member: alert.owner,
-        what: alert.title.replacen(TITLE_PREFIX, "", 1),
-        from: played.moment(alert.issued_at),
-        to: alert.timeline.last().map(|end| played.moment(end.at)),
+        message: alert.title.replacen(TITLE_PREFIX, "", 1),
+        from: progress.event_time(alert.issued_at),
+        to: alert.timeline.last().map(|end| progress.event_time(end.at)),
     };
-    let inject = |alert| played.inject(api, alert, script.steps.iter().find(|step| step.has_made(alert)), &asked);
+    let inject = |alert| progress.inject(api, alert, script.steps.iter().find(|step| step.matches(alert)), &responders);
     Ok(Report {
-        exercise: played.exercise.clone(),
+        exercise: progress.exercise.clone(),
         title: script.title.clone(),
-        tlp: played.alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max),
-        made: played.moment(input::now()),
+        tlp: progress.alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max),
+        made: progress.event_time(input::now()),
         node: text(&status, "name"),
-        incomplete: asked.iter().copied().filter(|member| !is_heard(member)).collect(),
+        incomplete: responders.iter().copied().filter(|member| !is_caught_up(member)).collect(),
         injects: injects.into_iter().map(inject).collect::<anyhow::Result<_>>()?,
         cuts: cuts.into_iter().map(cut).collect(),
         not_played: script
             .steps
             .iter()
-            .filter(|step| played.alert(step).is_none())
-            .map(|step| (step.id.clone(), played.state(step)))
+            .filter(|step| progress.alert(step).is_none())
+            .map(|step| (step.id.clone(), progress.state(step)))
             .collect(),
     })
 }
@@ -224,25 +236,25 @@ pub(super) fn run(
     file: Option<&Path>,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let played = Played::read(api, name)?;
-    let report = gather(
+    let state = ExerciseState::read(api, name)?;
+    let report = build_report(
         api,
-        &played,
-        &script.map(|path| Script::read(path, &played.exercise)).transpose()?.unwrap_or_default(),
+        &state,
+        &script.map(|path| Script::read(path, &state.exercise)).transpose()?.unwrap_or_default(),
     )?;
     if let Some(file) = file {
         std::fs::write(file, html::page(&report)).with_context(|| file.display().to_string())?;
     }
     if !report.incomplete.is_empty() {
-        print::warning(&format!("answers of {} may not have come here yet", codes(&report.incomplete)));
+        print::warning(&format!("responses from {} may not have reached this node yet", codes(&report.incomplete)));
     }
     if out.is_json() {
         out.json(&report)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let rows = report.injects.iter().flat_map(|inject| {
         inject.targets.iter().map(|verdict| {
-            vec![inject.step.clone().unwrap_or_default(), verdict.target.text.clone(), verdict.in_words()]
+            vec![inject.step.clone().unwrap_or_default(), verdict.target.text.clone(), verdict.describe()]
         })
     });
     out.line(&format!(
@@ -253,7 +265,7 @@ pub(super) fn run(
     ))?;
     out.table(&["inject", "target", "result"], rows.collect())?;
     if file.is_none() {
-        print::hint("--out FILE writes the whole report as one HTML page");
+        print::hint("add --out FILE to write the full report as an HTML page");
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

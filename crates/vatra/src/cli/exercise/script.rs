@@ -17,32 +17,32 @@ use crate::cli::input;
 
 const SCRIPT_BYTES_MAX: u64 = 4 << 20;
 /// What the external id of the alert that tells of a cut begins with.
-pub(super) const CUT: &str = "cut:";
+pub(super) const CUT_ID_PREFIX: &str = "cut:";
 
 /// Milliseconds of the exercise's clock; read as `1d 2h 30m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Time(pub(super) u64);
+pub(super) struct ExerciseTime(pub(super) u64);
 
-impl Time {
-    pub(super) fn since(self, earlier: Time) -> Time {
-        Time(self.0.saturating_sub(earlier.0))
+impl ExerciseTime {
+    pub(super) fn since(self, earlier: ExerciseTime) -> ExerciseTime {
+        ExerciseTime(self.0.saturating_sub(earlier.0))
     }
 }
 
-impl TryFrom<String> for Time {
+impl TryFrom<String> for ExerciseTime {
     type Error = humantime::DurationError;
 
-    fn try_from(text: String) -> Result<Time, Self::Error> {
-        Ok(Time(humantime::parse_duration(&text)?.as_millis().try_into().unwrap_or(u64::MAX)))
+    fn try_from(text: String) -> Result<ExerciseTime, Self::Error> {
+        Ok(ExerciseTime(humantime::parse_duration(&text)?.as_millis().try_into().unwrap_or(u64::MAX)))
     }
 }
 
-impl fmt::Display for Time {
+impl fmt::Display for ExerciseTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / 1_000;
-        let shown = std::time::Duration::from_secs(if seconds < 3_600 { seconds } else { seconds / 60 * 60 });
-        f.pad(&humantime::format_duration(shown).to_string().replace("days", "d").replace("day", "d"))
+        let rounded = std::time::Duration::from_secs(if seconds < 3_600 { seconds } else { seconds / 60 * 60 });
+        f.pad(&humantime::format_duration(rounded).to_string().replace("days", "d").replace("day", "d"))
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Target {
     pub(super) stage: Stage,
     /// Empty for all but the member that injects.
     pub(super) by: Vec<MemberCode>,
-    pub(super) within: Time,
+    pub(super) within: ExerciseTime,
 }
 
 impl TryFrom<String> for Target {
@@ -97,17 +97,20 @@ impl TryFrom<String> for Target {
                 within: within.to_owned().try_into().ok()?,
             })
         };
-        read().ok_or("write \"received|seen|acknowledged|assessed by all|LT, PL within 15 minutes\"")
+        read().ok_or(
+            "invalid target: expected \"STAGE by MEMBERS within DURATION\", where STAGE is received, seen, \
+             acknowledged or assessed, and MEMBERS is all or a list such as LT, PL",
+        )
     }
 }
 
 /// The answer of a desk that the script plays; its times count from the inject's arrival there.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Answer {
-    pub(super) seen: Option<Time>,
-    pub(super) acknowledged: Option<Time>,
-    pub(super) assessed: Option<Time>,
+pub(super) struct ScriptedResponse {
+    pub(super) seen: Option<ExerciseTime>,
+    pub(super) acknowledged: Option<ExerciseTime>,
+    pub(super) assessed: Option<ExerciseTime>,
     pub(super) assessment: Option<Assessment>,
     pub(super) note: Option<String>,
 }
@@ -115,12 +118,12 @@ pub(super) struct Answer {
 #[derive(Deserialize)]
 struct Inject {
     id: String,
-    at: Time,
+    at: ExerciseTime,
     member: MemberCode,
     #[serde(default)]
     targets: Vec<Target>,
     #[serde(default)]
-    answers: BTreeMap<MemberCode, Answer>,
+    answers: BTreeMap<MemberCode, ScriptedResponse>,
     #[serde(flatten)]
     alert: serde_json::Map<String, serde_json::Value>,
 }
@@ -129,19 +132,19 @@ struct Inject {
 #[serde(deny_unknown_fields)]
 pub(super) struct Cut {
     id: String,
-    at: Time,
+    at: ExerciseTime,
     member: MemberCode,
     /// Empty for all.
     #[serde(default)]
     pub(super) from: Vec<MemberCode>,
     #[serde(rename = "for")]
-    pub(super) length: Time,
+    pub(super) length: ExerciseTime,
     reason: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct ScriptFile {
     #[serde(default)]
     title: String,
     #[serde(default)]
@@ -154,16 +157,16 @@ struct File {
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) id: String,
-    pub(super) at: Time,
+    pub(super) at: ExerciseTime,
     pub(super) member: MemberCode,
     pub(super) alert: AlertDraft,
     pub(super) targets: Vec<Target>,
-    pub(super) answers: BTreeMap<MemberCode, Answer>,
+    pub(super) answers: BTreeMap<MemberCode, ScriptedResponse>,
     cut: Option<Cut>,
 }
 
 impl Step {
-    fn of_inject(
+    fn from_inject(
         Inject { id, at, member, targets, answers, mut alert }: Inject,
         exercise: &str,
     ) -> anyhow::Result<Step> {
@@ -174,18 +177,18 @@ impl Step {
         {
             ensure!(
                 alert.insert(field.to_owned(), value.into()).is_none(),
-                "inject {id}: leave out {field}, the exercise gives it"
+                "inject {id}: remove {field}, which is set by the exercise"
             );
         }
         let alert = AlertDraft::from_json(&serde_json::to_vec(&alert)?).with_context(|| format!("inject {id}"))?;
         Ok(Step { id, at, member, alert, targets, answers, cut: None })
     }
 
-    fn of_cut(cut: Cut, exercise: &str) -> anyhow::Result<Step> {
+    fn from_cut(cut: Cut, exercise: &str) -> anyhow::Result<Step> {
         let from = if cut.from.is_empty() { "all".to_owned() } else { codes(&cut.from) };
         let alert = AlertDraft {
             exercise: Some(exercise.to_owned()),
-            external_id: Some(format!("{CUT}{}", cut.id)),
+            external_id: Some(format!("{CUT_ID_PREFIX}{}", cut.id)),
             ..AlertDraft::new(
                 AlertKind::Outage,
                 format!("{} is cut off from {from}: {}", cut.member, cut.reason),
@@ -194,8 +197,12 @@ impl Step {
                 Tlp::Green,
             )
         };
-        alert.check().with_context(|| format!("the reason of cut {}", cut.id))?;
-        ensure!(!cut.from.contains(&cut.member), "cut {}: from names the member itself", cut.id);
+        alert.check().with_context(|| format!("invalid reason in cut {}", cut.id))?;
+        ensure!(
+            !cut.from.contains(&cut.member),
+            "cut {}: `from` must not include the member that cuts its links",
+            cut.id
+        );
         Ok(Step {
             id: cut.id.clone(),
             at: cut.at,
@@ -211,26 +218,26 @@ impl Step {
         self.cut.as_ref()
     }
 
-    pub(super) fn has_made(&self, alert: &AlertView) -> bool {
+    pub(super) fn matches(&self, alert: &AlertView) -> bool {
         alert.owner == self.member && alert.external_id == self.alert.external_id
     }
 
     fn check(&self, exercise: &ExerciseStatus) -> anyhow::Result<()> {
-        ensure!(Exercise::named(&self.id).is_ok(), "id is 1 to 32 letters, digits and hyphens");
-        let mut answering = self.targets.iter().flat_map(|target| &target.by).chain(self.answers.keys());
-        for member in answering.clone().chain([&self.member]) {
+        ensure!(Exercise::from_name(&self.id).is_ok(), "invalid id: expected 1 to 32 letters, digits and hyphens");
+        let mut responders = self.targets.iter().flat_map(|target| &target.by).chain(self.answers.keys());
+        for member in responders.clone().chain([&self.member]) {
             ensure!(
                 exercise.members.contains(*member),
-                "{member} does not take part; choose from {}",
+                "{member} is not a participant; choose from {}",
                 exercise.members
             );
         }
-        ensure!(answering.all(|member| *member != self.member), "{} injects it, and cannot answer it too", self.member);
-        for (member, answer) in &self.answers {
+        ensure!(responders.all(|member| *member != self.member), "{} cannot respond to its own inject", self.member);
+        for (member, response) in &self.answers {
             ensure!(
-                answer.assessed.is_some() == answer.assessment.is_some()
-                    && (answer.note.is_none() || answer.assessed.is_some()),
-                "answers.{member}: give assessed and assessment together; a note needs both"
+                response.assessed.is_some() == response.assessment.is_some()
+                    && (response.note.is_none() || response.assessed.is_some()),
+                "answers.{member}: `assessed` and `assessment` must be set together, and `note` requires both"
             );
         }
         Ok(())
@@ -255,15 +262,15 @@ impl Script {
     }
 
     fn parse(bytes: &[u8], exercise: &ExerciseStatus) -> anyhow::Result<Script> {
-        let File { title, inject, cut } = toml::from_str(std::str::from_utf8(bytes)?)?;
-        let cuts = cut.into_iter().map(|cut| Step::of_cut(cut, &exercise.name));
+        let ScriptFile { title, inject, cut } = toml::from_str(std::str::from_utf8(bytes)?)?;
+        let cuts = cut.into_iter().map(|cut| Step::from_cut(cut, &exercise.name));
         let mut steps = cuts
-            .chain(inject.into_iter().map(|inject| Step::of_inject(inject, &exercise.name)))
+            .chain(inject.into_iter().map(|inject| Step::from_inject(inject, &exercise.name)))
             .collect::<anyhow::Result<Vec<_>>>()?;
         steps.sort_by_key(|step| step.at);
         let mut ids = BTreeSet::new();
         for step in &steps {
-            ensure!(ids.insert(&step.id), "two steps have the id {}", step.id);
+            ensure!(ids.insert(&step.id), "duplicate step id {}", step.id);
             step.check(exercise).with_context(|| format!("step {}", step.id))?;
         }
         Ok(Script { title, steps })

@@ -13,12 +13,12 @@ const LINES_MAX: usize = 1000;
 /// Most bytes of one request, unless a single line is larger.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Longest line of an answer.
-const ANSWER_LINE_BYTES_MAX: u64 = 64 * 1024;
+const RESPONSE_LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An item of the file, as messages name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sent {
-    pub(super) place: ItemLocation,
+pub(super) struct ItemRef {
+    pub(super) location: ItemLocation,
     pub(super) external_id: String,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Sent {
 pub(super) struct Batch {
     lines: Vec<u8>,
     /// The item of each line.
-    items: Vec<Sent>,
+    items: Vec<ItemRef>,
 }
 
 /// What became of a line.
@@ -40,12 +40,12 @@ pub(super) enum LineOutcome {
     /// The alert was so already.
     Unchanged,
     /// Refused; nothing changed.
-    Refused(Problem),
+    Rejected(Problem),
 }
 
 /// A line of the answer. Members that are not needed here are ignored.
 #[derive(Debug, Deserialize)]
-struct AnswerLine {
+struct ResponseLine {
     /// Number of the line in the request, from 1.
     line: usize,
     created: Option<bool>,
@@ -60,57 +60,58 @@ impl Batch {
         self.items.len()
     }
 
-    pub(super) fn has_room_for(&self, line: &[u8]) -> bool {
+    pub(super) fn has_capacity_for(&self, line: &[u8]) -> bool {
         self.items.is_empty() || (self.items.len() < LINES_MAX && self.lines.len() + line.len() < BYTES_MAX)
     }
 
-    pub(super) fn push(&mut self, item: Sent, line: &[u8]) {
+    pub(super) fn push(&mut self, item: ItemRef, line: &[u8]) {
         self.lines.extend_from_slice(line);
         self.lines.push(b'\n');
         self.items.push(item);
     }
 
     /// Sends the batch and tells what became of each line, in the order of the answer.
-    pub(super) fn send(self, api: &Api, told: impl FnMut(&Sent, LineOutcome)) -> anyhow::Result<()> {
-        let answer = api.post_lines("/api/v1/alerts/bulk?update=true", self.lines)?;
-        read_answer(answer, &self.items, told, api)
+    pub(super) fn send(self, api: &Api, on_outcome: impl FnMut(&ItemRef, LineOutcome)) -> anyhow::Result<()> {
+        let response = api.post_lines("/api/v1/alerts/bulk?update=true", self.lines)?;
+        read_response(response, &self.items, on_outcome, api)
     }
 }
 
-fn read_answer(
-    answer: impl Read,
-    items: &[Sent],
-    mut told: impl FnMut(&Sent, LineOutcome),
+fn read_response(
+    response: impl Read,
+    items: &[ItemRef],
+    mut on_outcome: impl FnMut(&ItemRef, LineOutcome),
     api: &Api,
 ) -> anyhow::Result<()> {
-    let mut reader = BufReader::new(answer);
-    let mut is_answered = vec![false; items.len()];
+    let mut reader = BufReader::new(response);
+    let mut has_response = vec![false; items.len()];
     loop {
         let mut line = Vec::new();
-        let read = (&mut reader).take(ANSWER_LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        if read.map_err(|error| api.broken_off(&error))? == 0 {
+        let read = (&mut reader).take(RESPONSE_LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        if read.map_err(|error| api.interrupted(&error))? == 0 {
             break;
         }
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let answer: AnswerLine =
-            serde_json::from_slice(&line).map_err(|error| api.unexpected(format!("a line of the answer: {error}")))?;
-        let index = answer.line.checked_sub(1).filter(|&index| is_answered.get(index) == Some(&false));
-        let index = index.ok_or_else(|| api.unexpected(format!("an answer for line {}, not expected", answer.line)))?;
-        is_answered[index] = true;
-        told(&items[index], outcome(answer));
+        let response: ResponseLine = serde_json::from_slice(&line)
+            .map_err(|error| api.unexpected(format!("invalid line in bulk response: {error}")))?;
+        let index = response.line.checked_sub(1).filter(|&index| has_response.get(index) == Some(&false));
+        let index = index
+            .ok_or_else(|| api.unexpected(format!("duplicate or out-of-range result for line {}", response.line)))?;
+        has_response[index] = true;
+        on_outcome(&items[index], outcome(response));
     }
-    match is_answered.iter().filter(|answered| !**answered).count() {
+    match has_response.iter().filter(|answered| !**answered).count() {
         0 => Ok(()),
-        missing => Err(api.unexpected(format!("no answer for {missing} of {} lines", items.len())).into()),
+        missing => Err(api.unexpected(format!("no result for {missing} of {} lines", items.len())).into()),
     }
 }
 
-fn outcome(answer: AnswerLine) -> LineOutcome {
-    match (&answer.problem, answer.created, answer.changed) {
-        (Some(problem), ..) => LineOutcome::Refused(Problem::from_json(problem, 0)),
-        (None, Some(false), Some(true)) => LineOutcome::Updated { kept: answer.kept },
+fn outcome(response: ResponseLine) -> LineOutcome {
+    match (&response.problem, response.created, response.changed) {
+        (Some(problem), ..) => LineOutcome::Rejected(Problem::from_json(problem, 0)),
+        (None, Some(false), Some(true)) => LineOutcome::Updated { kept: response.kept },
         (None, Some(false), _) => LineOutcome::Unchanged,
         (None, ..) => LineOutcome::Created,
     }
@@ -120,49 +121,49 @@ fn outcome(answer: AnswerLine) -> LineOutcome {
 mod tests {
     use super::*;
 
-    fn sent(line: usize) -> Sent {
-        Sent { place: ItemLocation::Line(line), external_id: String::new() }
+    fn item(line: usize) -> ItemRef {
+        ItemRef { location: ItemLocation::Line(line), external_id: String::new() }
     }
 
-    fn read(answer: &str, lines: usize) -> anyhow::Result<Vec<(ItemLocation, LineOutcome)>> {
-        let items: Vec<Sent> = (0..lines).map(|index| sent(10 + index)).collect();
-        let mut told = Vec::new();
+    fn read(response: &str, lines: usize) -> anyhow::Result<Vec<(ItemLocation, LineOutcome)>> {
+        let items: Vec<ItemRef> = (0..lines).map(|index| item(10 + index)).collect();
+        let mut outcomes = Vec::new();
         let api =
-            Api::new("http://127.0.0.1:1", None, crate::cli::api::SILENCE_MAX, &crate::cli::api::TlsArgs::default())?;
-        read_answer(answer.as_bytes(), &items, |sent, outcome| told.push((sent.place, outcome)), &api)?;
-        Ok(told)
+            Api::new("http://127.0.0.1:1", None, crate::cli::api::IO_TIMEOUT, &crate::cli::api::TlsArgs::default())?;
+        read_response(response.as_bytes(), &items, |sent, outcome| outcomes.push((sent.location, outcome)), &api)?;
+        Ok(outcomes)
     }
 
     #[test]
-    fn answers_are_matched_to_places_in_the_file() {
-        let answer = "{\"line\":1,\"id\":\"a\",\"created\":true}\n{\"line\":3,\"id\":\"c\",\"created\":false,\"changed\":true,\"kept\":[\"title\"]}\n\
+    fn responses_are_matched_to_input_lines() {
+        let response = "{\"line\":1,\"id\":\"a\",\"created\":true}\n{\"line\":3,\"id\":\"c\",\"created\":false,\"changed\":true,\"kept\":[\"title\"]}\n\
                       {\"line\":2,\"problem\":{\"title\":\"no\",\"detail\":\"too long\",\"field\":\"title\"}}\n";
-        let told = read(answer, 3).unwrap();
-        assert_eq!(told[0], (ItemLocation::Line(10), LineOutcome::Created));
-        assert_eq!(told[1], (ItemLocation::Line(12), LineOutcome::Updated { kept: vec!["title".to_owned()] }));
-        let (place, LineOutcome::Refused(problem)) = &told[2] else { panic!("{told:?}") };
-        assert_eq!((*place, problem.to_string().as_str()), (ItemLocation::Line(11), "title: too long"));
+        let outcomes = read(response, 3).unwrap();
+        assert_eq!(outcomes[0], (ItemLocation::Line(10), LineOutcome::Created));
+        assert_eq!(outcomes[1], (ItemLocation::Line(12), LineOutcome::Updated { kept: vec!["title".to_owned()] }));
+        let (location, LineOutcome::Rejected(problem)) = &outcomes[2] else { panic!("{outcomes:?}") };
+        assert_eq!((*location, problem.to_string().as_str()), (ItemLocation::Line(11), "title: too long"));
     }
 
     #[test]
-    fn answers_that_do_not_match_are_refused() {
+    fn mismatched_responses_are_rejected() {
         for bad in ["{\"line\":0}\n", "{\"line\":3}\n", "{\"line\":1}\n{\"line\":1}\n", "{\"line\":1}\n", "[]\n"] {
             assert!(read(bad, 2).is_err(), "{bad:?} was accepted");
         }
     }
 
     #[test]
-    fn a_batch_is_bounded_but_takes_one_large_line() {
+    fn batch_is_bounded_but_accepts_one_oversized_line() {
         let mut batch = Batch::default();
         let large = vec![b'x'; BYTES_MAX + 1];
-        assert!(batch.has_room_for(&large));
-        batch.push(sent(1), &large);
-        assert!(!batch.has_room_for(b"x"));
+        assert!(batch.has_capacity_for(&large));
+        batch.push(item(1), &large);
+        assert!(!batch.has_capacity_for(b"x"));
         let mut batch = Batch::default();
         for number in 0..LINES_MAX {
-            assert!(batch.has_room_for(b"x"));
-            batch.push(sent(number), b"x");
+            assert!(batch.has_capacity_for(b"x"));
+            batch.push(item(number), b"x");
         }
-        assert!(!batch.has_room_for(b"x"));
+        assert!(!batch.has_capacity_for(b"x"));
     }
 }

@@ -9,7 +9,7 @@ use vatra_formats::import::Catalogue;
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, WallMs};
 
-use super::batch::Sent;
+use super::batch::ItemRef;
 use super::tally::Tally;
 use crate::cli::api::{Api, ApiError, next_page, query};
 
@@ -17,46 +17,46 @@ use crate::cli::api::{Api, ApiError, next_page, query};
 const PAGE_ITEMS_MAX: usize = 1000;
 
 /// The alerts that this node's member made of a source.
-pub(super) struct Source<'a> {
+pub(super) struct ImportedAlerts<'a> {
     api: &'a Api,
     member: MemberCode,
 }
 
-impl<'a> Source<'a> {
-    pub(super) fn new(api: &'a Api) -> anyhow::Result<Source<'a>> {
+impl<'a> ImportedAlerts<'a> {
+    pub(super) fn new(api: &'a Api) -> anyhow::Result<ImportedAlerts<'a>> {
         let status = api.get("/api/v1/status")?;
         let member = status.get("member").and_then(Value::as_str).and_then(|member| member.parse().ok());
-        let member: MemberCode = member.ok_or_else(|| api.unexpected("a status without a member".to_owned()))?;
-        Ok(Source { api, member })
+        let member: MemberCode = member.ok_or_else(|| api.unexpected("status has no valid member code".to_owned()))?;
+        Ok(ImportedAlerts { api, member })
     }
 
     /// Cancels the alerts of an item that its source withdrew at a time. There is nothing to do if none was made, if they
     /// have ended, or if the source has changed the item since.
     pub(super) fn withdraw(
         &self,
-        sent: &Sent,
+        item: &ItemRef,
         at: Option<WallMs>,
         reason: Option<&str>,
         tally: &mut Tally,
     ) -> anyhow::Result<()> {
         let reason: String = reason.unwrap_or("withdrawn by its source").chars().take(200).collect();
         let body = json!({"reason": reason.split_whitespace().collect::<Vec<_>>().join(" ")});
-        let mut ended = 0;
-        for alert in self.in_force(&sent.external_id)? {
-            let changed = alert.newest_source_state().and_then(|state| state.modified_at);
-            if at.is_some() && changed > at {
+        let mut cancelled = 0;
+        for alert in self.active_alerts(&item.external_id)? {
+            let modified_at = alert.newest_source_state().and_then(|state| state.modified_at);
+            if at.is_some() && modified_at > at {
                 continue;
             }
             match self.api.send(Method::POST, &format!("/api/v1/alerts/{}/cancel", alert.id), Some(&body), &[]) {
-                Ok(_) => ended += 1,
+                Ok(_) => cancelled += 1,
                 Err(ApiError::Problem(problem)) => {
-                    tally.refuse(sent, &problem.to_string(), problem.remedy.clone());
+                    tally.reject(item, &problem.to_string(), problem.remedy.clone());
                     return Ok(());
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        if ended > 0 {
+        if cancelled > 0 {
             tally.withdrawn += 1;
         } else {
             tally.unchanged += 1;
@@ -65,31 +65,34 @@ impl<'a> Source<'a> {
     }
 
     /// Says so if an alert is in force that was made when the item's label was less strict than it is now.
-    pub(super) fn tell_still_open(&self, sent: &Sent, tally: &mut Tally) -> anyhow::Result<()> {
-        for alert in self.in_force(&sent.external_id)? {
-            let problem =
-                format!("an earlier state is in force as TLP:{}: {}", alert.tlp.as_str().to_uppercase(), alert.id);
-            let remedy =
-                "if fewer may know of it now, end it with `vatra alert cancel`; what others have read they keep";
-            tally.tell_of(sent, &problem, remedy);
+    pub(super) fn warn_if_still_active(&self, item: &ItemRef, tally: &mut Tally) -> anyhow::Result<()> {
+        for alert in self.active_alerts(&item.external_id)? {
+            let problem = format!(
+                "an earlier version is still active as TLP:{}: {}",
+                alert.tlp.as_str().to_uppercase(),
+                alert.id
+            );
+            let remedy = "to limit further distribution, withdraw it with `vatra alert cancel`; copies that others have \
+                     already read cannot be recalled";
+            tally.warn(item, &problem, remedy);
         }
         Ok(())
     }
 
     /// Alerts in force of a catalogue that no longer names them. What a newer catalogue brought has not left.
-    pub(super) fn left(&self, catalogue: &Catalogue, named: &BTreeSet<String>) -> anyhow::Result<Vec<String>> {
-        let mut left = Vec::new();
-        for alert in self.in_force(&format!("{}*", catalogue.prefix))? {
-            let changed = alert.newest_source_state().and_then(|state| state.modified_at);
-            let is_newer = changed.is_some_and(|changed| Some(changed) > catalogue.released);
-            left.extend(alert.external_id.filter(|id| !is_newer && !named.contains(id)));
+    pub(super) fn delisted(&self, catalogue: &Catalogue, listed_ids: &BTreeSet<String>) -> anyhow::Result<Vec<String>> {
+        let mut delisted = Vec::new();
+        for alert in self.active_alerts(&format!("{}*", catalogue.prefix))? {
+            let modified_at = alert.newest_source_state().and_then(|state| state.modified_at);
+            let is_newer = modified_at.is_some_and(|modified_at| Some(modified_at) > catalogue.released);
+            delisted.extend(alert.external_id.filter(|id| !is_newer && !listed_ids.contains(id)));
         }
-        left.sort_unstable();
-        Ok(left)
+        delisted.sort_unstable();
+        Ok(delisted)
     }
 
     /// This member's alerts in force with this external id, or one that begins so if it ends with `*`.
-    fn in_force(&self, external_id: &str) -> anyhow::Result<Vec<AlertView>> {
+    fn active_alerts(&self, external_id: &str) -> anyhow::Result<Vec<AlertView>> {
         let mut alerts: Vec<AlertView> = Vec::new();
         let mut next = None;
         loop {
@@ -102,12 +105,14 @@ impl<'a> Source<'a> {
             ];
             let mut page = self.api.get(&format!("/api/v1/alerts{}", query(&parameters)))?;
             let items = page.get_mut("items").map(Value::take).unwrap_or_default();
-            alerts.extend(serde_json::from_value::<Vec<AlertView>>(items).context("the node's list of alerts")?);
-            let following = next_page(&page);
-            if following.is_none() || following == next {
+            alerts.extend(
+                serde_json::from_value::<Vec<AlertView>>(items).context("failed to parse the node's alert list")?,
+            );
+            let next_cursor = next_page(&page);
+            if next_cursor.is_none() || next_cursor == next {
                 return Ok(alerts);
             }
-            next = following;
+            next = next_cursor;
         }
     }
 }

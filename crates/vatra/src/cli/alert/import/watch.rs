@@ -17,39 +17,39 @@ use crate::cli::target::Target;
 /// Most files of a directory that are watched, the newest first.
 const FILES_MAX: usize = 10_000;
 /// Endings of files that are imported from a directory.
-const ENDINGS: [&str; 4] = ["json", "ndjson", "jsonl", "stix"];
+const EXTENSIONS: [&str; 4] = ["json", "ndjson", "jsonl", "stix"];
 
 /// What tells whether a file has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Stamp {
+struct FileVersion {
     modified: SystemTime,
     bytes: u64,
 }
 
 /// How far a file has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum FileState {
     /// It looked like this last time; it may still be written to.
-    Seen(Stamp),
+    Seen(FileVersion),
     /// It was imported as it was then.
-    Imported(Stamp),
+    Imported(FileVersion),
 }
 
 /// Looks again and again; ends only when it is stopped.
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.file == Path::new("-") {
-        return Err(usage("--watch needs a file or a directory, not standard input"));
+        return Err(usage("--watch requires a file or a directory, not standard input"));
     }
     // Wrong options are told at once; a node that does not answer yet is waited for.
     target.connect()?;
-    let mut files: BTreeMap<PathBuf, Progress> = BTreeMap::new();
+    let mut files: BTreeMap<PathBuf, FileState> = BTreeMap::new();
     let mut is_first = true;
     loop {
-        match changed(&args.file, &mut files, is_first) {
+        match due_files(&args.file, &mut files, is_first) {
             Ok(due) => {
-                for (file, stamp) in due {
+                for (file, version) in due {
                     if import_one(args, target, &file, out)? {
-                        files.insert(file, Progress::Imported(stamp));
+                        files.insert(file, FileState::Imported(version));
                     }
                 }
             }
@@ -61,50 +61,50 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
 }
 
 /// Files that have changed since they were imported and no longer do, the oldest first.
-fn changed(
+fn due_files(
     path: &Path,
-    files: &mut BTreeMap<PathBuf, Progress>,
+    files: &mut BTreeMap<PathBuf, FileState>,
     is_first: bool,
-) -> anyhow::Result<Vec<(PathBuf, Stamp)>> {
-    let present = present(path)?;
+) -> anyhow::Result<Vec<(PathBuf, FileVersion)>> {
+    let present = scan(path)?;
     files.retain(|file, _| present.contains_key(file));
     let mut due = Vec::new();
-    for (file, stamp) in present {
+    for (file, version) in present {
         let is_due = match files.get(&file) {
-            Some(Progress::Imported(before)) if *before == stamp => continue,
-            Some(Progress::Seen(before)) => *before == stamp,
+            Some(FileState::Imported(before)) if *before == version => continue,
+            Some(FileState::Seen(before)) => *before == version,
             _ => is_first,
         };
-        files.insert(file.clone(), Progress::Seen(stamp));
+        files.insert(file.clone(), FileState::Seen(version));
         if is_due {
-            due.push((file, stamp));
+            due.push((file, version));
         }
     }
-    due.sort_by_key(|(_, stamp)| *stamp);
+    due.sort_by_key(|(_, version)| *version);
     Ok(due)
 }
 
-fn present(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, Stamp>> {
-    let stamp = |path: &Path| -> std::io::Result<(bool, Stamp)> {
+fn scan(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, FileVersion>> {
+    let version = |path: &Path| -> std::io::Result<(bool, FileVersion)> {
         let metadata = fs::metadata(path)?;
-        Ok((metadata.is_file(), Stamp { modified: metadata.modified()?, bytes: metadata.len() }))
+        Ok((metadata.is_file(), FileVersion { modified: metadata.modified()?, bytes: metadata.len() }))
     };
-    let (is_file, whole) = stamp(path).with_context(|| format!("{} cannot be looked at", path.display()))?;
+    let (is_file, whole) = version(path).with_context(|| format!("failed to read metadata of {}", path.display()))?;
     if is_file {
         return Ok(BTreeMap::from([(path.to_owned(), whole)]));
     }
-    let entries = fs::read_dir(path).with_context(|| format!("{} cannot be listed", path.display()))?;
-    let mut found: Vec<(PathBuf, Stamp)> = entries
+    let entries = fs::read_dir(path).with_context(|| format!("failed to list directory {}", path.display()))?;
+    let mut found: Vec<(PathBuf, FileVersion)> = entries
         .filter_map(|entry| {
             let file = entry.ok()?.path();
             let is_hidden = file.file_name()?.to_string_lossy().starts_with('.');
-            let ending = file.extension()?.to_string_lossy().to_lowercase();
+            let extension = file.extension()?.to_string_lossy().to_lowercase();
             // One that has just gone is looked at no more.
-            let (is_file, stamp) = stamp(&file).ok()?;
-            (is_file && !is_hidden && ENDINGS.contains(&ending.as_str())).then_some((file, stamp))
+            let (is_file, version) = version(&file).ok()?;
+            (is_file && !is_hidden && EXTENSIONS.contains(&extension.as_str())).then_some((file, version))
         })
         .collect();
-    found.sort_by_key(|(_, stamp)| std::cmp::Reverse(*stamp));
+    found.sort_by_key(|(_, version)| std::cmp::Reverse(*version));
     found.truncate(FILES_MAX);
     Ok(found.into_iter().collect())
 }
@@ -123,7 +123,7 @@ fn import_one(args: &ImportArgs, target: &Target, file: &Path, out: &mut Printer
             Ok(true)
         }
         Ok(tally) => {
-            out.line(&format!("{}: {}", file.display(), tally.in_words(false)))?;
+            out.line(&format!("{}: {}", file.display(), tally.summary(false)))?;
             Ok(true)
         }
         Err(error) => {
@@ -139,24 +139,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_due_when_it_has_changed_and_stopped_changing() {
+    fn file_is_due_once_changed_and_stable() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("feed.json");
         let mut files = BTreeMap::new();
         let mut due = |is_first| {
-            let due = changed(dir.path(), &mut files, is_first).unwrap();
-            for (file, stamp) in &due {
-                files.insert(file.clone(), Progress::Imported(*stamp));
+            let due = due_files(dir.path(), &mut files, is_first).unwrap();
+            for (file, version) in &due {
+                files.insert(file.clone(), FileState::Imported(*version));
             }
             due.len()
         };
         fs::write(&file, "1").unwrap();
         fs::write(dir.path().join(".feed.json.part"), "1").unwrap();
         fs::write(dir.path().join("notes.txt"), "1").unwrap();
-        assert_eq!(due(true), 1, "what is there at the start is imported at once");
+        assert_eq!(due(true), 1, "existing files are imported on the first poll");
         assert_eq!(due(false), 0);
         fs::write(&file, "12").unwrap();
-        assert_eq!(due(false), 0, "it may still be written to");
+        assert_eq!(due(false), 0, "file may still be being written");
         assert_eq!(due(false), 1);
         assert_eq!(due(false), 0);
     }
