@@ -1,4 +1,4 @@
-//! Audiences: the members that may read a sealed record.
+//! Audiences: the sets of members that may read a sealed record.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,30 +15,32 @@ use crate::limits::MEMBERS_MAX;
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::Tlp;
 
-/// Names every member and observer of today; the record is sealed for them.
+/// Audience name for all current members and observers. The record is sealed for them.
 pub const ALL: &str = "@all";
-/// Names the federation, with whoever joins it later; the record is not sealed.
+/// Audience name for the whole federation, including future members. The record is not sealed.
 pub const FEDERATION: &str = "@federation";
 
 const FIELD: &str = "audience";
 const AUDIENCE_REMEDY: &str = "specify member codes, a charter group, or @all";
 
-/// The members that may read a sealed record: 1 to 64 codes, sorted, each once. In an exercise the same members are
-/// another audience.
+/// The members that may read a sealed record: 1 to 64 member codes, sorted and without duplicates. The same members
+/// form a distinct audience in each exercise.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<MemberCode>", into = "Vec<MemberCode>")]
 pub struct Audience(Arc<[MemberCode]>, Option<Arc<Exercise>>);
 
-/// A list of codes is no audience.
+/// Error for a list of member codes that is empty or too long to be an audience.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("an audience must have 1 to {MEMBERS_MAX} members")]
 pub struct AudienceError;
 
 impl Audience {
-    /// The audience that a writer of `owner` means by codes and `@groups`, the owner included; `None` for [`FEDERATION`].
+    /// Resolves member codes and `@group` names to an audience, which always includes `owner`.
+    ///
+    /// Returns `None` for [`FEDERATION`].
     ///
     /// # Errors
-    /// The list is empty, or the epoch does not know a name.
+    /// Returns an error if `names` is empty or contains a name that is not defined in `epoch`.
     pub fn resolve(names: &[String], owner: MemberCode, epoch: &CharterEpoch) -> Result<Option<Audience>, DraftError> {
         check_names(Some(names), Tlp::Clear)?;
         if names == [FEDERATION] {
@@ -65,7 +67,7 @@ impl Audience {
             .map_err(|error| DraftError::new(FIELD, error.to_string(), AUDIENCE_REMEDY))
     }
 
-    /// The audience of a draft whose groups are resolved; all writers must be in it.
+    /// Builds the audience of a draft whose groups have been resolved, and checks that it includes all `writers`.
     pub(crate) fn from_draft(
         codes: Option<Vec<String>>,
         writers: &[MemberCode],
@@ -88,43 +90,45 @@ impl Audience {
         }
     }
 
-    /// The same members in an exercise, or outside any.
+    /// Returns the same members scoped to `exercise`, or to normal operations if it is `None`.
     #[must_use]
     pub fn with_exercise(self, exercise: Option<Exercise>) -> Audience {
         Audience(self.0, exercise.map(Arc::new))
     }
 
-    /// Its exercise.
+    /// Returns the exercise that this audience belongs to, if any.
     #[must_use]
     pub fn exercise(&self) -> Option<&Exercise> {
         self.1.as_deref()
     }
 
-    /// The realm of its logs.
+    /// Returns the realm of this audience's logs.
     #[must_use]
     pub fn realm(&self) -> Realm {
         self.exercise().map_or(Realm::OPS, |exercise| exercise.id)
     }
 
-    /// Its members, sorted.
+    /// Returns the members in sorted order.
     #[must_use]
     pub fn members(&self) -> &[MemberCode] {
         &self.0
     }
 
-    /// Its members as a draft names them.
+    /// Returns the member codes as strings, in the form used by drafts.
     #[must_use]
     pub fn codes(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
     }
 
-    /// Whether a member is in it.
+    /// Returns whether the audience includes `member`.
     #[must_use]
     pub fn contains(&self, member: MemberCode) -> bool {
         self.0.contains(&member)
     }
 
-    /// What record ids are derived from. The members can be guessed from it, so it never travels in clear.
+    /// Returns the hash of the audience, which is an input to record ids.
+    ///
+    /// The members can be recovered from it by guessing, so it must never be sent unencrypted.
     #[must_use]
     pub fn name(&self) -> [u8; 16] {
         let codes: Vec<u8> = self.0.iter().flat_map(MemberCode::padded).collect();
@@ -135,7 +139,7 @@ impl Audience {
     }
 }
 
-/// Checks what can be told of a draft's audience without a charter.
+/// Validates a draft's audience as far as is possible without a charter.
 pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> CheckResult {
     match names.filter(|names| *names != [FEDERATION]) {
         None if tlp <= Tlp::Green => Ok(()),

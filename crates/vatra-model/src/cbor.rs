@@ -1,11 +1,11 @@
-//! Small additions to minicbor: bounded text and byte strings, and the error that names where.
+//! Bounded CBOR decoding on top of minicbor. Each error names the item that failed to decode.
 
 use minicbor::Decoder;
 use minicbor::data::Type;
 
 use crate::change::ChangeError;
 
-/// Reads a definite-length text of at most `max` bytes.
+/// Reads a definite-length text string of at most `max` bytes.
 pub(crate) fn text<'b>(d: &mut Decoder<'b>, what: &'static str, max: usize) -> Result<&'b str, ChangeError> {
     let text = d.str().map_err(|_| ChangeError::Malformed { what })?;
     if text.len() > max {
@@ -20,13 +20,13 @@ pub(crate) fn fixed<const N: usize>(d: &mut Decoder<'_>, what: &'static str) -> 
     bytes.try_into().map_err(|_| ChangeError::TooLong { what, limit: N, found: bytes.len() })
 }
 
-/// Reads the length of a definite array of at most `max` items.
+/// Reads the header of a definite-length array of at most `max` items and returns its length.
 pub(crate) fn array(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
     let len = d.array().ok().flatten().ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
 }
 
-/// Reads the length of a definite map of at most `max` pairs.
+/// Reads the header of a definite-length map of at most `max` pairs and returns its length.
 pub(crate) fn map(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
     let len = d.map().ok().flatten().ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
@@ -39,15 +39,15 @@ fn bounded(len: u64, what: &'static str, max: usize) -> Result<usize, ChangeErro
     }
 }
 
-/// Reads an unsigned number.
+/// Reads an unsigned integer.
 pub(crate) fn unsigned(d: &mut Decoder<'_>, what: &'static str) -> Result<u64, ChangeError> {
     d.u64().map_err(|_| ChangeError::Malformed { what })
 }
 
-/// How deep a value of a newer version may nest.
+/// Maximum nesting depth of an unknown value.
 const SKIP_DEPTH_MAX: usize = 8;
 
-/// Skips one value of any type; nesting is bounded, so that foreign bytes cannot exhaust the stack.
+/// Skips one value. Nesting is limited so that untrusted input cannot overflow the stack.
 pub(crate) fn skip(d: &mut Decoder<'_>, what: &'static str) -> Result<(), ChangeError> {
     skip_at(d, what, SKIP_DEPTH_MAX)
 }

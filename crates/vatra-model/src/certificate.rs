@@ -1,4 +1,6 @@
-//! Node certificates: a member's root says which node keys are its own.
+//! Node certificates, which bind a node key to a member through a signature by the member's root key.
+//!
+//! See `docs/reference/protocol.md`, section 4.
 
 use minicbor::{Decoder, Encoder};
 use thiserror::Error;
@@ -10,29 +12,29 @@ use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError
 use crate::time::WallMs;
 use crate::wire::LogDescriptor;
 
-/// Longest encoded certificate in bytes.
+/// Maximum size of an encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;
-/// Longest site or node name in bytes.
+/// Maximum length of a site or node name in bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 
-/// Says that a node key belongs to a member; signed by the member's root.
+/// Statement that a node key belongs to a member. The member's root key signs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeCertificate {
-    /// The member.
+    /// Member that operates the node.
     pub member: MemberCode,
-    /// The site, such as `kyiv`.
+    /// Site name, such as `kyiv`.
     pub site: String,
-    /// The node's name, such as `kyiv-1`; unique within the member by convention.
+    /// Node name, such as `kyiv-1`. By convention it is unique within the member.
     pub node: String,
-    /// The node's key.
+    /// Public key of the node.
     pub key: NodeKey,
-    /// Not to be used before this time; informative, never compared with a local clock to accept an entry.
+    /// Start of the validity period. Informational only: accepting an entry never depends on the local clock.
     pub not_before: WallMs,
-    /// Number of the certificate, chosen by the member; higher replaces lower for the same node.
+    /// Serial number chosen by the member. A higher serial supersedes a lower one for the same node.
     pub serial: u64,
 }
 
-/// A certificate with the signed bytes as they came.
+/// A certificate with its signature and the exact bytes that were signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedCertificate {
     certificate: NodeCertificate,
@@ -40,24 +42,24 @@ pub struct SignedCertificate {
     signature: SignatureBytes,
 }
 
-/// Bytes are not a certificate, or not one by this root. The node is not admitted.
+/// Failure to decode or verify a certificate. The node is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum CertificateError {
-    /// Malformed, too long, or with trailing bytes.
+    /// The encoding is invalid, too long, or followed by trailing bytes.
     #[error("malformed certificate: {what}")]
     Malformed { what: &'static str },
-    /// A name is empty, too long, or has characters other than a-z, 0-9, `-`, `_` and `.`.
+    /// A name is empty, too long, or contains characters other than a-z, 0-9, `-`, `_` and `.`.
     #[error("{what} must be 1 to {NODE_NAME_BYTES_MAX} characters of a-z, 0-9, '-', '_' and '.', not {found:?}")]
     Name {
         what: &'static str,
-        /// What was found, cut to 80 characters.
+        /// The invalid name, truncated to 80 characters.
         found: String,
     },
-    /// The signature is not the root's, or the node key is unacceptable.
+    /// The root signature or the node key is invalid.
     #[error("invalid certificate for {member}: {source}")]
     Verify {
-        /// The member that it claims.
+        /// Member named in the certificate.
         member: MemberCode,
         #[source]
         source: VerifyError,
@@ -75,10 +77,10 @@ impl From<ChangeError> for CertificateError {
     }
 }
 
-/// Checks the name of a site or node.
+/// Validates a site or node name. `what` labels the name in the error.
 ///
 /// # Errors
-/// [`CertificateError::Name`] with what was found.
+/// Returns [`CertificateError::Name`] if the name is invalid.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), CertificateError> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.chars().all(is_allowed) {
@@ -88,10 +90,10 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), CertificateError
 }
 
 impl NodeCertificate {
-    /// Signs the certificate with the member's root.
+    /// Signs the certificate with the member's root key.
     ///
     /// # Errors
-    /// [`CertificateError::Name`] if a name is not acceptable.
+    /// Returns [`CertificateError::Name`] if the site or node name is invalid.
     pub fn sign(self, root: &Secret) -> Result<SignedCertificate, CertificateError> {
         check_name("site", &self.site)?;
         check_name("node", &self.node)?;
@@ -100,13 +102,13 @@ impl NodeCertificate {
         Ok(SignedCertificate { certificate: self, body, signature })
     }
 
-    /// The log of one incarnation of this node, for one audience.
+    /// Returns the id of this node's log for an incarnation and audience.
     #[must_use]
     pub fn log(&self, incarnation: Incarnation, audience: &AudienceId) -> LogId {
         LogId::derive(self.member, &self.key, incarnation, audience)
     }
 
-    /// The log of this node that a descriptor tells of.
+    /// Returns the id of this node's log that `descriptor` describes, taking its realm into account.
     #[must_use]
     pub fn described_log(&self, descriptor: &LogDescriptor) -> LogId {
         descriptor.realm.log(self.log(descriptor.incarnation, &descriptor.audience))
@@ -148,16 +150,16 @@ impl NodeCertificate {
 }
 
 impl SignedCertificate {
-    /// What it says; believed only after [`SignedCertificate::verify`].
+    /// Returns the content, which is untrusted until [`SignedCertificate::verify`] succeeds.
     #[must_use]
     pub fn certificate(&self) -> &NodeCertificate {
         &self.certificate
     }
 
-    /// Checks that this root signed it and that the node key is acceptable.
+    /// Verifies that `root` signed the certificate and that the node key is valid.
     ///
     /// # Errors
-    /// [`CertificateError::Verify`].
+    /// Returns [`CertificateError::Verify`] if either check fails.
     pub fn verify(&self, root: &RootKey) -> Result<(), CertificateError> {
         let member = self.certificate.member;
         let to_error = |source| CertificateError::Verify { member, source };
@@ -167,7 +169,7 @@ impl SignedCertificate {
             .map_err(to_error)
     }
 
-    /// The certificate as CBOR: `[body bytes, signature bytes]`.
+    /// Encodes the certificate as CBOR: `[body bytes, signature bytes]`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.body.len() + 72);
@@ -179,10 +181,10 @@ impl SignedCertificate {
         bytes
     }
 
-    /// Reads a certificate; all bytes must belong to it. The signature is not yet checked.
+    /// Decodes a certificate without verifying its signature.
     ///
     /// # Errors
-    /// [`CertificateError`] names the part.
+    /// Returns a [`CertificateError`] if the encoding or a name is invalid, or if there are trailing bytes.
     pub fn decode(bytes: &[u8]) -> Result<SignedCertificate, CertificateError> {
         if bytes.len() > CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::Malformed { what: "too long" });

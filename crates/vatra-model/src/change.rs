@@ -1,8 +1,8 @@
-//! Typed changes: what one entry carries, as CBOR (RFC 8949) with numbered keys.
+//! Typed changes: the payload of log entries, encoded as CBOR (RFC 8949) maps with integer keys.
 //!
-//! A change is signed once and must stay readable for years, so unknown keys and ops are tolerated and
-//! the bytes are hashed and kept as they came; nothing here is ever re-encoded by a receiver.
-//! `docs/protocol.md` describes every key.
+//! A change is signed once and must remain readable for years. Decoders therefore tolerate unknown keys and operations,
+//! and receivers hash and store the original bytes without re-encoding them. `docs/reference/protocol.md`, section 3,
+//! describes every key.
 
 mod decode;
 mod encode;
@@ -22,43 +22,43 @@ use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 
-/// The register in which a create says when it was made, where its entry's stamp is ahead of the clock.
+/// Register that holds the wall-clock time of a create whose HLC timestamp is ahead of the clock.
 pub const ISSUED_AT: &str = "issued_at";
-/// The same of an edit.
+/// Register that holds the wall-clock time of an edit whose HLC timestamp is ahead of the clock.
 pub const MODIFIED_AT: &str = "modified_at";
-/// The register in which an alert has the number that its site gave it, such as `UA-2026-000142`. No draft has it.
+/// Register that holds the serial number a site assigned to an alert, such as `UA-2026-000142`. Drafts cannot set it.
 pub const SERIAL: &str = "serial";
 
-/// One typed change of an entry.
+/// One change in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new record.
+    /// Creation of a record.
     Create(Create),
-    /// A change of one section of a record.
+    /// Edit of one section of a record.
     Edit(Edit),
-    /// Entry 0 of a log.
+    /// Opening of a log. Appears in entry 0.
     Open(LogOpen),
-    /// A change of a newer version: kept and relayed, shown as newer than this node.
+    /// A change from a newer protocol version. It is stored and relayed, and reported as newer than this node.
     Unknown {
-        /// Its type number.
+        /// Type number of the change.
         kind: u64,
     },
 }
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// A warning or request from one member to others.
+    /// A warning or request from one member to other members.
     Alert = 1,
-    /// More indicators of an alert than its core holds.
+    /// Additional indicators that do not fit in the core of an alert.
     Part = 2,
-    /// A person or team of a member's roster.
+    /// A person or team in a member's roster.
     Contact = 3,
 }
 
 impl RecordKind {
-    /// The kind with this number; `None` for one of a newer version.
+    /// Returns the kind with this number, or `None` if this version does not know it.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<RecordKind> {
         match number {
@@ -70,145 +70,149 @@ impl RecordKind {
     }
 }
 
-/// The part of a record that one set of members may write.
+/// Identifier of a section: the unit of a record that has its own set of writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SectionId {
-    /// Written by the record's writers.
+    /// The main content, which the record's writers may edit.
     Core,
-    /// Written by one member: its answer.
+    /// One member's response, which only that member may edit.
     Response(MemberCode),
 }
 
-/// What makes a created record's id unique.
+/// The input that makes the id of a new record unique.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IdSource {
-    /// Random bytes: a record made here.
+    /// Random bytes, for a record that originates in Vatra.
     Nonce([u8; 16]),
-    /// The id that the record has elsewhere, such as a STIX or MISP id: importing twice makes one record.
+    /// An id from another system, such as STIX or MISP. Importing the same object twice yields one record.
     External(String),
 }
 
-/// A new record: its identity and first field values.
+/// Creation of a record: its identity and initial field values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Create {
-    /// What the record is.
+    /// Type of the record.
     pub kind: RecordKind,
-    /// Members that may write its core, sorted, at least one; the creating node's member is among them.
+    /// Members that may edit the core section, sorted. The list must include the member of the creating node.
     pub writers: Vec<MemberCode>,
-    /// What makes its id unique.
+    /// Input that makes the record id unique.
     pub id_source: IdSource,
-    /// First values.
+    /// Operations that set the initial values.
     pub ops: Vec<Op>,
-    /// The audience of its log; `None` for the federation. It is not encoded: see [`Change::within`].
+    /// Audience of the containing log, or `None` for the federation. Not encoded: see [`Change::with_audience`].
     pub audience: Option<Audience>,
 }
 
-/// A change of one section of a record.
+/// An edit of one section of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
-    /// The record.
+    /// Record to edit.
     pub record: RecordId,
-    /// The section.
+    /// Section to edit.
     pub section: SectionId,
-    /// The changes of the section that the author's view rested on, sorted, without repeats.
+    /// Causal dependencies: the changes of the section that the author's view was based on, sorted and without
+    /// duplicates.
     pub deps: Vec<ChangeId>,
-    /// What changes, in order.
+    /// Operations, applied in order.
     pub ops: Vec<Op>,
-    /// The audience of its log, as of a [`Create`].
+    /// Audience of the containing log, as in [`Create`].
     pub audience: Option<Audience>,
 }
 
-/// One step of a create or an edit, on a flat key.
+/// One operation of a create or edit. It targets a single key in a flat namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Op {
-    /// Gives a register a value; `Null` clears it.
+    /// Assigns a value to a register. `Null` clears the register.
     Set { field: String, value: Value },
-    /// Puts an element into a set.
+    /// Adds an element to a set.
     Add {
         set: String,
         key: String,
-        /// What is known of the element; `Bool(true)` when the key says it all.
+        /// Payload of the element, or `Bool(true)` if the key is the whole element.
         value: Value,
     },
-    /// Takes an element out of a set.
+    /// Removes an element from a set.
     Remove { set: String, key: String },
-    /// An op of a newer version: has no effect here and marks the view as newer than this node.
+    /// An operation from a newer protocol version. It has no effect, but marks the view as newer than this node.
     Unknown { code: u64 },
 }
 
-/// A scalar. Structured set elements are JSON text.
+/// A scalar value. Structured set elements are stored as JSON text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value {
-    /// No value.
+    /// Absence of a value.
     Null,
-    /// Yes or no.
+    /// A boolean.
     Bool(bool),
-    /// A whole number or Unix milliseconds.
+    /// An integer, or a Unix time in milliseconds.
     Int(i64),
-    /// A text.
+    /// A UTF-8 string.
     Text(String),
 }
 
-/// Entry 0 of a log: who writes it, and what came before.
+/// The change in entry 0 of a log, which identifies the origin and the preceding log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOpen {
-    /// Signed certificate of the origin, encoded.
+    /// Encoded certificate of the origin.
     pub certificate: Vec<u8>,
-    /// The incarnation of the origin's store in which the log is written.
+    /// Incarnation of the origin's store that writes this log.
     pub incarnation: Incarnation,
-    /// Who may read the log.
+    /// Audience that may read the log.
     pub audience: AudienceId,
-    /// The same audience's log of the origin's previous incarnation, as far as the origin knows it.
+    /// Log for the same audience in the origin's previous incarnation, if the origin knows it.
     pub previous: Option<PreviousLog>,
-    /// How the readers of a sealed log get its key.
+    /// Key material for the readers, if the log is sealed.
     pub sealing: Option<LogSealing>,
 }
 
-/// What entry 0 of a sealed log has for its readers; `vatra-seal` makes and reads it.
+/// Key material in entry 0 of a sealed log. The `vatra-seal` crate creates and opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSealing {
     /// The log key, wrapped for each reader.
     pub wraps: Vec<u8>,
-    /// The list of readers, sealed under that key.
+    /// The list of readers, encrypted with the log key.
     pub head: Vec<u8>,
 }
 
-/// What an origin knew of its previous log when it opened a new one.
+/// State of an origin's previous log at the time it opened a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreviousLog {
-    /// The log.
+    /// Identifier of the previous log.
     pub log: LogId,
-    /// How many entries of it the origin held.
+    /// Number of entries of that log that the origin had stored.
     pub height: Seq,
-    /// Hash of the last of them.
+    /// Hash of the last of those entries.
     pub head: EntryHash,
 }
 
-/// Bytes are not a change that this version accepts. The entry is kept and relayed; the change has no effect.
+/// Failure to decode a change. The entry is still stored and relayed, but the change has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ChangeError {
-    /// Not CBOR of the expected type.
+    /// An item is not CBOR of the expected type.
     #[error("malformed change: {what}")]
     Malformed { what: &'static str },
-    /// A part exceeds its bound, or has not the length it must have.
+    /// An item exceeds its length limit, or a fixed-length item has the wrong length.
     #[error("invalid change: {what} has length {found}, but the limit is {limit}")]
     TooLong { what: &'static str, limit: usize, found: usize },
-    /// A part that must be there is not.
+    /// A required item is missing.
     #[error("invalid change: missing {what}")]
     Missing { what: &'static str },
-    /// A list that must be sorted and free of repeats is not.
+    /// A list is unsorted or contains duplicates.
     #[error("invalid change: {what} must be sorted and free of duplicates")]
     Unsorted { what: &'static str },
 }
 
-/// Id of the record that a create of this owner makes.
+/// Derives the id of the record that `owner` creates with `create`.
 ///
-/// `SHA-256("vatra record v1" || kind u8 || owner [8] || writer count u8 || writers [8 each] || naming tag u8 || naming)[..16]`,
-/// naming tag 0 with the nonce or 1 with the external id. So a creation can neither be forged by another
-/// member nor collide, and importing the same foreign object twice makes one record. In a sealed log the label is
-/// `vatra record v2` and the audience's name follows it.
+/// ```text
+/// SHA-256("vatra record v1" || kind u8 || owner [8] || writer count u8 || writers [8 each] || tag u8 || source)[..16]
+/// ```
+///
+/// The tag is 0 if the source is a nonce and 1 if it is an external id. Another member therefore cannot forge a
+/// creation or collide with its id, and importing the same external object twice yields one record. In a sealed log the
+/// label is `vatra record v2`, followed by [`Audience::name`].
 #[must_use]
 pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     let writers: Vec<u8> = create.writers.iter().flat_map(MemberCode::padded).collect();
@@ -225,7 +229,7 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
     RecordId(digest16(label, &[&name, &head, &owner.padded(), &[count], &writers, &[tag], source]))
 }
 
-/// The time that a register's value is; `None` for other values.
+/// Interprets a register value as a wall-clock time. Returns `None` unless it is an integer in the valid range.
 #[must_use]
 pub fn wall_time(value: &Value) -> Option<WallMs> {
     match value {
@@ -235,7 +239,7 @@ pub fn wall_time(value: &Value) -> Option<WallMs> {
 }
 
 impl Change {
-    /// The change as it counts in a log of this audience.
+    /// Attaches the audience of the log that contains this change.
     #[must_use]
     pub fn with_audience(mut self, log_audience: &Audience) -> Change {
         if let Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) = &mut self {
@@ -244,7 +248,7 @@ impl Change {
         self
     }
 
-    /// The audience in whose log the change belongs; `None` for the federation.
+    /// Returns the audience of the log that the change belongs in, or `None` for the federation.
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
         match self {
@@ -253,7 +257,9 @@ impl Change {
         }
     }
 
-    /// When the change was made, by its maker's clock, given the stamp of its entry.
+    /// Returns the time of the change according to its author's clock.
+    ///
+    /// This is the time recorded in the change, if any, and otherwise the physical part of the entry's HLC timestamp.
     #[must_use]
     pub fn authored_at(&self, hlc: Hlc) -> WallMs {
         let (ops, register) = match self {
@@ -268,7 +274,7 @@ impl Change {
         explicit.unwrap_or(hlc.wall())
     }
 
-    /// Lets the change say when it was made, for an entry whose stamp will be ahead of the clock.
+    /// Records the wall-clock time in the change. Used when the entry's HLC timestamp will be ahead of the clock.
     pub fn set_authored_at(&mut self, at: WallMs) {
         let (ops, register) = match self {
             Change::Create(create) => (&mut create.ops, ISSUED_AT),
@@ -279,7 +285,7 @@ impl Change {
         ops.push(Op::Set { field: register.to_owned(), value });
     }
 
-    /// The change as CBOR.
+    /// Encodes the change as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1024);
@@ -294,10 +300,10 @@ impl Change {
         bytes
     }
 
-    /// Reads a change; all of the bytes must belong to it.
+    /// Decodes a change that occupies all of `bytes`.
     ///
     /// # Errors
-    /// [`ChangeError`] names the first part that is malformed, missing or out of bounds.
+    /// Returns a [`ChangeError`] for the first item that is malformed, missing or too long.
     pub fn decode(bytes: &[u8]) -> Result<Change, ChangeError> {
         if bytes.len() > CHANGE_BYTES_MAX {
             return Err(ChangeError::TooLong { what: "the encoding", limit: CHANGE_BYTES_MAX, found: bytes.len() });

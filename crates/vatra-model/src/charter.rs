@@ -1,8 +1,8 @@
-//! The charter: a signed chain of epochs that names the members, their keys, roles and revocations.
+//! The charter: a signed hash chain of epochs that lists the members with their keys, roles and revocations.
 //!
-//! Epoch 1 is signed by more than half of its own full members; every later epoch by more than half of the
-//! full members of the epoch before it. Signatures are collected offline, in any order. Beside the epochs stand
-//! revocations that members signed alone, for nodes of their own ([`OwnRevocation`]).
+//! Epoch 1 must be signed by a majority of its own full members, and each later epoch by a majority of the full members
+//! of the previous epoch. Signatures are collected offline, in any order. Between epochs, a member can unilaterally
+//! revoke its own nodes ([`OwnRevocation`]) or rotate its sealing key. See `docs/reference/protocol.md`, section 5.
 
 mod epoch;
 mod merge;
@@ -24,88 +24,88 @@ pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
 pub use revoked::LogEnd;
 
-/// Longest encoded charter (all epochs) in bytes.
+/// Maximum size of an encoded charter, including all epochs, in bytes.
 pub const CHARTER_BYTES_MAX: usize = 1024 * 1024;
-/// Epochs in one charter.
+/// Maximum number of epochs in a charter.
 pub const CHARTER_EPOCHS_MAX: usize = 1024;
-/// Longest name of a federation or member in bytes.
+/// Maximum length of a federation or member name in bytes.
 pub const CHARTER_NAME_BYTES_MAX: usize = 128;
-/// Addresses of one member.
+/// Maximum number of addresses per member.
 pub const MEMBER_ADDRESSES_MAX: usize = 16;
-/// Revocations in one epoch.
+/// Maximum number of revocations per epoch.
 pub const REVOCATIONS_MAX: usize = 256;
-/// Logs named by one revocation.
+/// Maximum number of logs listed in one revocation.
 pub const REVOCATION_LOGS_MAX: usize = 64;
-/// Revocations that one member signed alone, until an epoch takes them in.
+/// Maximum number of unilateral revocations per member that no epoch includes yet.
 pub const OWN_REVOCATIONS_MAX: usize = 32;
-/// Sealing keys that one member named alone; older ones are forgotten.
+/// Maximum number of sealing key rotations retained per member. Older ones are dropped.
 pub const REKEYS_MAX: usize = 16;
-/// Groups in one epoch.
+/// Maximum number of groups per epoch.
 pub const GROUPS_MAX: usize = 64;
-/// Longest name of a group in bytes.
+/// Maximum length of a group name in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 32;
 
-/// A chain of epochs, each checked against the one before.
+/// A chain of epochs, each verified against its predecessor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Charter {
     epochs: Vec<SignedEpoch>,
-    /// What members revoked alone and no epoch says yet, in order.
+    /// Unilateral revocations that no epoch includes yet, sorted.
     own: Vec<OwnRevocation>,
-    /// What all of these say of revoked keys, together.
+    /// Combined effect of the revocations in `epochs` and `own`.
     revoked: revoked::RevokedKeys,
-    /// Sealing keys that members named alone, in order.
+    /// Unilateral sealing key rotations, sorted.
     rekeys: Vec<rekey::Rekey>,
 }
 
-/// A charter or a change to it does not hold. Nothing was changed.
+/// Reason for rejecting a charter or an update to it. The charter is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum CharterError {
-    /// An epoch replaces only one of the two keys of a member.
+    /// An epoch replaces a member's root key or sealing key, but not both.
     #[error(
         "an epoch must replace the root key and the sealing key of {member} together; use `vatra member rekey` to \
          replace only the sealing key"
     )]
     OneKeyReplaced { member: MemberCode },
-    /// Malformed bytes.
+    /// The encoding is invalid.
     #[error("malformed charter: {what}")]
     Malformed { what: &'static str },
-    /// A member, name or list that the rules do not allow.
+    /// A member, name or list violates a validation rule.
     #[error("charter epoch {epoch}: {problem}")]
     Rule { epoch: u64, problem: String },
-    /// Not enough roots have signed.
+    /// The epoch has too few signatures.
     #[error("charter epoch {epoch} has {have} of the {need} required signatures")]
     Threshold {
         epoch: u64,
-        /// Valid signatures of entitled roots.
+        /// Number of valid signatures from eligible root keys.
         have: usize,
-        /// Signatures needed: more than half of the entitled full members.
+        /// Number of signatures required: a majority of the eligible full members.
         need: usize,
     },
-    /// A signature that is not the root's.
+    /// A signature does not verify against its root key.
     #[error("charter epoch {epoch}: invalid signature by root key {root}")]
     Signature {
         epoch: u64,
-        /// First characters of the root key.
+        /// Abbreviated root key.
         root: String,
     },
-    /// The epoch does not follow the one before.
+    /// The epoch does not extend the chain.
     #[error("charter epoch {found} does not follow epoch {expected_after}")]
     Chain {
-        /// The last good epoch.
+        /// Number of the last valid epoch.
         expected_after: u64,
         found: u64,
     },
-    /// A revocation that a member signed alone does not hold.
+    /// A unilateral revocation is invalid.
     #[error("invalid revocation by {member}: {problem}")]
     Own { member: MemberCode, problem: String },
-    /// A sealing key that a member named alone does not hold.
+    /// A sealing key rotation is invalid.
     #[error("the new sealing key of {member} is not signed by that member's root key in the charter")]
     Rekey { member: MemberCode },
-    /// The chain has another epoch in a place than the one that is known.
+    /// The chain contains an epoch that differs from the local epoch with the same number.
     #[error("charter epoch {epoch} differs from the local epoch with the same number")]
     Diverged {
-        /// The first epoch that differs.
+        /// Number of the first epoch that differs.
         epoch: u64,
     },
 }
@@ -122,10 +122,10 @@ impl From<ChangeError> for CharterError {
 }
 
 impl Charter {
-    /// A charter of one epoch.
+    /// Creates a charter from its founding epoch.
     ///
     /// # Errors
-    /// [`CharterError`] if it is not epoch 1 or not signed by more than half of its own full members.
+    /// Returns a [`CharterError`] if `first` is not epoch 1 or is not signed by a majority of its own full members.
     pub fn from_first_epoch(first: SignedEpoch) -> Result<Charter, CharterError> {
         if first.epoch.epoch != 1 || first.epoch.previous != [0; 32] {
             return Err(CharterError::Chain { expected_after: 0, found: first.epoch.epoch });
@@ -139,7 +139,8 @@ impl Charter {
     /// Appends the next epoch.
     ///
     /// # Errors
-    /// [`CharterError`] if it does not follow, or lacks signatures of the current epoch's full members.
+    /// Returns a [`CharterError`] if `next` does not extend the chain, is not signed by a majority of the current full
+    /// members, or replaces only one of a member's two keys.
     pub fn extend(&mut self, next: SignedEpoch) -> Result<(), CharterError> {
         let last = self.last();
         let chain = CharterError::Chain { expected_after: last.epoch.epoch, found: next.epoch.epoch };
@@ -148,8 +149,8 @@ impl Charter {
             return Err(chain);
         }
         check_votes(&next, &last.epoch)?;
-        // A member's own new sealing keys count as long as its root does. A new root alone would bring back a key that was
-        // replaced, and a new sealing key alone might not count.
+        // A member's key rotations are valid only while its root key is. Replacing only the root key would reinstate a
+        // retired sealing key, and a sealing key replaced alone could be overridden by a rotation.
         let replaces_one_key = |new: &&CharterMember| {
             last.epoch.member(new.code).is_some_and(|old| (old.root == new.root) != (old.sealing == new.sealing))
         };
@@ -163,11 +164,11 @@ impl Charter {
         Ok(())
     }
 
-    /// Takes in what a member revokes alone: the key of a node of its own. `false` if that is no news.
+    /// Adds a member's unilateral revocation of one of its own node keys. Returns `false` if it is redundant.
     ///
     /// # Errors
-    /// [`CharterError::Own`] if the epoch in force does not name the member, its root key has not signed, or the member
-    /// has [`OWN_REVOCATIONS_MAX`] already.
+    /// Returns [`CharterError::Own`] if the member is not in the current epoch, its root key did not sign the
+    /// revocation, or it already has [`OWN_REVOCATIONS_MAX`] unilateral revocations.
     pub fn revoke(&mut self, own: OwnRevocation) -> Result<bool, CharterError> {
         let problem = "the member is not in the charter".to_owned();
         let member = self.current().member(own.member).ok_or(CharterError::Own { member: own.member, problem })?;
@@ -200,52 +201,52 @@ impl Charter {
         own_revocation::add(&mut self.own, own);
     }
 
-    /// What members revoked alone and no epoch says yet.
+    /// Returns the unilateral revocations that no epoch includes yet.
     #[must_use]
     pub fn own_revocations(&self) -> &[OwnRevocation] {
         &self.own
     }
 
-    /// The same as the next epoch says it.
+    /// Returns the unilateral revocations in the form in which the next epoch must list them.
     #[must_use]
     pub fn own_revocations_for_epoch(&self) -> Vec<Revocation> {
         let scoped = |own: &OwnRevocation| Revocation { only_of: Some(own.member), ..own.revocation.clone() };
         merged_by_scope(self.own.iter().map(scoped))
     }
 
-    /// All that any epoch or member has revoked, by key.
+    /// Returns all revocations from epochs and from individual members, sorted by key.
     #[must_use]
     pub fn revocations(&self) -> Vec<Revocation> {
         let by_epochs = self.epochs.iter().flat_map(|epoch| epoch.epoch.revocations.iter().cloned());
         merged_by_scope(by_epochs.chain(self.own_revocations_for_epoch()))
     }
 
-    /// The epoch in force.
+    /// Returns the current epoch.
     #[must_use]
     pub fn current(&self) -> &CharterEpoch {
         &self.last().epoch
     }
 
-    /// Hash of the epoch in force.
+    /// Returns the hash of the current epoch.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         self.last().hash()
     }
 
-    /// First bytes of the hash of an epoch; `None` if there is no such epoch yet.
+    /// Returns the first 8 bytes of the hash of an epoch, or `None` if the charter has no such epoch.
     #[must_use]
     pub fn short_hash(&self, epoch: u64) -> Option<[u8; 8]> {
         let index = usize::try_from(epoch.checked_sub(1)?).ok()?;
         self.epochs.get(index)?.hash().first_chunk().copied()
     }
 
-    /// First bytes of the state hash.
+    /// Returns the first 8 bytes of [`state_hash`](Self::state_hash).
     #[must_use]
     pub fn short_state_hash(&self) -> [u8; 8] {
         self.state_hash().first_chunk().copied().unwrap_or_default()
     }
 
-    /// Hash of all that the charter says, revocations by members alone included.
+    /// Returns a hash of the whole charter, including unilateral revocations and key rotations.
     #[must_use]
     pub fn state_hash(&self) -> [u8; 32] {
         if self.own.is_empty() && self.rekeys.is_empty() {
@@ -261,13 +262,13 @@ impl Charter {
         hash.finalize().into()
     }
 
-    /// Hash of the first epoch: what two federations differ in.
+    /// Returns the hash of the first epoch, which identifies the federation.
     #[must_use]
     pub fn founding_hash(&self) -> [u8; 32] {
         self.epochs.first().expect("a charter has at least one epoch").hash()
     }
 
-    /// All epochs, oldest first.
+    /// Returns all epochs, oldest first.
     #[must_use]
     pub fn epochs(&self) -> &[SignedEpoch] {
         &self.epochs
@@ -277,10 +278,11 @@ impl Charter {
         self.epochs.last().expect("a charter has at least one epoch")
     }
 
-    /// Checks that a certificate is a current member's and its key not revoked.
+    /// Checks that a certificate belongs to a current member and that its key is not revoked. Returns the member's
+    /// role.
     ///
     /// # Errors
-    /// [`AdmitError`] says why the node is not admitted.
+    /// Returns an [`AdmitError`] with the reason why the node is not admitted.
     pub fn admit(&self, certificate: &SignedCertificate) -> Result<MemberRole, AdmitError> {
         let claimed = certificate.certificate();
         let member = self.current().member(claimed.member).ok_or(AdmitError::UnknownMember(claimed.member))?;
@@ -291,12 +293,13 @@ impl Charter {
         Ok(member.role)
     }
 
-    /// Checks that a certificate was signed by a member of this or an earlier epoch, and says what is of its nodes' logs.
-    /// Logs of members that have left, of revoked nodes, and of members that became observers, stay readable this way; a
-    /// revocation says up to where.
+    /// Checks that a certificate was signed by a member of any epoch, and returns the role that applies to its logs.
+    ///
+    /// This keeps the logs of former members, revoked nodes and members that became observers readable. For a revoked
+    /// node, the revocation determines where each log ends.
     ///
     /// # Errors
-    /// [`AdmitError`] if no epoch names the member, or the root it had does not verify the certificate.
+    /// Returns an [`AdmitError`] if no epoch lists the member, or if none of its root keys verifies the certificate.
     pub fn admit_log(&self, certificate: &SignedCertificate) -> Result<MemberRole, AdmitError> {
         let code = certificate.certificate().member;
         let mut rejection = AdmitError::UnknownMember(code);
@@ -312,9 +315,10 @@ impl Charter {
         Err(rejection)
     }
 
-    /// What a member's logs may hold: entries if any epoch has it as a full member. An entry does not tell of which epoch
-    /// it is, so what is of a log must not depend on when it, its certificate and a later epoch came; as epochs are only
-    /// added, all nodes that have the charter say the same.
+    /// Returns the role that applies to a member's logs: full member if any epoch lists it as one, otherwise observer.
+    ///
+    /// Entries carry no epoch number, so their validity must not depend on the arrival order of entries, certificates
+    /// and epochs. Epochs are only ever appended, so all nodes with the same charter return the same role.
     #[must_use]
     pub fn log_role(&self, member: MemberCode) -> MemberRole {
         let named = self.epochs.iter().filter_map(|epoch| epoch.epoch.member(member));
@@ -322,26 +326,27 @@ impl Charter {
         if is_member { MemberRole::Member } else { MemberRole::Observer }
     }
 
-    /// Whether any node key is revoked.
+    /// Returns whether any node key is revoked.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
         !self.revoked.is_empty()
     }
 
-    /// Whether the key of a member's node is revoked, by any epoch or by the member alone: it is for good.
+    /// Returns whether a node key is revoked, by an epoch or unilaterally by `member`. Revocation is permanent.
     #[must_use]
     pub fn is_revoked(&self, member: MemberCode, key: &NodeKey) -> bool {
         self.revoked.is_revoked(member, key)
     }
 
-    /// Where a log of a member's revoked key ends: the lowest place that anybody entitled named. `None` if the key is not
-    /// revoked.
+    /// Returns the end of a log of a revoked key: the earliest end in any applicable revocation.
+    ///
+    /// Returns `None` if the key is not revoked.
     #[must_use]
     pub fn log_end(&self, member: MemberCode, key: &NodeKey, log: &LogId) -> Option<LogEnd> {
         self.revoked.log_end(member, key, log)
     }
 
-    /// The charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
+    /// Encodes the charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encoded(|e| {
@@ -355,7 +360,7 @@ impl Charter {
     }
 }
 
-/// Revocations sorted by place, with those of one place made one.
+/// Sorts revocations by scope and merges those that have the same scope.
 fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocation> {
     let mut all: Vec<Revocation> = Vec::new();
     for revocation in revocations {
@@ -380,16 +385,16 @@ fn check_votes(epoch: &SignedEpoch, voters: &CharterEpoch) -> Result<(), Charter
     if have < need { Err(CharterError::Threshold { epoch: epoch.epoch.epoch, have, need }) } else { Ok(()) }
 }
 
-/// A node is not admitted. Its links are refused and its entries are not shown.
+/// Reason why a node is not admitted. Its links are rejected and its entries are not shown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AdmitError {
-    /// The charter names no such member.
+    /// The member is not in the charter.
     #[error("{0} is not a member")]
     UnknownMember(MemberCode),
-    /// The charter revokes the key.
+    /// The node key is revoked.
     #[error("node key {0} is revoked")]
     Revoked(NodeKey),
-    /// The certificate does not hold.
+    /// The certificate is invalid.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }

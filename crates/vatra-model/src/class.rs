@@ -1,4 +1,4 @@
-//! Urgency lanes.
+//! Priority classes, which select the lane in which an entry is replicated.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,18 +7,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Urgency lane of an entry: on every hop, a lower number overtakes a higher one.
+/// Delivery priority. On every hop, a more urgent class overtakes a less urgent one: `flash`, `priority`, `routine`,
+/// `bulk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Class {
-    /// Never waits behind a backlog.
+    /// Highest priority. Never queued behind a backlog.
     Flash = 0,
-    /// Before ordinary traffic.
+    /// Sent before routine traffic.
     Priority = 1,
-    /// Ordinary traffic.
+    /// Normal traffic.
     Routine = 2,
-    /// Whatever can wait.
+    /// Lowest priority, for data that is not time-critical.
     Bulk = 3,
 }
 
@@ -26,13 +27,13 @@ impl Class {
     /// All classes, most urgent first.
     pub const ALL: [Class; 4] = [Class::Flash, Class::Priority, Class::Routine, Class::Bulk];
 
-    /// The class with this number on the wire; `None` for a number of a newer version.
+    /// Returns the class with this wire number, or `None` if this version does not know it.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<Class> {
         Class::ALL.get(usize::from(number)).copied()
     }
 
-    /// The class as people write it.
+    /// Returns the lower-case name of the class.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -43,7 +44,7 @@ impl Class {
         }
     }
 
-    /// Whether the class goes before any backlog in catch-up.
+    /// Returns whether catch-up sends this class ahead of any backlog.
     #[must_use]
     pub fn is_urgent(self) -> bool {
         self <= Class::Priority
@@ -56,7 +57,7 @@ impl fmt::Display for Class {
     }
 }
 
-/// A text names no class.
+/// Error for a string that is not the name of a class.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the class must be flash, priority, routine or bulk")]
 pub struct ParseClassError;

@@ -1,7 +1,7 @@
-//! The one place that encodes wire messages and stored values with bincode, always under a limit.
+//! Size-limited bincode encoding for all wire messages and stored values.
 //!
-//! bincode 2 without a limit lets ten hostile bytes ask for a terabyte; with one it refuses them.
-//! Little endian, variable-length integers, trailing bytes refused; golden files pin the form.
+//! Without a limit, bincode 2 lets ten bytes of malicious input request a terabyte allocation. The format is
+//! little-endian with variable-length integers, and trailing bytes are rejected. Golden files pin the encoding.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
@@ -11,49 +11,49 @@ use thiserror::Error;
 
 use crate::limits::FRAME_INFLATED_BYTES_MAX;
 
-/// Bytes are not the value they should be. Nothing was changed.
+/// Failure to decode a value.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("failed to decode {what}: {reason}")]
 pub struct DecodeError {
-    /// The kind of value that was expected.
+    /// Description of the expected value.
     pub what: &'static str,
-    /// What is wrong with the bytes.
+    /// Description of the failure.
     pub reason: String,
 }
 
 const CONFIG: Configuration<LittleEndian, Varint, Limit<FRAME_INFLATED_BYTES_MAX>> =
     bincode::config::standard().with_limit::<FRAME_INFLATED_BYTES_MAX>();
 
-/// The value as bytes.
+/// Encodes a value.
 ///
 /// # Panics
-/// If the value is larger than [`FRAME_INFLATED_BYTES_MAX`], which its builder must prevent.
+/// Panics if the value exceeds [`FRAME_INFLATED_BYTES_MAX`]. The code that builds the value must prevent this.
 #[must_use]
 pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
     bincode::encode_to_vec(value, CONFIG).expect("locally built values stay within the frame limit")
 }
 
-/// The same of a value that is defined elsewhere and known only to serde.
+/// Encodes a value that implements only serde's `Serialize`, such as a type from another crate.
 ///
 /// # Panics
-/// As [`encode`].
+/// Panics under the same condition as [`encode`].
 #[must_use]
 pub fn encode_serde<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, CONFIG).expect("locally built values stay within the frame limit")
 }
 
-/// The value of these bytes; all of them must belong to it.
+/// Decodes a value that occupies all of `bytes`. `what` describes the value in errors.
 ///
 /// # Errors
-/// [`DecodeError`] if they are malformed, ask for more than the limit, or go on after the value.
+/// Returns a [`DecodeError`] if the input is malformed, exceeds the allocation limit, or has trailing bytes.
 pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
     require_consumed(bytes, what, bincode::decode_from_slice(bytes, CONFIG))
 }
 
-/// The same of a value that is defined elsewhere and known only to serde.
+/// Decodes a value that implements only serde's `Deserialize`, such as a type from another crate.
 ///
 /// # Errors
-/// As [`decode`].
+/// Fails under the same conditions as [`decode`].
 pub fn decode_serde<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
     require_consumed(bytes, what, bincode::serde::decode_from_slice(bytes, CONFIG))
 }

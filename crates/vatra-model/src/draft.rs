@@ -1,7 +1,7 @@
-//! What people and programs send in: JSON read strictly, checked with errors that name the field, turned into ops.
+//! Client input: strict JSON parsing, validation with field-level errors, and conversion to operations.
 //!
-//! A draft makes a record, a patch edits one, a response draft edits this member's answer. Nothing here knows
-//! of nodes, logs or clocks; what they need is an argument.
+//! A draft creates a record, a patch edits a record, and a response draft edits the local member's response. This
+//! module does not depend on nodes, logs or clocks: callers pass in the context that it needs.
 
 mod alert;
 mod alert_patch;

@@ -1,7 +1,8 @@
-//! Entries: the signed, numbered units of a log.
+//! Entries: the signed, sequentially numbered units of a log.
 //!
-//! The header is our own fixed-width little-endian layout, never a serde derive: it is what is signed.
-//! An entry verifies and applies alone; `prev` chains it to its predecessor when the gap is closed.
+//! The header is the signed data, so it has an explicit fixed-width little-endian layout instead of a serde derive. An
+//! entry can be verified and applied on its own. Its `prev` hash links it to its predecessor once the gap before it is
+//! filled. See `docs/reference/protocol.md`, section 2.
 
 use std::sync::Arc;
 
@@ -14,76 +15,78 @@ use crate::keys::{LABEL_ENTRY, Public, SIGNATURE_LEN, Secret, SignatureBytes, Ve
 use crate::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
 use crate::time::Hlc;
 
-/// Version of the header layout that this code writes.
+/// Version of the header layout that this crate writes.
 pub const ENTRY_VERSION: u8 = 1;
-/// Length of a header in bytes.
+/// Length of an encoded header in bytes.
 pub const HEADER_LEN: usize = 116;
 
 /// The signed part of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// `ops` or an exercise.
+    /// Realm of the entry: normal operations or an exercise.
     pub realm: Realm,
-    /// The log that the entry belongs to.
+    /// Log that the entry belongs to.
     pub log: LogId,
-    /// Its place in the log.
+    /// Sequence number within the log.
     pub seq: Seq,
-    /// Hash of the previous entry's header; zero for seq 0.
+    /// Hash of the previous entry's header, or all zeros for entry 0.
     pub prev: EntryHash,
-    /// Stamp of the origin's clock.
+    /// Hybrid logical clock (HLC) timestamp from the origin.
     pub hlc: Hlc,
-    /// Urgency lane.
+    /// Priority class.
     pub class: Class,
-    /// Hours after which the entry may be pruned; 0 = never.
+    /// Hours after which the entry may be pruned, or 0 for never.
     pub expires_hours: u32,
-    /// How many changes it carries.
+    /// Number of changes in the entry.
     pub change_count: u16,
-    /// Stored bytes of all its changes together.
+    /// Total stored size of the changes in bytes.
     pub changes_len: u32,
-    /// SHA-256 over the concatenated SHA-256 of each change.
+    /// SHA-256 hash of the concatenated SHA-256 hashes of the changes.
     pub changes_root: [u8; 32],
 }
 
-/// Bytes are not an entry. Nothing of it is kept.
+/// Reason for rejecting an entry. A rejected entry is not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum EntryError {
-    /// The header layout is of another version.
+    /// The header has an unsupported layout version.
     #[error("unsupported entry version {0} (this node supports version {ENTRY_VERSION})")]
     Version(u8),
-    /// The class is of a newer version.
-    #[error("unknown class {0}")]
+    /// The class number is unknown to this version.
+    #[error("unknown priority class {0} in the entry header")]
     Class(u8),
-    /// Fewer or more bytes than the entry needs.
+    /// The encoded changes are truncated or followed by trailing bytes.
     #[error("the entry is truncated or has trailing bytes")]
     Length,
-    /// Counts or sizes exceed their bounds.
+    /// The entry has no changes, or exceeds a count or size limit.
     #[error(
         "the entry has {changes} changes totalling {bytes} bytes, but the limits are {ENTRY_CHANGES_MAX} \
              changes and {ENTRY_BYTES_MAX} bytes"
     )]
     TooLarge {
-        /// Changes found.
+        /// Number of changes in the entry.
         changes: usize,
         bytes: usize,
     },
-    /// A change is missing and only its hash is there. The signature holds without it, so whoever passes an entry on
-    /// could leave out what it says; what may be left out is for its writer's member to say (ADR 0032).
+    /// A change has been replaced by its hash without authorisation.
+    ///
+    /// The signature remains valid without the change, so any relay could strip content. Only the member that wrote a
+    /// change may authorise its omission (ADR 0032).
     #[error("a change is missing, and this node has no statement from its member that erases or prunes it")]
     Erased,
-    /// The changes are not those that were signed.
+    /// The changes do not match the signed hash, count or length.
     #[error("the changes do not match the signed header")]
     Root,
-    /// A first entry with a predecessor, or a later one without.
+    /// Entry 0 has a predecessor hash, or a later entry has none.
     #[error("the predecessor hash must be zero for entry 0 and non-zero for later entries")]
     Prev,
-    /// The signature does not hold.
+    /// The signature is invalid.
     #[error(transparent)]
     Verify(#[from] VerifyError),
 }
 
 impl EntryHeader {
-    /// The signed bytes.
+    /// Encodes the header into the bytes that are signed.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
@@ -107,10 +110,10 @@ impl EntryHeader {
         out
     }
 
-    /// Reads a header.
+    /// Decodes a header.
     ///
     /// # Errors
-    /// [`EntryError::Version`], [`EntryError::Class`] or [`EntryError::Prev`].
+    /// Returns [`EntryError::Version`], [`EntryError::Class`] or [`EntryError::Prev`] if that field is invalid.
     pub fn decode(bytes: &[u8; HEADER_LEN]) -> Result<EntryHeader, EntryError> {
         let mut rest = bytes.as_slice();
         let [version] = take(&mut rest);
@@ -138,7 +141,7 @@ impl EntryHeader {
         Ok(header)
     }
 
-    /// SHA-256 of the signed bytes: the entry's name.
+    /// Returns the SHA-256 hash of the encoded header, which identifies the entry.
     #[must_use]
     pub fn hash(&self) -> EntryHash {
         EntryHash(Sha256::digest(self.encode()).into())
@@ -151,12 +154,12 @@ fn take<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
     head.try_into().expect("split_at returns N bytes")
 }
 
-/// One change of an entry as stored.
+/// Storage for one change of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Slot {
-    /// Its bytes, shared by all copies of the entry in memory.
+    /// The encoded change, shared between in-memory copies of the entry.
     Present(Arc<[u8]>),
-    /// Erased or pruned: only SHA-256 of its bytes is left.
+    /// The SHA-256 hash of a change that was erased or pruned.
     Erased([u8; 32]),
 }
 
@@ -168,12 +171,12 @@ impl Slot {
         }
     }
 
-    /// Leaves only its hash.
+    /// Replaces the change with its hash.
     pub fn erase(&mut self) {
         *self = Slot::Erased(self.hash());
     }
 
-    /// The change's bytes, unless they were erased.
+    /// Returns the encoded change, or `None` if it was erased.
     #[must_use]
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
@@ -183,10 +186,10 @@ impl Slot {
     }
 }
 
-/// A header, its signature and its changes; not yet believed (see [`CheckedEntry`]).
+/// An unverified entry: header, signature and changes. [`Entry::check`] turns it into a [`CheckedEntry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The signed part.
+    /// The signed header.
     pub header: EntryHeader,
     /// The origin's signature over [`LABEL_ENTRY`] and the header.
     pub signature: SignatureBytes,
@@ -194,27 +197,27 @@ pub struct Entry {
     pub changes: Vec<Slot>,
 }
 
-/// What an origin decides about a new entry; the rest of the header follows from its log and changes.
+/// The header fields that the origin supplies for a new entry. The other fields are computed from the changes.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryDraft {
-    /// `ops` or an exercise.
+    /// Realm of the entry: normal operations or an exercise.
     pub realm: Realm,
-    /// The log.
+    /// Log that the entry belongs to.
     pub log: LogId,
-    /// Its place.
+    /// Sequence number within the log.
     pub seq: Seq,
     /// Hash of the previous entry.
     pub prev: EntryHash,
-    /// Stamp.
+    /// Hybrid logical clock timestamp.
     pub hlc: Hlc,
-    /// Urgency lane.
+    /// Priority class.
     pub class: Class,
-    /// Hours after which it may be pruned; 0 = never.
+    /// Hours after which the entry may be pruned, or 0 for never.
     pub expires_hours: u32,
 }
 
 impl EntryDraft {
-    /// The header that names these changes.
+    /// Builds the header for `changes`.
     #[must_use]
     pub fn header_for(&self, changes: &[Slot]) -> EntryHeader {
         let len: usize = changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
@@ -233,7 +236,7 @@ impl EntryDraft {
     }
 }
 
-/// SHA-256 over the concatenated SHA-256 of each change.
+/// Returns the SHA-256 hash of the concatenated SHA-256 hashes of `changes`.
 #[must_use]
 pub fn changes_root(changes: &[Slot]) -> [u8; 32] {
     let mut root = Sha256::new();
@@ -244,10 +247,10 @@ pub fn changes_root(changes: &[Slot]) -> [u8; 32] {
 }
 
 impl Entry {
-    /// Signs changes into an entry.
+    /// Builds and signs an entry from encoded changes.
     ///
     /// # Errors
-    /// [`EntryError::TooLarge`] if there are none, too many, or too large ones.
+    /// Returns [`EntryError::TooLarge`] if `changes` is empty or exceeds a count or size limit.
     pub fn sign(draft: &EntryDraft, changes: Vec<Vec<u8>>, secret: &Secret) -> Result<CheckedEntry, EntryError> {
         let changes: Vec<Slot> = changes.into_iter().map(|bytes| Slot::Present(bytes.into())).collect();
         check_sizes(&changes)?;
@@ -257,11 +260,14 @@ impl Entry {
         Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry })
     }
 
-    /// Checks sizes, hashes and the origin's signature. Whether changes may be left out is for
-    /// [`Dropped::excuses`](crate::forgetting::Dropped::excuses) to say.
+    /// Verifies the sizes, the hashes and the origin's signature.
+    ///
+    /// Erased changes pass this check. Use
+    /// [`DroppedChanges::permits_omissions`](crate::erasure::DroppedChanges::permits_omissions) to check that they were
+    /// authorised.
     ///
     /// # Errors
-    /// [`EntryError`] says what does not hold; the entry is then worth nothing.
+    /// Returns an [`EntryError`] for the first check that fails. The entry must then be discarded.
     pub fn check(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
         if changes_root(&self.changes) != self.header.changes_root {
             return Err(EntryError::Root);
@@ -269,12 +275,14 @@ impl Entry {
         self.check_header(origin)
     }
 
-    /// [`Entry::check`] of an entry whose `changes_root` was worked out here from its changes: hashing them takes longer than
-    /// all the rest.
+    /// Performs [`Entry::check`] for an entry whose `changes_root` was computed locally from its changes.
+    ///
+    /// This avoids hashing the changes a second time, which costs more than all other checks together.
     pub(crate) fn check_header(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
         check_sizes(&self.changes)?;
         let header = &self.header;
         let len: usize = self.changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
+        // The length of an erased change is unknown, so the signed total can then only be bounded.
         let len_max = if self.changes.iter().any(|slot| slot.bytes().is_none()) { ENTRY_BYTES_MAX } else { len };
         if usize::from(header.change_count) != self.changes.len()
             || !(len..=len_max).contains(&(header.changes_len as usize))
@@ -289,8 +297,10 @@ impl Entry {
         Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry: self })
     }
 
-    /// The changes as [`Entry::decode_changes`] reads them: per change a length u32 LE and the bytes;
-    /// an erased one is `0x8000_0000` and its hash.
+    /// Encodes the changes in the format that [`Entry::decode_changes`] reads.
+    ///
+    /// Each change is a little-endian `u32` length followed by its bytes. An erased change is `0x8000_0000` followed by
+    /// its hash.
     #[must_use]
     pub fn encode_changes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.header.changes_len as usize + self.changes.len() * 4);
@@ -310,10 +320,11 @@ impl Entry {
         out
     }
 
-    /// Reads `count` changes; all bytes must belong to them.
+    /// Decodes exactly `count` changes that occupy all of `bytes`.
     ///
     /// # Errors
-    /// [`EntryError::Length`] or [`EntryError::TooLarge`].
+    /// Returns [`EntryError::Length`] if the input is truncated or has trailing bytes, or [`EntryError::TooLarge`] if
+    /// `count` exceeds the limit.
     pub fn decode_changes(mut bytes: &[u8], count: u16) -> Result<Vec<Slot>, EntryError> {
         let count = usize::from(count);
         if count > ENTRY_CHANGES_MAX {
@@ -338,7 +349,7 @@ impl Entry {
 
 const ERASED: u32 = 0x8000_0000;
 
-/// Advances `rest` past the chunk that was split off.
+/// Returns a closure that advances `rest` past a split-off chunk and returns the chunk.
 fn split_to<'b, const N: usize>(rest: &mut &'b [u8]) -> impl FnOnce((&'b [u8; N], &'b [u8])) -> &'b [u8; N] {
     move |(head, tail)| {
         *rest = tail;
@@ -355,7 +366,7 @@ fn check_sizes(changes: &[Slot]) -> Result<(), EntryError> {
     Ok(())
 }
 
-/// An entry whose sizes, hashes and signature were checked; only [`Entry::sign`] and [`Entry::check`] make one.
+/// An entry whose sizes, hashes and signature are known to be valid, because it was signed or verified locally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedEntry {
     hash: EntryHash,
@@ -363,32 +374,32 @@ pub struct CheckedEntry {
 }
 
 impl CheckedEntry {
-    /// The entry.
+    /// Returns the underlying entry.
     #[must_use]
     pub fn entry(&self) -> &Entry {
         &self.entry
     }
 
-    /// Its header.
+    /// Returns the header.
     #[must_use]
     pub fn header(&self) -> &EntryHeader {
         &self.entry.header
     }
 
-    /// SHA-256 of its header.
+    /// Returns the SHA-256 hash of the header.
     #[must_use]
     pub fn hash(&self) -> EntryHash {
         self.hash
     }
 
-    /// Its changes' ids and bytes; erased ones have none.
+    /// Returns the id, index and bytes of each change. The bytes are `None` for an erased change.
     pub fn changes(&self) -> impl Iterator<Item = (ChangeId, u16, Option<&[u8]>)> {
         (0_u16..)
             .zip(&self.entry.changes)
             .map(|(index, slot)| (ChangeId::derive(&self.hash, index), index, slot.bytes()))
     }
 
-    /// The same entry with some changes erased; hash and signature still hold.
+    /// Returns a copy in which the selected changes are erased. The hash and signature remain valid.
     pub(crate) fn without(&self, is_dropped: impl Fn(u16) -> bool) -> CheckedEntry {
         let mut stripped = self.clone();
         (0..)
@@ -398,14 +409,14 @@ impl CheckedEntry {
         stripped
     }
 
-    /// The entry, no longer known to be checked.
+    /// Unwraps the underlying entry.
     #[must_use]
     pub fn into_entry(self) -> Entry {
         self.entry
     }
 }
 
-/// Length of header and signature together.
+/// Combined length of a header and its signature in bytes.
 pub const SIGNED_HEADER_LEN: usize = HEADER_LEN + SIGNATURE_LEN;
 
 #[cfg(test)]

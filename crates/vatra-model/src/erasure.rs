@@ -1,7 +1,8 @@
-//! Erasing and pruning: statements by which a member drops changes from its own logs, and what they add up to (ADR 0057).
+//! Erasure and pruning: the statements by which a member drops changes from its own logs, and their combined effect
+//! (ADR 0057).
 //!
-//! Nobody can drop another member's changes. So a node that never saw a change, or cannot open it, can still tell whether it may
-//! be missing. Statements only add up; the order in which they come does not matter.
+//! A member can drop only its own changes, so a node can decide whether a change may be absent even if it never
+//! received the change or cannot decrypt it. Statements are cumulative, and their arrival order does not matter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -16,18 +17,21 @@ mod pruned;
 
 pub use pruned::Pruned;
 
-/// Changes or ranges that a writer puts into one statement, so that it fits a change.
+/// Maximum number of changes or ranges that a writer puts in one statement, so that it fits in a change.
 pub const STATEMENT_ITEMS_MAX: usize = 1_000;
-/// Erased changes of one member that are not pruned yet. A statement that would exceed this or the next bound has no effect.
+/// Maximum number of erased but not yet pruned changes per member.
+///
+/// A statement that would exceed this limit or [`RANGES_MAX`] has no effect.
 pub const ERASED_MAX: usize = 16_384;
-/// Pruned ranges of one member: about one for each old alert that is still in force, and for each closed log.
+/// Maximum number of pruned ranges per member. There is about one range for each old alert that is still active and for
+/// each closed log.
 pub const RANGES_MAX: usize = 65_536;
-/// Checkpoints of one member whose places are remembered.
+/// Maximum number of checkpoint locations retained per member.
 const CHECKPOINTS_MAX: usize = 256;
-/// A statement is the change `{0: 4, 15: bytes}`.
+/// CBOR prefix of a statement, which is encoded as the change `{0: 4, 15: bytes}`.
 const PREFIX: [u8; 4] = [0xa2, 0, 4, 15];
 
-/// One change, by its place and its id. The id tells the branches of a fork apart.
+/// Reference to a change by location and id. The id distinguishes the branches of a fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[expect(missing_docs, reason = "the fields are self-explanatory")]
 pub struct ChangeRef {
@@ -38,29 +42,31 @@ pub struct ChangeRef {
 }
 
 impl ChangeRef {
-    /// A change of the entry with this hash.
+    /// Returns a reference to the change at `index` in `entry`, whose hash is `hash`.
     #[must_use]
     pub fn of(entry: &Entry, hash: &EntryHash, index: u16) -> ChangeRef {
         ChangeRef { log: entry.header.log, seq: entry.header.seq, index, id: ChangeId::derive(hash, index) }
     }
 }
 
-/// A member's word that changes of its logs are to be dropped. It stands in clear in a log for the federation.
+/// A member's instruction to drop changes from its logs. It is stored unencrypted in a federation-wide log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Statement {
-    /// Their bytes go, their hashes stay.
+    /// Removes the bytes of changes but keeps their hashes.
     Erase {
-        /// Why; empty for a sealed record.
+        /// Reason for the erasure. Empty for a sealed record.
         reason: String,
-        /// Each with its record, which is masked if it is sealed. Naming another member's change only asks that member.
+        /// Changes to erase, each with its record id, which is masked for a sealed record. Listing another member's
+        /// change is only a request to that member.
         changes: Vec<(ChangeRef, RecordId)>,
     },
-    /// Ranges as [`Pruned::ranges`] gives them. Each checkpoint repeats the earlier ones, so that these can go too.
+    /// Prunes ranges, in the format of [`Pruned::ranges`]. Each checkpoint includes the earlier ones, so that they can
+    /// be pruned too.
     Checkpoint(Vec<(LogId, u64, u64)>),
 }
 
 impl Statement {
-    /// The statement as a change.
+    /// Encodes the statement as a change.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut encoder = Encoder::new(PREFIX.to_vec());
@@ -68,55 +74,55 @@ impl Statement {
         encoder.into_writer()
     }
 
-    /// The statement that a change is, if it is one.
+    /// Decodes a change as a statement. Returns `None` if it is not one.
     #[must_use]
     pub fn decode(change: &[u8]) -> Option<Statement> {
         codec::decode(Decoder::new(change.strip_prefix(&PREFIX)?).bytes().ok()?, "a statement").ok()
     }
 }
 
-/// What is remembered of an erased change.
+/// Metadata retained for an erased change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ErasedChange {
-    /// Its record, as the statement names it.
+    /// Record id as it appears in the statement.
     pub record: RecordId,
-    /// The statement.
+    /// Location of the statement that erased the change.
     pub by: ChangeRef,
 }
 
-/// What one member has dropped. It counts for that member's logs only.
+/// The changes that one member has erased or pruned. Applies only to that member's logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DroppedChanges {
-    /// Erased changes, until their statement is pruned with them.
+    /// Erased changes. Each is retained until the statement that erased it is pruned.
     pub erased: BTreeMap<ChangeRef, ErasedChange>,
     /// Pruned changes and entries.
     pub pruned: Pruned,
-    /// The checkpoints that are not pruned themselves.
+    /// Locations of the checkpoints that have not been pruned themselves.
     pub checkpoints: BTreeSet<ChangeRef>,
 }
 
 impl DroppedChanges {
-    /// Whether a change is erased or pruned.
+    /// Returns whether a change is erased or pruned.
     #[must_use]
     pub fn contains(&self, change: &ChangeRef) -> bool {
         self.erased.contains_key(change) || self.pruned.has_change(change.log, change.seq, change.index)
     }
 
-    /// Erased changes of a log from one entry on.
+    /// Returns the erased changes of a log, starting at entry `seq`.
     pub fn erased_from(&self, log: LogId, seq: Seq) -> impl Iterator<Item = (&ChangeRef, &ErasedChange)> {
         self.erased
             .range(ChangeRef { log, seq, index: 0, id: ChangeId([0; 16]) }..)
             .take_while(move |(change, _)| change.log == log)
     }
 
-    /// Whether anything is dropped at a place.
+    /// Returns whether any part of an entry is erased or pruned.
     #[must_use]
     pub fn touches(&self, log: LogId, seq: Seq) -> bool {
         self.pruned.next_touched(log, seq.0) == Some(seq.0)
             || self.erased_from(log, seq).next().is_some_and(|(change, _)| change.seq == seq)
     }
 
-    /// Whether all that an entry leaves out was dropped.
+    /// Returns whether every change that is missing from `entry` has been erased or pruned by its member.
     #[must_use]
     pub fn permits_omissions(&self, entry: &CheckedEntry) -> bool {
         let mut slots = (0..).zip(&entry.entry().changes);
@@ -125,7 +131,7 @@ impl DroppedChanges {
         })
     }
 
-    /// The entry with hashes in place of what is dropped.
+    /// Returns the entry with its dropped changes replaced by their hashes.
     #[must_use]
     pub fn strip(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
         if !self.touches(entry.header().log, entry.header().seq) {
@@ -134,14 +140,14 @@ impl DroppedChanges {
         Arc::new(entry.without(|index| self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))))
     }
 
-    /// The statements that somebody needs to accept a part of a log.
+    /// Returns the statements that a receiver needs in order to accept the entries `from..to` of a log.
     pub fn needed_for(&self, log: LogId, from: u64, to: u64) -> impl Iterator<Item = &ChangeRef> {
         let is_pruned = self.pruned.next_touched(log, from).is_some_and(|seq| seq < to);
         let erased = self.erased_from(log, Seq(from)).take_while(move |(change, _)| change.seq.0 < to);
         self.checkpoints.iter().filter(move |_| is_pruned).chain(erased.map(|(_, erased)| &erased.by))
     }
 
-    /// All statements that count.
+    /// Returns the locations of all statements in effect.
     pub fn statements(&self) -> impl Iterator<Item = &ChangeRef> {
         self.checkpoints.iter().chain(self.erased.values().map(|erased| &erased.by))
     }
@@ -158,31 +164,33 @@ impl DroppedChanges {
     }
 }
 
-/// What all members have dropped. Clones are cheap.
+/// The erasures and prunings of all members. Cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErasureLedger(BTreeMap<MemberCode, Arc<DroppedChanges>>);
 
 impl ErasureLedger {
-    /// What one member has dropped.
+    /// Returns the changes that `member` has dropped.
     #[must_use]
     pub fn for_member(&self, member: MemberCode) -> &Arc<DroppedChanges> {
         static EMPTY: LazyLock<Arc<DroppedChanges>> = LazyLock::new(Arc::default);
         self.0.get(&member).unwrap_or(&EMPTY)
     }
 
-    /// The members that have dropped something.
+    /// Returns the members that have dropped changes, with those changes.
     pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &DroppedChanges)> {
         self.0.iter().map(|(member, dropped)| (*member, &**dropped))
     }
 
-    /// Whether nobody has.
+    /// Returns whether no member has dropped any changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Takes in the statements of an entry that a member has written; `true` if one was news. A new statement takes the
-    /// place of an earlier one about the same change, which may be lost; one that `is_held` already does not.
+    /// Applies the statements in an entry written by `member`, and returns whether the ledger changed.
+    ///
+    /// A new statement replaces an earlier one about the same change, because the earlier one may have been lost. A
+    /// statement from an entry that was already stored (`is_stored`) does not.
     pub fn apply_entry(&mut self, member: MemberCode, entry: &CheckedEntry, is_stored: bool) -> bool {
         let mut update = DroppedChanges::default();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
@@ -202,7 +210,7 @@ impl ErasureLedger {
         update != DroppedChanges::default() && self.add(member, &update)
     }
 
-    /// Takes in what another copy knows.
+    /// Merges another copy of the ledger into this one.
     pub fn merge(&mut self, other: &ErasureLedger) {
         for (member, dropped) in other.iter() {
             self.add(member, dropped);
@@ -220,7 +228,9 @@ impl ErasureLedger {
         is_accepted
     }
 
-    /// For a node's own disk. Each part is encoded alone, and so stays within what the codec reads.
+    /// Encodes the ledger for local storage.
+    ///
+    /// Each component is encoded separately to stay within the decoder's size limit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut encoder = Encoder::new(Vec::new());
@@ -237,10 +247,10 @@ impl ErasureLedger {
         encoder.into_writer()
     }
 
-    /// Reads that.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// The bytes are damaged.
+    /// Returns a [`DecodeError`] if the input is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<ErasureLedger, DecodeError> {
         const WHAT: &str = "the erasure ledger";
         let (mut decoder, mut ledger) = (Decoder::new(bytes), ErasureLedger::default());

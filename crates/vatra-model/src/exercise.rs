@@ -1,4 +1,4 @@
-//! Exercises. Their records are sealed for the members that take part, in logs of the exercise's own realm (ADR 0058).
+//! Exercises. Their records are sealed for the participants and stored in logs of a separate realm (ADR 0058).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,30 +7,32 @@ use crate::Realm;
 use crate::draft::DraftError;
 use crate::ids::digest16;
 
-/// Longest name of an exercise.
+/// Maximum length of an exercise name in bytes.
 pub const NAME_BYTES_MAX: usize = 32;
-/// What a name looks like.
+/// Regular expression for valid exercise names.
 pub const NAME_PATTERN: &str = "^[A-Za-z0-9-]{1,32}$";
-/// The external id of the alert that announces an exercise. Its owner is the controller, its audience takes part, and the
-/// exercise ends when it does.
+/// External id of the alert that announces an exercise.
+///
+/// The owner of that alert is the controller, its audience are the participants, and the exercise ends when the alert
+/// ends.
 pub const ANNOUNCEMENT: &str = "exercise";
-/// Every title of an exercise is shown with this before it.
+/// Prefix shown before the title of every exercise alert.
 pub const TITLE_PREFIX: &str = "EXERCISE ";
 
 /// The exercise that a record belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Exercise {
-    /// Its realm.
+    /// Identifier of the exercise's realm.
     pub id: Realm,
-    /// Its name, in capitals.
+    /// Name of the exercise in upper case.
     pub name: String,
 }
 
 impl Exercise {
-    /// The exercise of a name, whatever its case.
+    /// Returns the exercise with this name. Names are case-insensitive.
     ///
     /// # Errors
-    /// The name does not fit [`NAME_PATTERN`].
+    /// Returns an error if the name does not match [`NAME_PATTERN`].
     pub fn from_name(name: &str) -> Result<Exercise, DraftError> {
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -42,7 +44,7 @@ impl Exercise {
             ));
         }
         let name = name.to_ascii_uppercase();
-        // The first letters keep any name from giving the realm of operations.
+        // The `ex` prefix ensures that no name maps to the operations realm.
         let [a, b, c, d, e, f, ..] = digest16("vatra exercise v1", &[name.as_bytes()]);
         Ok(Exercise { id: Realm([b'e', b'x', a, b, c, d, e, f]), name })
     }

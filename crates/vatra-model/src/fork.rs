@@ -1,9 +1,9 @@
-//! Forks: two signed headers of one log that cannot both belong to it, and what a log comes to after that.
+//! Fork (equivocation) proofs: two signed headers that cannot both belong to the same log.
 //!
-//! A log's *fork place* is the lowest place from which its entries cannot be one chain. It is a function of the set
-//! of entries known, never of the order in which they came: the lowest place at which two different entries are
-//! known, or the place before an entry that does not follow the one before it. What lies below is the trunk; entries
-//! at and past it, of every branch, are strays.
+//! The *fork point* of a log is the lowest sequence number from which its entries cannot form a single chain: either
+//! two different entries have that number, or the next entry does not link to the entry there. It depends only on the
+//! set of known entries, not on their arrival order. Entries below the fork point are the trunk. Entries at or after
+//! it, on any branch, are strays.
 
 use bincode::{Decode, Encode};
 use sha2::{Digest, Sha256};
@@ -14,40 +14,40 @@ use crate::ids::{EntryHash, LogId, digest16};
 use crate::keys::{LABEL_ENTRY, Public, SignatureBytes};
 use crate::wire::LogDescriptor;
 
-/// A header as its origin signed it, without the changes that it names.
+/// An entry header with its origin's signature, without the changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct SignedHeader {
-    /// The signed bytes.
+    /// The encoded header.
     pub header: [u8; HEADER_LEN],
-    /// The origin's signature over [`LABEL_ENTRY`] and them.
+    /// The origin's signature over [`LABEL_ENTRY`] and the header.
     pub signature: SignatureBytes,
 }
 
 impl SignedHeader {
-    /// The signed header of an entry.
+    /// Returns the signed header of an entry.
     #[must_use]
     pub fn of(entry: &Entry) -> SignedHeader {
         SignedHeader { header: entry.header.encode(), signature: entry.signature }
     }
 
-    /// What the header says; believed only after [`SignedHeader::check`].
+    /// Decodes the header. The result is untrusted until [`SignedHeader::check`] succeeds.
     ///
     /// # Errors
-    /// [`EntryError`] if it is no header of this version.
+    /// Returns an [`EntryError`] if the header is invalid or has an unsupported version.
     pub fn header(&self) -> Result<EntryHeader, EntryError> {
         EntryHeader::decode(&self.header)
     }
 
-    /// The name of the entry.
+    /// Returns the entry hash.
     #[must_use]
     pub fn hash(&self) -> EntryHash {
         EntryHash(Sha256::digest(self.header).into())
     }
 
-    /// Checks the origin's signature and gives what it covers.
+    /// Verifies the origin's signature and returns the decoded header.
     ///
     /// # Errors
-    /// [`EntryError`] if it is no header, or not this origin's.
+    /// Returns an [`EntryError`] if the header or the signature is invalid.
     pub fn check(&self, origin: &Public) -> Result<EntryHeader, EntryError> {
         let header = self.header()?;
         origin.verify(LABEL_ENTRY, &self.header, &self.signature)?;
@@ -55,30 +55,30 @@ impl SignedHeader {
     }
 }
 
-/// Proof that a log's origin signed what cannot be one chain. Anybody can check it.
+/// Publicly verifiable proof that a log's origin signed two conflicting entries.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ForkProof {
-    /// Whose log it is.
+    /// Descriptor of the forked log.
     pub log: LogDescriptor,
-    /// The header of the lower place, or of the smaller hash.
+    /// Header with the lower sequence number or, if those are equal, the smaller hash.
     pub first: SignedHeader,
-    /// The other one.
+    /// The conflicting header.
     pub second: SignedHeader,
 }
 
-/// Two headers do not prove a fork.
+/// Reason why two headers do not prove a fork.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ForkError {
-    /// One of them does not check.
+    /// A header or its signature is invalid.
     #[error("invalid header in fork proof: {0}")]
     Entry(#[from] EntryError),
-    /// They are of other logs than the proof's, or may well be of one chain.
+    /// The headers belong to another log, are in the wrong order, or could be part of one chain.
     #[error("the two headers do not conflict")]
     NoConflict,
 }
 
 impl ForkProof {
-    /// A proof of these two headers, in the one order that a proof may have.
+    /// Builds a proof from two headers, putting them in canonical order.
     #[must_use]
     pub fn new(log: LogDescriptor, a: SignedHeader, b: SignedHeader) -> ForkProof {
         let sort_key = |header: &SignedHeader| (header.header().map_or(u64::MAX, |header| header.seq.0), header.hash());
@@ -86,10 +86,10 @@ impl ForkProof {
         ForkProof { log, first, second }
     }
 
-    /// Checks both signatures and gives the fork place: the place of the first header.
+    /// Verifies the conflict and both signatures, and returns the fork point: the sequence number of the first header.
     ///
     /// # Errors
-    /// [`ForkError`] if the proof proves nothing.
+    /// Returns a [`ForkError`] if the proof is invalid.
     pub fn check(&self, log: LogId, origin: &Public) -> Result<u64, ForkError> {
         let seq = self.fork_point(log)?;
         self.first.check(origin)?;
@@ -97,10 +97,10 @@ impl ForkProof {
         Ok(seq)
     }
 
-    /// The fork place of two headers, signatures unseen.
+    /// Returns the fork point without verifying the signatures.
     ///
     /// # Errors
-    /// [`ForkError`] if they contradict each other in nothing, or do not stand in order.
+    /// Returns a [`ForkError`] if a header is invalid, or if the headers do not conflict or are not in canonical order.
     pub fn fork_point(&self, log: LogId) -> Result<u64, ForkError> {
         let (first, second) = (self.first.header()?, self.second.header()?);
         let is_duplicate_seq = first.seq == second.seq && self.first.hash() < self.second.hash();
@@ -112,9 +112,11 @@ impl ForkProof {
     }
 }
 
-/// What a forked log has in a frontier as its head: SHA-256 over `vatra fork v1`, log, fork place u64 LE, the hash of
-/// the last contiguous entry of the trunk (zeros without any), and place u64 LE and hash of each stray in order. With
-/// zeros for the trunk it names the set of strays alone.
+/// Returns the head hash that represents a forked log in a frontier.
+///
+/// This is SHA-256 over `vatra fork v1`, the log id, the fork point (u64 LE), the hash of the last contiguous trunk
+/// entry (zeros if there is none), and the sequence number (u64 LE) and hash of each stray in order. With an all-zero
+/// `trunk`, the result identifies the set of strays alone.
 #[must_use]
 pub fn fork_head<'s>(
     log: LogId,
@@ -134,8 +136,10 @@ pub fn fork_head<'s>(
     EntryHash(hash.finalize().into())
 }
 
-/// The name under which a store keeps a stray beside its log:
-/// `SHA-256("vatra stray v1" || log || entry hash)[..16]`. Several strays may claim one place of the log.
+/// Returns the synthetic log id under which a store keeps a stray: `SHA-256("vatra stray v1" || log || entry
+/// hash)[..16]`.
+///
+/// Each stray needs its own id, because several strays can have the same sequence number.
 #[must_use]
 pub fn stray_log(log: LogId, stray: EntryHash) -> LogId {
     LogId(digest16("vatra stray v1", &[&log.0, &stray.0]))

@@ -1,4 +1,4 @@
-//! Frontiers: how much of every log a node holds without a gap.
+//! Frontiers: version vectors that record the gap-free prefix of each log that a node stores.
 
 use std::collections::BTreeMap;
 
@@ -7,33 +7,35 @@ use sha2::{Digest, Sha256};
 
 use crate::ids::{EntryHash, LogId};
 
-/// Contiguous entries held of one log: `height` of them, the last one named by `head`.
+/// The gap-free prefix of one log, given by its length and the hash of its last entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Head {
-    /// Number of contiguous entries from seq 0; 0 = none.
+    /// Number of contiguous entries starting at sequence number 0.
     pub height: u64,
-    /// Hash of entry `height - 1`; [`EntryHash::ZERO`] at height 0.
+    /// Hash of entry `height - 1`, or [`EntryHash::ZERO`] if the height is 0.
     pub head: EntryHash,
 }
 
 impl Head {
-    /// Nothing held.
+    /// The head of a log with no stored entries.
     pub const EMPTY: Head = Head { height: 0, head: EntryHash::ZERO };
 }
 
-/// Heads of all logs of which at least one entry is held. A forked log of whose trunk nothing is held has a head at
-/// height 0: that of its fork.
+/// A version vector: the head of every log with at least one stored entry.
+///
+/// A forked log with no stored entries below the fork point has height 0. Its hash is then the fork head, a digest
+/// that covers the fork point and the stored strays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontier(pub BTreeMap<LogId, Head>);
 
 impl Frontier {
-    /// What is held of a log.
+    /// Returns the head of a log, or [`Head::EMPTY`] if the frontier does not include it.
     #[must_use]
     pub fn head(&self, log: &LogId) -> Head {
         self.0.get(log).copied().unwrap_or(Head::EMPTY)
     }
 
-    /// SHA-256 over (log, height, head) in order of log id: equal for equal frontiers.
+    /// Returns the SHA-256 hash of all `(log, height, head)` triples in log order. Equal frontiers have equal hashes.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
@@ -46,7 +48,7 @@ impl Frontier {
         hash.finalize().into()
     }
 
-    /// Takes the higher head of each log: the least frontier that covers both.
+    /// Merges `other` by taking the higher head of each log, which yields the least upper bound of the two frontiers.
     pub fn join(&mut self, other: &Frontier) {
         for (log, head) in &other.0 {
             let mine = self.0.entry(*log).or_insert(Head::EMPTY);
@@ -56,7 +58,7 @@ impl Frontier {
         }
     }
 
-    /// Whether every entry that `other` covers is covered here.
+    /// Returns whether this frontier dominates `other`: every log is at least as high here.
     #[must_use]
     pub fn covers(&self, other: &Frontier) -> bool {
         other.0.iter().all(|(log, head)| self.head(log).height >= head.height)
@@ -69,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    /// Heads that agree whenever their heights do, as those of unforked logs.
+    /// Generates frontiers in which equal heights imply equal hashes, as in logs without forks.
     fn frontiers() -> impl Strategy<Value = Frontier> {
         prop::collection::btree_map(0..6_u8, 1..9_u64, 0..6).prop_map(|heights| {
             let head = |log: u8, height: u64| {

@@ -1,6 +1,6 @@
-//! Identifiers: one type each, so that no two of them can be mixed up.
+//! Identifier newtypes, which prevent one kind of identifier from being used as another.
 //!
-//! Binary ids print, parse and serialise as lower-case hexadecimal. Numbers serialise as numbers.
+//! Binary ids are displayed, parsed and serialised as lower-case hexadecimal. Numeric ids are serialised as numbers.
 
 mod prefix;
 
@@ -16,23 +16,23 @@ use thiserror::Error;
 pub use self::prefix::{ParsePrefixError, RecordPrefix};
 use crate::schema::string_schemas::inline_schema;
 
-/// A text is not the identifier it should be. Nothing was changed; correct the text and try again.
+/// Failure to parse an identifier.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ParseIdError {
-    /// The text is not hexadecimal of the right length.
+    /// The input is not hexadecimal or has the wrong length.
     #[error("{what} must be {hex_chars} hexadecimal characters, not {found:?}")]
     NotHex {
-        /// The kind of identifier that was expected.
+        /// Description of the expected identifier.
         what: &'static str,
-        /// How many hexadecimal characters it has.
+        /// Expected number of hexadecimal characters.
         hex_chars: usize,
-        /// The text found, cut to 80 characters.
+        /// The input, truncated to 80 characters.
         found: String,
     },
-    /// The text is not a member code.
+    /// The input is not a valid member code.
     #[error("a member code must be 2 to 8 characters of A-Z and 0-9 and start with a letter, not {found:?}")]
     NotMemberCode {
-        /// The text found, cut to 80 characters.
+        /// The input, truncated to 80 characters.
         found: String,
     },
 }
@@ -41,13 +41,13 @@ fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
-/// As a number that orders as the bytes do; of fewer than eight bytes nothing.
+/// Returns the first 8 bytes as a big-endian integer, which preserves byte order. Returns 0 for shorter input.
 #[inline]
 fn first_eight(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Bytes as hexadecimal, in a buffer of twice their length.
+/// Hex-encodes `bytes` into `text`, which must be exactly twice as long.
 fn hex_text<'t>(bytes: &[u8], text: &'t mut [u8]) -> &'t str {
     hex::encode_to_slice(bytes, text).expect("the buffer has two characters per byte");
     std::str::from_utf8(text).expect("hexadecimal is ASCII")
@@ -63,19 +63,19 @@ macro_rules! byte_id {
             /// Length in bytes.
             pub const LEN: usize = $len;
 
-            /// The identifier with these bytes; `None` unless there are exactly [`Self::LEN`] of them.
+            /// Creates the identifier from a slice. Returns `None` unless it has exactly [`Self::LEN`] bytes.
             #[must_use]
             pub fn from_slice(bytes: &[u8]) -> Option<Self> {
                 bytes.try_into().ok().map(Self)
             }
 
-            /// The bytes.
+            /// Returns the raw bytes.
             #[must_use]
             pub fn as_bytes(&self) -> &[u8; $len] {
                 &self.0
             }
 
-            /// The first eight hexadecimal characters, for people.
+            /// Returns the first 8 hexadecimal characters, for display.
             #[must_use]
             pub fn short(&self) -> String {
                 hex::encode(&self.0[..4])
@@ -90,7 +90,8 @@ macro_rules! byte_id {
         }
 
         impl Ord for $name {
-            /// The order of the bytes. Identifiers look random, so that the first eight nearly always decide.
+            /// Compares lexicographically. Identifiers are uniformly distributed, so the first 8 bytes almost always
+            /// decide.
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
                 first_eight(&self.0).cmp(&first_eight(&other.0)).then_with(|| self.0.cmp(&other.0))
@@ -141,67 +142,70 @@ macro_rules! byte_id {
 }
 
 byte_id!(
-    /// Ed25519 public key of a node: its identity on links, in TLS and as signer of its logs.
+    /// Ed25519 public key of a node. It identifies the node on links and in TLS, and verifies its logs.
     NodeKey, 32, "a node key"
 );
 byte_id!(
-    /// Ed25519 public key of a member's offline root.
+    /// Ed25519 public key of a member's offline root key pair.
     RootKey, 32, "a root key"
 );
 byte_id!(
-    /// Names a log: the entries of one (member, origin, incarnation, audience). See [`LogId::derive`].
+    /// Identifier of a log, derived from its member, origin, incarnation and audience. See [`LogId::derive`].
     LogId, 16, "a log id"
 );
 byte_id!(
-    /// Names a record: alert, part of an alert or contact. See [`crate::change::record_id`].
+    /// Identifier of a record: an alert, a part of an alert, or a contact. See [`crate::change::record_id`].
     RecordId, 16, "a record id"
 );
 byte_id!(
-    /// Names a change: its entry and its place in it. See [`ChangeId::derive`].
+    /// Identifier of a change, derived from its entry and its index in that entry. See [`ChangeId::derive`].
     ChangeId, 16, "a change id"
 );
 byte_id!(
-    /// SHA-256 of an entry header's signed bytes.
+    /// SHA-256 hash of an encoded entry header.
     EntryHash, 32, "an entry hash"
 );
 byte_id!(
-    /// Names who may read a log. [`AudienceId::FEDERATION`] is every member.
+    /// Identifier of the audience that may read a log. [`AudienceId::FEDERATION`] means all members.
     AudienceId, 16, "an audience id"
 );
 byte_id!(
-    /// `ops` or one exercise; part of what is signed, so a drill can never verify as the real thing.
+    /// Normal operations (`ops`) or one exercise. The realm is signed, so an exercise entry can never verify as a real
+    /// one.
     Realm, 8, "a realm"
 );
 
 impl EntryHash {
-    /// The `prev` of a log's first entry.
+    /// The `prev` hash of a log's first entry.
     pub const ZERO: EntryHash = EntryHash([0; 32]);
 }
 
 impl AudienceId {
-    /// Every member of the federation.
+    /// The audience of all federation members.
     pub const FEDERATION: AudienceId = AudienceId([0; 16]);
 }
 
 impl Realm {
-    /// The id that a log has in this realm. No id stands for logs of two realms.
+    /// Maps a log id from the operations realm to this realm. No id refers to logs in two realms.
     #[must_use]
     pub fn log(self, ops_log: LogId) -> LogId {
         if self == Realm::OPS { ops_log } else { LogId(digest16("vatra exercise log v1", &[&self.0, &ops_log.0])) }
     }
 
-    /// Operations: alerts that are meant.
+    /// The realm of normal operations, which contains real alerts.
     pub const OPS: Realm = Realm(*b"ops\0\0\0\0\0");
 }
 
-/// SHA-256 over parts, for what is hashed in bulk: ring has vector code for processors without SHA extensions.
+/// Hashes the concatenation of `parts` with SHA-256.
+///
+/// Use this for bulk data: ring has vectorised code for CPUs without SHA extensions.
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
     parts.iter().for_each(|part| hash.update(part));
     hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// First 16 bytes of SHA-256 over a domain label and parts.
+/// Returns the first 16 bytes of the SHA-256 hash of a domain-separation label followed by `parts`.
 pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
     let mut hash = Sha256::new();
     hash.update(label.as_bytes());
@@ -215,10 +219,11 @@ pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
 }
 
 impl LogId {
-    /// `SHA-256("vatra log v2" || member code padded || origin || incarnation as u64 LE || audience)[..16]`.
+    /// Derives a log id: `SHA-256("vatra log v2" || member code padded || origin || incarnation as u64 LE ||
+    /// audience)[..16]`.
     ///
-    /// The member is a part of it, as a node signs this id with each entry and says by that whose node it is: a
-    /// certificate shows the consent of its member only.
+    /// The id includes the member so that the node affirms its membership with every entry it signs. A certificate
+    /// proves only the member's consent, not the node's.
     #[must_use]
     pub fn derive(member: MemberCode, origin: &NodeKey, incarnation: Incarnation, audience: &AudienceId) -> LogId {
         let parts = [&member.padded()[..], &origin.0, &incarnation.0.to_le_bytes(), &audience.0];
@@ -227,7 +232,7 @@ impl LogId {
 }
 
 impl ChangeId {
-    /// `SHA-256("vatra change v1" || entry hash || index as u16 LE)[..16]`.
+    /// Derives a change id: `SHA-256("vatra change v1" || entry hash || index as u16 LE)[..16]`.
     #[must_use]
     pub fn derive(entry: &EntryHash, index: u16) -> ChangeId {
         ChangeId(digest16("vatra change v1", &[&entry.0, &index.to_le_bytes()]))
@@ -266,39 +271,39 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// Random number of one unbroken incarnation of a node's store.
+    /// Random identifier of one incarnation: an uninterrupted history of a node's store.
     Incarnation
 );
 number_id!(
-    /// Place of an entry in its log, counted from 0.
+    /// Sequence number of an entry in its log, starting at 0.
     Seq
 );
 number_id!(
-    /// This store's own growing number of a stored change, counted from 1; 0 is before the first.
+    /// Position of a change in this node's store. Positions increase from 1, and 0 precedes the first change.
     Position
 );
 
 impl Seq {
-    /// The following place; `None` at the end of the number range.
+    /// Returns the next sequence number, or `None` on overflow.
     #[must_use]
     pub fn next(self) -> Option<Seq> {
         self.0.checked_add(1).map(Seq)
     }
 }
 
-/// Code of a member: 2 to 8 characters of A-Z and 0-9 that start with a letter, such as `UA`, `EU`, `NATO`.
+/// Code of a member: 2 to 8 characters of A-Z and 0-9, starting with a letter. Examples are `UA`, `EU` and `NATO`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberCode([u8; 8]);
 
 impl MemberCode {
-    /// The code as text.
+    /// Returns the code as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let len = self.0.iter().position(|&b| b == 0).unwrap_or(self.0.len());
         std::str::from_utf8(&self.0[..len]).expect("a member code is ASCII by construction")
     }
 
-    /// The code padded with zero bytes to eight, as signed bytes contain it.
+    /// Returns the code zero-padded to 8 bytes, as it appears in signed data.
     #[must_use]
     pub fn padded(&self) -> [u8; 8] {
         self.0

@@ -1,7 +1,7 @@
-//! Signing and verifying, always under a domain label.
+//! Ed25519 signing and verification with domain separation.
 //!
-//! Keys are Ed25519. A simulation may give the nodes of its world a cheaper [`Scheme`] for entries and beacons;
-//! nothing outside `chaos-tests` implements one, and a test of the workspace keeps it so.
+//! The simulator can substitute a cheaper [`Scheme`] for entries and beacons. Only `chaos-tests` may implement one, and
+//! a workspace test enforces this.
 
 use std::sync::Arc;
 
@@ -16,49 +16,49 @@ pub const SIGNATURE_LEN: usize = 64;
 /// An Ed25519 signature (RFC 8032).
 pub type SignatureBytes = [u8; SIGNATURE_LEN];
 
-/// Label under which entry headers are signed.
+/// Domain-separation label for entry headers.
 pub const LABEL_ENTRY: &str = "vatra entry v1";
-/// Label under which beacons are signed.
+/// Domain-separation label for beacons.
 pub const LABEL_BEACON: &str = "vatra beacon v1";
-/// Label of pulse signatures.
+/// Domain-separation label for pulses.
 pub const LABEL_PULSE: &str = "vatra pulse v1";
-/// Label under which node certificates are signed.
+/// Domain-separation label for node certificates.
 pub const LABEL_CERTIFICATE: &str = "vatra certificate v1";
-/// Label under which charter epochs are signed.
+/// Domain-separation label for charter epochs.
 pub const LABEL_CHARTER: &str = "vatra charter v1";
-/// Label under which members revoke keys of their own nodes.
+/// Domain-separation label for unilateral revocations.
 pub const LABEL_REVOCATION: &str = "vatra revocation v1";
-/// Label under which members replace their own sealing keys.
+/// Domain-separation label for sealing key rotations.
 pub const LABEL_REKEY: &str = "vatra rekey v1";
-/// Label under which the manifest and the end of a bundle are signed.
+/// Domain-separation label for the manifest and trailer of a bundle.
 pub const LABEL_BUNDLE: &str = "vatra bundle v1";
-/// Label under which receipts and frontier files are signed.
+/// Domain-separation label for receipts and frontier files.
 pub const LABEL_RECEIPT: &str = "vatra receipt v1";
 
-/// A signature or key does not hold. Whatever it covered is not believed.
+/// An invalid key or signature. The signed data must not be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum VerifyError {
-    /// The key is no point of the curve, or of small order (it would verify too much).
+    /// The key is not a curve point, or has small order and would accept forged signatures.
     #[error("invalid Ed25519 public key")]
     BadKey,
-    /// The signature is not this key's over these bytes.
+    /// The signature does not match the key and the message.
     #[error("signature verification failed")]
     BadSignature,
 }
 
-/// Another way to sign and verify than Ed25519. Keys stay Ed25519 keys; only what they sign looks different.
+/// A replacement signature scheme for simulations. Keys remain Ed25519 keys, and only the signatures differ.
 pub trait Scheme: std::fmt::Debug + Send + Sync {
-    /// Signs `label || bytes` for the holder of this public key.
+    /// Signs `label || bytes` on behalf of the public key `key`.
     fn sign(&self, key: &NodeKey, label: &str, bytes: &[u8]) -> SignatureBytes;
 
-    /// Whether that is the key's signature over `label || bytes`.
+    /// Returns whether `signature` is a valid signature by `key` over `label || bytes`.
     fn verifies(&self, key: &[u8; 32], label: &str, bytes: &[u8], signature: &SignatureBytes) -> bool;
 }
 
-/// The scheme of a simulated world; `None` is Ed25519, what every real node uses.
+/// Signature scheme injected by a simulation. `None` selects Ed25519, which all real nodes use.
 pub type InjectedScheme = Option<Arc<dyn Scheme>>;
 
-/// A secret Ed25519 key; wiped from memory when dropped.
+/// An Ed25519 secret key, zeroised on drop.
 pub struct Secret {
     key: SigningKey,
     public: NodeKey,
@@ -66,7 +66,7 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// The key with this 32-byte seed.
+    /// Derives the key from a 32-byte seed.
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Secret {
         let key = SigningKey::from_bytes(seed);
@@ -74,25 +74,25 @@ impl Secret {
         Secret { key, public, injected: None }
     }
 
-    /// The same key, signing as a simulated world does.
+    /// Makes the key sign with a simulation's scheme.
     #[must_use]
     pub fn with_scheme(self, injected: InjectedScheme) -> Secret {
         Secret { injected, ..self }
     }
 
-    /// The scheme that it signs with; whoever verifies must use the same.
+    /// Returns the injected scheme, if any. Verifiers must use the same scheme.
     #[must_use]
     pub fn scheme(&self) -> InjectedScheme {
         self.injected.clone()
     }
 
-    /// The public half, as a node key.
+    /// Returns the public key as a node key.
     #[must_use]
     pub fn node_key(&self) -> NodeKey {
         self.public
     }
 
-    /// The public half, as a root key.
+    /// Returns the public key as a root key.
     #[must_use]
     pub fn root_key(&self) -> RootKey {
         RootKey(self.public.0)
@@ -114,7 +114,7 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// A public key, decompressed once and checked against small order.
+/// An Ed25519 public key that has been decompressed and checked for small order.
 #[derive(Clone, Debug)]
 pub struct Public {
     key: VerifyingKey,
@@ -122,25 +122,25 @@ pub struct Public {
 }
 
 impl Public {
-    /// The key with these bytes.
+    /// Parses and validates a public key.
     ///
     /// # Errors
-    /// [`VerifyError::BadKey`] if it is no curve point or of small order.
+    /// Returns [`VerifyError::BadKey`] if the key is not a curve point or has small order.
     pub fn new(bytes: &[u8; 32]) -> Result<Public, VerifyError> {
         let key = VerifyingKey::from_bytes(bytes).map_err(|_| VerifyError::BadKey)?;
         if key.is_weak() { Err(VerifyError::BadKey) } else { Ok(Public { key, injected: None }) }
     }
 
-    /// The same key, verifying as a simulated world signs.
+    /// Makes the key verify with a simulation's scheme.
     #[must_use]
     pub fn with_scheme(self, injected: InjectedScheme) -> Public {
         Public { injected, ..self }
     }
 
-    /// Checks a signature over `label || bytes` with `verify_strict`.
+    /// Verifies a signature over `label || bytes` using `verify_strict`.
     ///
     /// # Errors
-    /// [`VerifyError::BadSignature`] if it is not this key's.
+    /// Returns [`VerifyError::BadSignature`] if the signature is invalid.
     pub fn verify(&self, label: &str, bytes: &[u8], signature: &SignatureBytes) -> Result<(), VerifyError> {
         let verifies = match &self.injected {
             None => self.key.verify_strict(&labelled(label, bytes), &Signature::from_bytes(signature)).is_ok(),
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(public.verify(LABEL_ENTRY, b"other", &signature), Err(VerifyError::BadSignature));
     }
 
-    /// Signs with the sum of what is signed: enough to see which scheme is asked.
+    /// A trivial checksum scheme, sufficient to show which scheme is in use.
     #[derive(Debug)]
     struct ChecksumScheme;
 

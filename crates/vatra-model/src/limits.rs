@@ -1,65 +1,65 @@
-//! Bounds on what may come from outside (`docs/protocol.md`). Sizes are bytes.
+//! Protocol limits on untrusted input (`docs/reference/protocol.md`). Sizes are in bytes.
 
-/// Stored bytes of one change.
+/// Maximum stored size of one change.
 pub const CHANGE_BYTES_MAX: usize = 64 * 1024;
-/// Changes in one entry.
+/// Maximum number of changes in one entry.
 pub const ENTRY_CHANGES_MAX: usize = 256;
-/// Stored bytes of all changes of one entry.
+/// Maximum total stored size of the changes in one entry.
 pub const ENTRY_BYTES_MAX: usize = 128 * 1024;
-/// One frame on a link, compressed.
+/// Maximum compressed size of a frame on a link.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
-/// One frame on a link after decompression.
+/// Maximum decompressed size of a frame on a link.
 pub const FRAME_INFLATED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Ops in one change.
+/// Maximum number of operations in one change.
 pub const CHANGE_OPS_MAX: usize = 256;
-/// Changes that one edit may rest on.
+/// Maximum number of causal dependencies of one edit.
 pub const CHANGE_DEPS_MAX: usize = 16;
-/// Writers of one record.
+/// Maximum number of writers of one record.
 pub const RECORD_WRITERS_MAX: usize = 16;
-/// Name of a field or set.
+/// Maximum length of a field or set name.
 pub const FIELD_NAME_BYTES_MAX: usize = 64;
-/// Key of a set element.
+/// Maximum length of the key of a set element.
 pub const SET_KEY_BYTES_MAX: usize = 2048;
-/// External id of a record, such as a STIX id.
+/// Maximum length of a record's external id, such as a STIX id.
 pub const EXTERNAL_ID_BYTES_MAX: usize = 512;
-/// Changes of one section of a record.
+/// Maximum number of changes in one section of a record.
 pub const SECTION_CHANGES_MAX: usize = 4096;
-/// Bytes of one section of a record.
+/// Size limit of one section of a record, measured over a change's causal history. Small changes are exempt.
 pub const SECTION_BYTES_MAX: usize = 512 * 1024;
-/// Links of one node.
+/// Maximum number of links per node.
 pub const LINKS_MAX: usize = 64;
-/// Members of a federation.
+/// Maximum number of members in a federation.
 pub const MEMBERS_MAX: usize = 64;
-/// Logs of which a node keeps heights.
+/// Maximum number of logs that a node tracks.
 pub const LOGS_MAX: usize = 4096;
-/// Logs of one node, over all incarnations of its store.
+/// Maximum number of logs per node, across all incarnations of its store.
 pub const NODE_LOGS_MAX: usize = 512;
-/// Logs of all nodes of one member.
+/// Maximum number of logs per member, across all its nodes.
 pub const MEMBER_LOGS_MAX: usize = 1024;
-/// Logs that each member may have whatever the others have.
+/// Number of logs guaranteed to each member, regardless of how many the others have.
 pub const MEMBER_LOGS_SHARE: usize = 32;
-/// Entries at and past a log's fork place that are kept: those that came first.
+/// Maximum number of strays (entries at or after the fork point) kept per log. The first to arrive are kept.
 pub const STRAYS_MAX: usize = 10_000;
-/// Strays that one message names.
+/// Maximum number of strays listed in one message.
 pub const MESSAGE_STRAYS_MAX: usize = 4096;
-/// Strays that one request asks for.
+/// Maximum number of strays in one request.
 pub const WANT_STRAYS_MAX: usize = 256;
-/// Entries of one log held beyond a gap.
+/// Maximum number of entries stored beyond a gap, per log.
 pub const AHEAD_ENTRIES_MAX: usize = 16_384;
-/// The same of all logs of one member, beside the first [`AHEAD_FREE_MAX`] of each.
+/// Maximum number of entries stored beyond gaps per member, not counting the first [`AHEAD_FREE_MAX`] of each log.
 pub const MEMBER_AHEAD_MAX: usize = 65_536;
-/// Entries of one log beyond a gap that are kept whatever its member has elsewhere.
+/// Number of entries beyond a gap that each log may store regardless of its member's total.
 pub const AHEAD_FREE_MAX: usize = 256;
-/// Changes of one record that wait for others they rest on.
+/// Maximum number of changes per record that wait for their dependencies.
 pub const PENDING_CHANGES_MAX: usize = 256;
-/// Skew between clocks that is flagged, in milliseconds.
+/// Clock skew in milliseconds above which a warning is raised.
 pub const CLOCK_SKEW_FLAG_MS: u64 = 5 * 60 * 1000;
-/// Entries in one frame: as many signatures as a receiver checks in one go.
+/// Maximum number of entries in one frame, which bounds the signatures that a receiver verifies in one batch.
 pub const FRAME_ENTRIES_MAX: usize = 4096;
-/// A node's announcement, encoded.
+/// Maximum size of an encoded beacon.
 pub const BEACON_BYTES_MAX: usize = 128 * 1024;
-/// Software version in a hello.
+/// Maximum length of the software version in a hello message.
 pub const SOFTWARE_BYTES_MAX: usize = 128;
 
-/// Audiences that a node writes to in one incarnation.
+/// Maximum number of audiences that a node writes to in one incarnation.
 pub const AUDIENCES_MAX: usize = 32;

@@ -1,49 +1,49 @@
-//! Compression of frames and stored entries; never signed.
+//! Compression of frames and stored entries. Signatures never cover the compressed form.
 //!
-//! A packed value is a tag byte and the rest: 0 = as it is, 1 = zstd (RFC 8878), 2 = zstd with the
-//! dictionary `alert-1`, whose id stands in the zstd frame header.
+//! A packed value is a tag byte followed by the data. Tag 0 is uncompressed, tag 1 is zstd (RFC 8878), and tag 2 is
+//! zstd with the `alert-1` dictionary, whose id appears in the zstd frame header.
 
 use thiserror::Error;
 use zstd::bulk::{Compressor, Decompressor};
 
-/// Dictionary trained on alert changes; its id is part of every frame that uses it.
+/// Dictionary trained on alert changes. Every zstd frame that uses it includes its id.
 const ALERT_1: &[u8] = include_bytes!("../dict/alert-1.zdict");
 
 const PLAIN: u8 = 0;
 const ZSTD: u8 = 1;
 const ZSTD_ALERT_1: u8 = 2;
 
-/// Values shorter than this are stored as they are.
+/// Minimum size in bytes at which a value is compressed.
 const PACK_BYTES_MIN: usize = 64;
-/// Values up to this size gain from the dictionary; larger ones are their own.
+/// Maximum size in bytes at which the dictionary is used. Larger values have enough redundancy of their own.
 const DICTIONARY_BYTES_MAX: usize = 16 * 1024;
-/// Level for large values where time counts: a commit or a push waits for it.
+/// zstd level for large values on a latency-critical path, such as a commit or push.
 const LEVEL_FAST: i32 = 1;
-/// Level for small values, and for large ones where bytes count more than time.
+/// zstd level for small values, and for large values where size matters more than latency.
 const LEVEL_TIGHT: i32 = 3;
 
-/// Bytes cannot be unpacked. Nothing was changed.
+/// Failure to decompress a packed value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnpackError {
-    /// No bytes, or a tag of a newer version.
+    /// The input is empty or has an unknown tag.
     #[error("unknown compression format")]
     Tag,
-    /// Damaged, or larger than the limit when unpacked.
+    /// The input is corrupt or decompresses to more than the limit.
     #[error("the compressed data is corrupt or expands to more than {limit} bytes")]
     Corrupt {
-        /// The limit in bytes.
+        /// Maximum decompressed size in bytes.
         limit: usize,
     },
 }
 
-/// What counts more for a large value.
+/// Trade-off between speed and compression ratio for large values.
 #[derive(Clone, Copy)]
 enum Effort {
     Fast,
     Tight,
 }
 
-/// Packs and unpacks; holds its working memory, so keep one per thread.
+/// Reusable compression and decompression contexts. Keep one per thread.
 pub struct Packer {
     compress: Compressor<'static>,
     compress_tight: Compressor<'static>,
@@ -59,7 +59,7 @@ impl Default for Packer {
 }
 
 impl Packer {
-    /// A packer with its working memory (about 2 MiB).
+    /// Creates a packer, which needs about 2 MiB of working memory.
     #[must_use]
     pub fn new() -> Packer {
         let expectation = "the zstd settings and the built-in dictionary are valid";
@@ -72,13 +72,13 @@ impl Packer {
         }
     }
 
-    /// The bytes packed fast; never longer than they were plus one.
+    /// Compresses `bytes`, favouring speed. The output is at most one byte longer than the input.
     #[must_use]
     pub fn pack(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.pack_with(bytes, Effort::Fast)
     }
 
-    /// The bytes packed as small as is worth while, for what crosses thin links in bulk.
+    /// Compresses `bytes`, favouring size. Intended for bulk transfers over low-bandwidth links.
     #[must_use]
     pub fn pack_tight(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.pack_with(bytes, Effort::Tight)
@@ -99,10 +99,10 @@ impl Packer {
         }
     }
 
-    /// The bytes that were packed, at most `limit` of them.
+    /// Decompresses a packed value to at most `limit` bytes.
     ///
     /// # Errors
-    /// [`UnpackError`] if they are damaged, too large, or packed in a way this version does not know.
+    /// Returns an [`UnpackError`] if the input is corrupt, exceeds `limit`, or uses an unknown format.
     pub fn unpack(&mut self, packed: &[u8], limit: usize) -> Result<Vec<u8>, UnpackError> {
         let (&tag, rest) = packed.split_first().ok_or(UnpackError::Tag)?;
         let corrupt = UnpackError::Corrupt { limit };
@@ -110,6 +110,7 @@ impl Packer {
             PLAIN if rest.len() <= limit => Ok(rest.to_vec()),
             PLAIN => Err(corrupt),
             ZSTD | ZSTD_ALERT_1 => {
+                // Check the declared size before allocating, so that a decompression bomb costs nothing.
                 let claimed = zstd::zstd_safe::get_frame_content_size(rest).ok().flatten().ok_or(corrupt)?;
                 let len = usize::try_from(claimed).ok().filter(|&len| len <= limit).ok_or(corrupt)?;
                 let decompress = if tag == ZSTD { &mut self.decompress } else { &mut self.decompress_alert };
@@ -121,13 +122,13 @@ impl Packer {
     }
 }
 
-/// The bytes as a packed value, without the time that compressing takes.
+/// Wraps `bytes` as an uncompressed packed value, which avoids the cost of compression.
 #[must_use]
 pub fn as_plain(bytes: &[u8]) -> Vec<u8> {
     prefixed(PLAIN, bytes)
 }
 
-/// The bytes of a packed value that is not compressed.
+/// Returns the content of an uncompressed packed value, or `None` if it is compressed.
 #[must_use]
 pub fn plain_bytes(packed: &[u8]) -> Option<&[u8]> {
     packed.strip_prefix(&[PLAIN])

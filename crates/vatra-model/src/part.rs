@@ -1,7 +1,7 @@
-//! Parts of alerts: records that hold the indicators for which the core of an alert has no room.
+//! Parts: records that hold the indicators that do not fit in the core of an alert.
 //!
-//! The core names its parts: for each member that made some, how many indicators each holds. Their ids follow from
-//! that, so nobody needs an index of parts, and what the core does not name is no part of the alert.
+//! The core lists the indicator count of each part, grouped by the member that created it. Part ids are derived from
+//! that list, so no index of parts is needed. A part that the core does not list is not part of the alert.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use crate::audience::Audience;
 use crate::change::{Create, IdSource, RecordKind, record_id};
 use crate::ids::{MemberCode, RecordId};
 
-/// Which part of which alert a record is: what makes its id unique.
+/// The alert and part number from which a part's record id is derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartName {
-    /// The alert.
+    /// Alert that the part belongs to.
     pub alert: RecordId,
-    /// Its number among the parts of the same owner, from 1.
+    /// Number among the parts of the same owner, starting at 1.
     pub number: u16,
 }
 
@@ -25,13 +25,13 @@ impl fmt::Display for PartName {
 }
 
 impl PartName {
-    /// What a create of the part is named by.
+    /// Returns the id source for the part's create.
     #[must_use]
     pub fn id_source(self) -> IdSource {
         IdSource::External(self.to_string())
     }
 
-    /// The part that a create names; `None` when it names none in exactly this way.
+    /// Parses the id source of a create. Returns `None` unless it is a part name in canonical form.
     #[must_use]
     pub fn from_id_source(id_source: &IdSource) -> Option<PartName> {
         let IdSource::External(text) = id_source else { return None };
@@ -41,20 +41,20 @@ impl PartName {
     }
 }
 
-/// A part of an alert, as the alert's core names it.
+/// Reference from the core of an alert to one of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartRef {
-    /// The member that made it.
+    /// Member that created the part.
     pub owner: MemberCode,
-    /// Its number among the parts of this owner, from 1.
+    /// Number among the parts of this owner, starting at 1.
     pub number: u16,
-    /// The record.
+    /// Record id of the part.
     pub id: RecordId,
-    /// Indicators that it holds.
+    /// Number of indicators in the part.
     pub indicators: u32,
 }
 
-/// Id of a part. Its writers are those of the alert, so nobody else can make or change it.
+/// Derives the record id of a part. A part has the same writers as its alert, so no other member can create or edit it.
 #[must_use]
 pub fn part_id(name: PartName, writers: &[MemberCode], owner: MemberCode, audience: Option<Audience>) -> RecordId {
     let create = Create {

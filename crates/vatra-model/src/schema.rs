@@ -1,8 +1,8 @@
-//! What records contain: field names, how concurrent values join, limits (`docs/protocol.md`).
+//! Record schemas: field names, CRDT merge rules and limits (`docs/reference/protocol.md`, section 11).
 //!
-//! Drafts refuse what breaks a limit with an error for people; views ignore it. Both use the checks of this
-//! module, so what one node may publish every node of its version shows. Reading JSON is `draft`'s work and
-//! joining values `vatra-record`'s.
+//! Drafts reject an invalid value with an error, whereas views ignore it. Both use the checks in this module, so any
+//! value that a node can publish is shown by every node of the same version. JSON parsing is in [`crate::draft`], and
+//! the merge rules are implemented in `vatra-record`.
 
 pub mod alert_elements;
 pub mod check;
@@ -13,92 +13,93 @@ pub mod string_schemas;
 
 use crate::change::{RecordKind, SectionId};
 
-/// Characters of a title, a name or another line of text.
+/// Maximum number of characters in a title, name or other single-line text.
 pub const LINE_CHARS_MAX: usize = 256;
-/// Bytes of a body or an instruction.
+/// Maximum size of a body or instruction in bytes.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of a note, a comment or another short text.
+/// Maximum size of a note, comment or other short text in bytes.
 pub const NOTE_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of a URL.
+/// Maximum length of a URL in bytes.
 pub const URL_BYTES_MAX: usize = 2000;
-/// Characters of an id that is text: an indicator's, a sighting's, a shift's, a vulnerability's.
+/// Maximum number of characters in the textual id of an indicator, sighting, shift or vulnerability.
 pub const ID_CHARS_MAX: usize = 128;
-/// Characters of a language tag (RFC 5646 section 4.4.1 asks for at least 35).
+/// Maximum number of characters in a language tag. RFC 5646, section 4.4.1, requires support for at least 35.
 pub const LANGUAGE_CHARS_MAX: usize = 35;
-/// Bytes of an indicator's value or pattern.
+/// Maximum size of an indicator's value or pattern in bytes.
 pub const PATTERN_BYTES_MAX: usize = 8 * 1024;
-/// Indicators that the core of an alert holds, or one of its parts: as many as one change brings.
+/// Maximum number of indicators in the core of an alert or in one part. This many fit in one change.
 pub const INDICATORS_MAX: usize = 250;
-/// Indicators that stand in the core of an alert whose others stand in parts: enough to see what it is about, few enough
-/// to come first on a thin line.
+/// Maximum number of indicators in the core of a new alert that has parts.
+///
+/// This is enough to characterise the alert, and small enough to arrive quickly over a low-bandwidth link.
 pub const INDICATORS_FIRST: usize = 100;
-/// Parts of one alert that one member can make over all of its life.
+/// Maximum number of parts that one member can create over the lifetime of an alert.
 pub const PARTS_MAX: usize = 256;
-/// Indicators of one alert with all of its parts.
+/// Maximum number of indicators in an alert, including all its parts.
 pub const INDICATORS_TOTAL_MAX: usize = 20_000;
-/// Elements of any other set.
+/// Maximum number of elements in a set that has no more specific limit.
 pub const ELEMENTS_MAX: usize = 200;
-/// Sightings of one response; more go into another alert or an attachment.
+/// Maximum number of sightings in one response. Further sightings belong in another alert or an attachment.
 pub const SIGHTINGS_MAX: usize = 2000;
-/// Largest count of one sighting (STIX 2.1 section 4.14).
+/// Maximum count of one sighting (STIX 2.1, section 4.14).
 pub const SIGHTING_COUNT_MAX: u64 = 999_999_999;
-/// Largest value of a confidence, in percent.
+/// Maximum confidence, as a percentage.
 pub const CONFIDENCE_MAX: i64 = 100;
-/// Concurrent values of one field that a view shows.
+/// Maximum number of concurrent values of one field that a view shows.
 pub const CONFLICT_VALUES_MAX: usize = 8;
 
-/// How concurrent values of a register join.
+/// Merge rule that selects the displayed value of a multi-value register from its concurrent values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Join {
-    /// The newest value is shown, all concurrent ones are listed as a conflict.
+    /// Last writer wins. All concurrent values are listed as a conflict.
     Newest,
-    /// The highest in the order of its words is shown, all are listed as a conflict.
+    /// The maximum in the order of the field's enum wins. All concurrent values are listed as a conflict.
     Highest,
-    /// The lowest is shown, all are listed as a conflict.
+    /// The minimum wins. All concurrent values are listed as a conflict.
     Lowest,
-    /// The latest time is shown.
+    /// The value with the latest time wins.
     Latest,
-    /// Fixed by the create; edits of it have no effect.
+    /// The create fixes the value, and edits have no effect.
     Immutable,
-    /// An ending that is concurrent with another change of the section does not end the record.
+    /// A terminal status ends the record only if it is not concurrent with another change of the section.
     Ending,
 }
 
-/// What becomes of an element that is added and removed concurrently.
+/// Merge rule of a set CRDT, which decides the outcome of a concurrent add and remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetJoin {
-    /// It stays.
+    /// Add-wins set: the element is present.
     AddWins,
-    /// It is gone.
+    /// Remove-wins set: the element is absent.
     RemoveWins,
-    /// Removal has no effect at all.
+    /// Grow-only set: removals are always ignored.
     GrowOnly,
 }
 
-/// What a name in an op means.
+/// CRDT type and merge rule of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// One value.
+    /// A register with a single displayed value.
     Register(Join),
-    /// Elements by key.
+    /// A set of keyed elements.
     Set(SetJoin),
 }
 
-/// Which table a section follows.
+/// The schema of a section: its table of fields and merge rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SectionSchema {
-    /// Core of an alert.
+    /// Core section of an alert.
     Alert,
-    /// A member's answer to an alert.
+    /// A member's response to an alert.
     Response,
-    /// Core of a contact.
+    /// Core section of a contact.
     Contact,
-    /// Core of a part of an alert.
+    /// Core section of a part of an alert.
     Part,
 }
 
 impl SectionSchema {
-    /// The table of a section; `None` where this version knows of none.
+    /// Returns the schema of a section, or `None` if this version defines none.
     #[must_use]
     pub fn of(kind: RecordKind, section: SectionId) -> Option<SectionSchema> {
         match (kind, section) {
@@ -110,7 +111,7 @@ impl SectionSchema {
         }
     }
 
-    /// The rules of the table, sorted by name.
+    /// Returns the fields and their rules, sorted by name.
     #[must_use]
     pub fn rules(self) -> &'static [(&'static str, Rule)] {
         match self {
@@ -121,7 +122,7 @@ impl SectionSchema {
         }
     }
 
-    /// The rule of a name; `None` for a name of a newer version.
+    /// Returns the rule of a field, or `None` if this version does not know the field.
     #[must_use]
     pub fn rule(self, name: &str) -> Option<Rule> {
         let rules = self.rules();

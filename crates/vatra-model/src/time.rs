@@ -1,4 +1,4 @@
-//! Time as the caller tells it: wall clock, monotonic clock and hybrid logical clock.
+//! Time types: wall clock, monotonic clock and hybrid logical clock (HLC). Callers supply the current time.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,45 +9,45 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::schema::string_schemas::inline_schema;
 
-/// Unix milliseconds, UTC. Serialises as RFC 3339 with three fraction digits.
+/// Wall-clock time in milliseconds since the Unix epoch. Serialised as RFC 3339 in UTC with three fractional digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
 pub struct WallMs(pub u64);
 
-/// Milliseconds of a clock that never goes back, from an arbitrary start.
+/// Monotonic time in milliseconds since an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
 pub struct MonoMs(pub u64);
 
 impl MonoMs {
-    /// This moment plus a number of milliseconds.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, ms: u64) -> MonoMs {
         MonoMs(self.0.saturating_add(ms))
     }
 
-    /// Milliseconds since an earlier moment, 0 if that is later.
+    /// Returns the milliseconds elapsed since `earlier`, or 0 if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: MonoMs) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Largest wall time that prints as RFC 3339: the end of the year 9999.
+/// Maximum wall-clock time that RFC 3339 can represent: the end of the year 9999.
 pub const WALL_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Where wall time begins, in UTC.
+/// The Unix epoch in UTC.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 impl WallMs {
-    /// So many milliseconds later.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, ms: u64) -> WallMs {
         WallMs(self.0.saturating_add(ms))
     }
 
-    /// Parses RFC 3339; times before 1970 and after 9999 are refused.
+    /// Parses an RFC 3339 timestamp. Returns `None` if it is invalid, before 1970 or after 9999.
     #[must_use]
     pub fn parse(text: &str) -> Option<WallMs> {
-        // The parser reads other forms of ISO 8601 too, and names of zones after the time.
+        // jiff also accepts other ISO 8601 forms and time zone annotations, so check for the RFC 3339 form first.
         let has_form = [(4, b'-'), (7, b'-'), (13, b':'), (16, b':')]
             .iter()
             .all(|(at, sign)| text.as_bytes().get(*at) == Some(sign));
@@ -92,40 +92,41 @@ inline_schema!(WallMs, {
     "examples": ["2026-01-14T06:30:00Z"],
 });
 
-/// Hybrid logical clock stamp: 48 bits of wall milliseconds, 16 bits of counter
-/// (Kulkarni et al., "Logical Physical Clocks", 2014).
+/// Hybrid logical clock timestamp: 48 bits of wall-clock milliseconds and a 16-bit counter (Kulkarni et al., "Logical
+/// Physical Clocks", 2014).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
 pub struct Hlc(pub u64);
 
-/// How far past local time a foreign stamp may push the local clock, in milliseconds.
+/// Maximum amount by which a remote timestamp can advance the local HLC beyond the wall clock, in milliseconds.
 pub const HLC_AHEAD_MS_MAX: u64 = 60_000;
 
 impl Hlc {
-    /// The stamp with this time and counter.
+    /// Creates a timestamp from its physical and logical components.
     #[must_use]
     pub fn new(wall: WallMs, counter: u16) -> Hlc {
         Hlc((wall.0 << 16) | u64::from(counter))
     }
 
-    /// Wall milliseconds of the stamp.
+    /// Returns the physical (wall-clock) component.
     #[must_use]
     pub fn wall(self) -> WallMs {
         WallMs(self.0 >> 16)
     }
 
-    /// Counter of the stamp.
+    /// Returns the logical counter.
     #[must_use]
     pub fn counter(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 
-    /// The next local stamp: later than `self` and not before `now`.
+    /// Returns the timestamp for the next local event: greater than `self` and not before `now`.
     #[must_use]
     pub fn tick(self, now: WallMs) -> Hlc {
         Hlc::new(now, 0).max(Hlc(self.0.saturating_add(1)))
     }
 
-    /// The local clock after seeing a foreign stamp, which moves it at most [`HLC_AHEAD_MS_MAX`] past `now`.
+    /// Returns the local clock after receiving a remote timestamp, which advances it to at most [`HLC_AHEAD_MS_MAX`]
+    /// past `now`.
     #[must_use]
     pub fn observe(self, remote: Hlc, now: WallMs) -> Hlc {
         let bound = Hlc::new(WallMs(now.0.saturating_add(HLC_AHEAD_MS_MAX)), 0);

@@ -1,8 +1,8 @@
-//! What people and programs see of a record: plain structs, the same bytes on every node that holds the same changes.
+//! Materialised views of records. Nodes that store the same changes produce byte-identical views.
 //!
-//! A view holds nothing local: no clock, position, arrival or node state. What depends on the time of
-//! looking (expired, on call, age of contact) is a function beside the view, never a field of it.
-//! `vatra-record` makes views; the JSON here is the API's and the digest's.
+//! A view contains no node-local state such as clock readings, positions or arrival times. Time-dependent properties
+//! (expired, on call, age of a contact) are methods, not fields. `vatra-record` builds the views, and their JSON form
+//! is used by both the API and the digest.
 
 mod alert;
 mod contact;
@@ -30,15 +30,15 @@ use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::string_schemas::inline_schema;
 use crate::time::WallMs;
 
-/// The view of a record. JSON has the variant's name in `record`, beside the fields.
+/// The view of a record. In JSON, the variant name is stored in the `record` field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "record", rename_all = "lowercase")]
 pub enum View {
-    /// An alert with its answers.
+    /// An alert with its responses.
     Alert(Box<AlertView>),
-    /// A contact of a roster.
+    /// A roster contact.
     Contact(Box<ContactView>),
-    /// A part of an alert; no answer has one.
+    /// A part of an alert. Never returned by the API.
     Part(Box<PartView>),
 }
 
@@ -52,7 +52,7 @@ impl JsonSchema for View {
     }
 }
 
-/// Adds to the schema of a variant what [`View`] adds to its JSON.
+/// Adds the `record` tag, which [`View`] inserts in the JSON, to the schema of a variant.
 fn add_record_tag(schema: &mut Schema, name: &str) {
     if let Some(serde_json::Value::Object(properties)) = schema.get_mut("properties") {
         properties.insert("record".to_owned(), serde_json::json!({"type": "string", "const": name}));
@@ -63,7 +63,7 @@ fn add_record_tag(schema: &mut Schema, name: &str) {
 }
 
 impl View {
-    /// The record.
+    /// Returns the record id.
     #[must_use]
     pub fn id(&self) -> RecordId {
         match self {
@@ -73,7 +73,7 @@ impl View {
         }
     }
 
-    /// The member that made the record.
+    /// Returns the member that created the record.
     #[must_use]
     pub fn owner(&self) -> MemberCode {
         match self {
@@ -83,7 +83,7 @@ impl View {
         }
     }
 
-    /// Who may read the record; `None` for the federation.
+    /// Returns the audience, or `None` if the whole federation may read the record.
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
         match self {
@@ -93,7 +93,7 @@ impl View {
         }
     }
 
-    /// What the record is.
+    /// Returns the type of the record.
     #[must_use]
     pub fn kind(&self) -> RecordKind {
         match self {
@@ -103,7 +103,7 @@ impl View {
         }
     }
 
-    /// What tells this state of the record's core from others.
+    /// Returns the version tag of the record's core section.
     #[must_use]
     pub fn version_tag(&self) -> String {
         match self {
@@ -113,7 +113,7 @@ impl View {
         }
     }
 
-    /// The alert, if it is one.
+    /// Returns the alert view if the record is an alert.
     #[must_use]
     pub fn as_alert(&self) -> Option<&AlertView> {
         match self {
@@ -122,7 +122,7 @@ impl View {
         }
     }
 
-    /// The contact, if it is one.
+    /// Returns the contact view if the record is a contact.
     #[must_use]
     pub fn as_contact(&self) -> Option<&ContactView> {
         match self {
@@ -131,7 +131,7 @@ impl View {
         }
     }
 
-    /// The part of an alert, if it is one.
+    /// Returns the part view if the record is a part.
     #[must_use]
     pub fn as_part(&self) -> Option<&PartView> {
         match self {
@@ -140,7 +140,7 @@ impl View {
         }
     }
 
-    /// When the record ceases to count, if that is known: an alert expires, a contact ends.
+    /// Returns the expiry time of an alert or the end of a contact's validity, if set.
     #[must_use]
     pub fn expires(&self) -> Option<WallMs> {
         match self {
@@ -150,8 +150,10 @@ impl View {
         }
     }
 
-    /// Shows that a change of the record lies past a fork. Whether one does follows from the forks known, not from the
-    /// record's changes, so the mark is no part of what the digest adds up.
+    /// Marks the record as having a change at or after a fork point.
+    ///
+    /// The mark depends on the known forks instead of on the record's changes, so it must not be included in the
+    /// digest.
     pub fn mark_forked(&mut self) {
         match self {
             View::Alert(alert) => alert.forked = true,
@@ -160,7 +162,7 @@ impl View {
         }
     }
 
-    /// The view as JSON; equal views have equal bytes on every node.
+    /// Serialises the view as canonical JSON. Equal views have equal bytes on every node.
     #[must_use]
     pub fn canonical_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(2048);
@@ -168,55 +170,58 @@ impl View {
         bytes
     }
 
-    /// What the record adds to the federation's digest: `SHA-256(record id || canonical bytes)`, or nothing if it is sealed.
+    /// Returns the record's contribution to the federation digest: `SHA-256(record id || canonical bytes)`, or zero if
+    /// the record is sealed.
     #[must_use]
     pub fn digest_item(&self) -> [u8; 32] {
         self.digest_item_of(&self.canonical_bytes())
     }
 
-    /// The same where its canonical bytes are at hand.
+    /// Returns [`digest_item`](Self::digest_item) computed from existing canonical bytes.
     #[must_use]
     pub fn digest_item_of(&self, canonical: &[u8]) -> [u8; 32] {
         if self.audience().is_some() { [0; 32] } else { Digest::item(self.id(), canonical) }
     }
 
-    /// The few facts by which lists and filters choose.
+    /// Returns the compact summary that lists and filters use.
     #[must_use]
     pub fn summary(&self) -> Summary {
         Summary::of(self)
     }
 }
 
-/// Concurrent values of fields, by field; elements of sets by `set/key`. The newest change's value is first.
+/// Concurrent values by field name, or by `set/key` for set elements. The value of the newest change comes first.
 pub type Conflicts = BTreeMap<String, Vec<Scalar>>;
 
-/// One of several concurrent values of a field. Structured values are their JSON text.
+/// One of several concurrent values of a field. Structured values appear as JSON text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Scalar {
-    /// Cleared or removed.
+    /// The field was cleared or the element was removed.
     Null(()),
-    /// Yes or no.
+    /// A boolean.
     Bool(bool),
-    /// A number.
+    /// An integer.
     Int(i64),
-    /// A text, a word, or a time as RFC 3339.
+    /// A string, an enum value, or an RFC 3339 time.
     Text(String),
 }
 
-/// Unix microseconds. The first three fraction digits of a `modified_at` are time, the last three tell states
-/// of one millisecond apart, so that no two states share record and time (STIX 2.1 section 3.6).
+/// Microseconds since the Unix epoch.
+///
+/// In a `modified_at`, the first three fractional digits are milliseconds. The last three distinguish versions within
+/// the same millisecond, because record id and time must identify a version (STIX 2.1, section 3.6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallUs(pub u64);
 
 impl WallUs {
-    /// A time with three more digits, taken modulo 1000.
+    /// Combines a time in milliseconds with three more fractional digits, taken modulo 1000.
     #[must_use]
     pub fn new(at: WallMs, digits: u16) -> WallUs {
         WallUs(at.0.saturating_mul(1000).saturating_add(u64::from(digits % 1000)))
     }
 
-    /// Milliseconds, rounded down.
+    /// Truncates the time to milliseconds.
     #[must_use]
     pub fn to_ms(self) -> WallMs {
         WallMs(self.0 / 1000)
@@ -250,7 +255,7 @@ impl<'de> Deserialize<'de> for WallUs {
     }
 }
 
-/// Short name of a set of newest changes, for `ETag` and `If-Match`: 16 hexadecimal digits.
+/// Hashes the head changes of a section to a tag of 16 hexadecimal digits, used for `ETag` and `If-Match`.
 #[must_use]
 pub fn version_tag(version: &[ChangeId]) -> String {
     let mut hash = Sha256::new();
@@ -260,11 +265,11 @@ pub fn version_tag(version: &[ChangeId]) -> String {
     hex::encode(&hash.finalize()[..8])
 }
 
-/// A JSON object with one more field behind its own, which need not be read for that.
+/// Appends a field to a serialised, non-empty JSON object without parsing it.
 ///
 /// # Panics
 ///
-/// If the value cannot be written as JSON, as a map whose keys are no text.
+/// Panics if `value` cannot be serialised as JSON, such as a map with non-string keys.
 #[must_use]
 pub fn with_field(mut object: Vec<u8>, name: &str, value: &impl Serialize) -> Vec<u8> {
     if object.pop_if(|last| *last == b'}').is_some() {

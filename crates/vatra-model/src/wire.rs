@@ -1,8 +1,8 @@
-//! What nodes say to each other over a link: one [`Message`] per frame.
+//! Messages of the replication protocol. Each frame on a link carries one [`Message`].
 //!
-//! A frame is the packed ([`crate::pack`]) bincode of one message. Entries travel in runs: what the receiver
-//! can work out for itself (log, seq, `prev` within a run, sizes, `changes_root`) is left out, so that a
-//! single small alert costs little more than its text and one signature.
+//! A frame is the bincode encoding of a message, compressed with [`crate::pack`]. Entries are sent in runs that omit
+//! every field the receiver can derive (log, sequence number, `prev` within a run, sizes and `changes_root`), so a
+//! small alert costs little more than its text and one signature. See `docs/reference/protocol.md`, section 7.
 
 mod beacon;
 mod bounds;
@@ -22,184 +22,188 @@ pub use bounds::MessageTooLarge;
 pub use pulse::{Pulse, SignedPulse};
 pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
 
-/// Version of the messages: the only one that this code speaks.
+/// Protocol version. This is the only version that the crate supports.
 pub const PROTOCOL_VERSION: u16 = 2;
 
-/// Uncompressed bytes of entries that a sender puts into one frame.
+/// Uncompressed size of the entries that a sender puts in one frame, in bytes.
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;
-/// Logs that one message may name.
+/// Maximum number of logs listed in one message.
 pub const MESSAGE_LOGS_MAX: usize = 4096;
-/// Pulses in one message.
+/// Maximum number of pulses in one message.
 pub const PULSES_MAX: usize = 256;
-/// Heights in one pulse.
+/// Maximum number of log heights in one pulse.
 pub const PULSE_HEIGHTS_MAX: usize = 256;
-/// Bytes of one pulse without its signature: as many heights with the longest numbers, and the rest.
+/// Maximum size of a pulse without its signature, in bytes. Fits [`PULSE_HEIGHTS_MAX`] heights of maximum length.
 pub const PULSE_BYTES_MAX: usize = 8 * 1024;
 
-/// One message of a link.
+/// A message on a link between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Message {
-    /// First of every link, both ways.
+    /// The first message on a link, sent by both sides.
     Hello(Hello),
-    /// Asks for the charter epochs after the one that the sender has.
+    /// Requests the charter epochs after `after`, the sender's current epoch.
     WantCharter { after: u64 },
-    /// A whole charter, as [`crate::charter::Charter::encode`] makes it.
+    /// A complete charter, as encoded by [`crate::charter::Charter::encode`].
     Charter { bytes: Vec<u8> },
-    /// What the sender holds.
+    /// The sender's frontier (version vector).
     Frontier(FrontierDigest),
-    /// A node's signed state announcement, flooded.
+    /// A node's signed state announcement, which is flooded through the mesh.
     Beacon(SignedBeacon),
-    /// The sender now holds these logs to these heights; the receiver pulls what does not come by push.
+    /// Announces the sender's new log heights. The receiver pulls any entries that do not arrive by push.
     Have { heights: Vec<(LogId, u64)> },
-    /// Asks for entries.
+    /// Requests a range of entries.
     Want(Want),
-    /// Entries: pushed, or as an answer.
+    /// Entries, either pushed or sent in response to a request.
     Entries(EntriesFrame),
-    /// Ends the answer to a [`Want`].
+    /// Ends the response to a [`Want`].
     Done {
         request: u32,
-        /// The server stopped at its byte budget; ask again for the rest.
+        /// Whether the server stopped at the byte budget. If so, the rest must be requested again.
         more: bool,
     },
-    /// Two signed headers that cannot be of one chain: the log ends before them.
+    /// Proof that a log has forked. Its trunk ends before the conflicting headers.
     Fork(Box<ForkProof>),
-    /// Asks for the header that the receiver holds at a place of a log, to find where two chains part.
+    /// Requests the receiver's header at a sequence number, to find the point where two chains diverge.
     Probe { log: LogId, seq: u64 },
-    /// Answers a probe.
+    /// Response to a [`Message::Probe`].
     Header {
         log: LogId,
         seq: u64,
-        /// The header there; `None` if nothing is held.
+        /// The stored header, or `None` if the sender does not have that entry.
         header: Option<SignedHeader>,
     },
-    /// Asks which strays of a forked log the receiver holds.
+    /// Requests the list of the receiver's strays for a forked log.
     WantStrayList { log: LogId },
-    /// Strays that the sender holds.
+    /// Lists strays that the sender stores.
     StrayList(StrayList),
-    /// Asks for strays; answered with entries and [`Message::Done`].
+    /// Requests specific strays. The response is entries followed by [`Message::Done`].
     WantStrays {
-        /// Number of the request on this link.
+        /// Request id, unique on this link.
         request: u32,
         log: LogId,
-        /// Place and hash of each.
+        /// Sequence number and hash of each requested stray.
         items: Vec<(u64, EntryHash)>,
     },
-    /// Hash of the last frontier heard from the receiver. Before the hello: its next frontier may name only what
-    /// changed since. Later: asks for what changed since.
+    /// Reports the hash of the last frontier received from the peer, so that the peer can send a delta.
+    ///
+    /// Before the hello, it allows the peer's next frontier to list only the logs that changed. Later, it requests
+    /// those changes.
     Resume {
-        /// As [`crate::Frontier::hash`] makes it; zeros if none was heard.
+        /// The result of [`crate::Frontier::hash`], or all zeros if no frontier has been received.
         last_frontier: [u8; 32],
     },
-    /// What seldom changing beacons leave out, of one or several nodes.
+    /// Pulses of one or more nodes: the frequently changing state that beacons omit.
     Pulses {
-        /// At most [`PULSES_MAX`] of different nodes, each of at most [`PULSE_BYTES_MAX`]; a sender keeps a message
-        /// below [`FRAME_ENTRIES_BYTES`].
+        /// At most [`PULSES_MAX`] pulses from distinct nodes, each of at most [`PULSE_BYTES_MAX`]. Senders keep the
+        /// message below [`FRAME_ENTRIES_BYTES`].
         pulses: Vec<SignedPulse>,
     },
-    /// The sender will not link with the receiver and ends the link.
+    /// Rejects the link. The sender closes it afterwards.
     Rejected {
-        /// Why, for the receiver's operator; at most [`REFUSAL_BYTES_MAX`].
+        /// Reason for the receiver's operator, of at most [`REJECT_REASON_BYTES_MAX`] bytes.
         reason: String,
     },
-    /// Between nodes of one site: what they agree on there, in the encoding of that.
+    /// A message of the agreement protocol between nodes of the same site, opaque to this layer.
     Site {
-        /// At most [`SITE_BYTES_MAX`].
+        /// Encoded message of at most [`SITE_BYTES_MAX`] bytes.
         bytes: Vec<u8>,
     },
 }
 
-/// Bytes of a reason to end a link.
+/// Maximum length of the reason in [`Message::Rejected`], in bytes.
 pub const REJECT_REASON_BYTES_MAX: usize = 1024;
-/// Bytes of a message between nodes of one site.
+/// Maximum size of the payload of [`Message::Site`], in bytes.
 pub const SITE_BYTES_MAX: usize = 512 * 1024;
 
-/// Strays of a forked log that the sender holds: all of them in answer to a question, else those that are new.
+/// The sender's strays for a forked log: all of them in response to a request, and otherwise only new ones.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StrayList {
-    /// The log.
+    /// The forked log.
     pub log: LogId,
-    /// The fork place that the sender knows.
+    /// The fork point known to the sender.
     pub fork_point: u64,
-    /// Hash of the last entry of the trunk (zero for a trunk of none); `None` while the sender lacks a part of it.
+    /// Hash of the last trunk entry, or all zeros if the trunk is empty. `None` while the sender's trunk is incomplete.
     pub trunk: Option<EntryHash>,
     /// The head of the log in the sender's frontier.
     pub head: EntryHash,
-    /// With the messages just before it, this one names all of the sender's strays.
+    /// Whether this message and the ones immediately before it list all the sender's strays.
     pub complete: bool,
-    /// Place and hash of each stray, in order; at most [`crate::limits::MESSAGE_STRAYS_MAX`].
+    /// Sequence number and hash of each stray, sorted. At most [`crate::limits::MESSAGE_STRAYS_MAX`].
     pub items: Vec<(u64, EntryHash)>,
 }
 
-/// Introduces a node on a link.
+/// Handshake message that introduces a node on a link.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Hello {
-    /// Newest protocol version that the sender speaks.
+    /// Newest protocol version that the sender supports.
     pub version: u16,
-    /// Oldest that it understands.
+    /// Oldest protocol version that the sender supports.
     pub version_min: u16,
-    /// Its signed certificate.
+    /// The sender's encoded certificate.
     pub certificate: Vec<u8>,
-    /// The incarnation of its store.
+    /// Incarnation of the sender's store.
     pub incarnation: Incarnation,
-    /// Hash of its charter's first epoch: another one is another federation.
+    /// Hash of the first charter epoch, which identifies the federation.
     pub founding: [u8; 32],
-    /// Its charter epoch.
+    /// Number of the sender's current charter epoch.
     pub charter_epoch: u64,
     /// Hash of that epoch.
     pub charter_hash: [u8; 32],
-    /// Hash of its frontier.
+    /// Hash of the sender's frontier.
     pub frontier_hash: [u8; 32],
-    /// Its wall clock, to flag skew.
+    /// The sender's wall-clock time, used to detect clock skew.
     pub clock: WallMs,
-    /// Software version, for people.
+    /// Human-readable software version.
     pub software: String,
 }
 
-/// Heights and heads of logs.
+/// A frontier, or a delta of one, in wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FrontierDigest {
-    /// All of the sender's logs, or only those that changed since it last told this peer.
+    /// Whether `heads` lists all the sender's logs, instead of only those that changed since the last frontier sent to
+    /// this peer.
     pub complete: bool,
-    /// Log, height and hash of the last contiguous entry.
+    /// Id, height and head hash of each log.
     pub heads: Vec<(LogId, u64, EntryHash)>,
 }
 
-/// Asks one peer for a range of one log.
+/// Anti-entropy request for a range of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Want {
-    /// Number of the request on this link.
+    /// Request id, unique on this link.
     pub request: u32,
-    /// The log.
+    /// Log to read from.
     pub log: LogId,
-    /// First entry wanted.
+    /// First requested sequence number.
     pub from: u64,
-    /// First entry not wanted.
+    /// End of the range, exclusive.
     pub to: u64,
-    /// Which of them.
+    /// Classes of the entries to return.
     pub classes: WantClasses,
-    /// Uncompressed bytes after which the server stops with `more`.
+    /// Uncompressed bytes after which the server stops and sets `more` in [`Message::Done`].
     pub budget: u32,
 }
 
-/// Which entries of a range are wanted. Urgent ones are asked for ahead of the rest, and then the rest without
-/// them, so that nothing comes twice.
+/// Class filter of a [`Want`].
+///
+/// A node requests urgent entries first and then the remaining classes, so that no entry is transferred twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum WantClasses {
-    /// All.
+    /// All classes.
     All,
-    /// Those of class flash and priority.
+    /// Flash and priority entries.
     Urgent,
-    /// The others.
+    /// Routine and bulk entries.
     Rest,
-    /// Those of class flash.
+    /// Flash entries only.
     Flash,
-    /// Those of class priority.
+    /// Priority entries only.
     Priority,
 }
 
 impl WantClasses {
-    /// Whether an entry of this class is wanted.
+    /// Returns whether the filter matches `class`.
     #[must_use]
     pub fn include(self, class: Class) -> bool {
         match self {
@@ -211,13 +215,13 @@ impl WantClasses {
         }
     }
 
-    /// Whether the answer goes ahead of a backlog.
+    /// Returns whether the response is sent ahead of any backlog.
     #[must_use]
     pub fn is_urgent(self) -> bool {
         self.response_class() != Class::Bulk
     }
 
-    /// The class of entries beside which the answer travels.
+    /// Returns the class of the lane in which the response is sent.
     #[must_use]
     pub fn response_class(self) -> Class {
         match self {
@@ -228,7 +232,7 @@ impl WantClasses {
     }
 }
 
-// A full frame of the largest entry must fit, whatever it compresses to.
+// A full frame plus the largest entry must fit the frame limit, even if it is incompressible.
 const _: () = assert!(FRAME_ENTRIES_BYTES + ENTRY_BYTES_MAX + 64 * 1024 <= FRAME_BYTES_MAX);
 
 #[cfg(test)]
@@ -240,7 +244,7 @@ mod tests {
 
     #[test]
     fn maximum_log_count_fits_in_one_message() {
-        // Ids and hashes do not compress: what is counted here is what a frame carries.
+        // Real ids and hashes are incompressible, so the uncompressed size is the size on the wire.
         let log = |number: usize| LogId([u8::try_from(number % 251).expect("small"); 16]);
         let heads = (0..crate::limits::LOGS_MAX).map(|n| (log(n), u64::MAX, EntryHash([7; 32]))).collect();
         let frontier = Message::Frontier(FrontierDigest { complete: true, heads });
@@ -251,7 +255,7 @@ mod tests {
 
     #[test]
     fn oversized_length_and_trailing_bytes_are_rejected() {
-        // Entries, request none, 2^40 descriptors.
+        // An `Entries` message with no request id that declares 2^40 descriptors.
         let hostile = [7, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0];
         assert!(codec::decode::<Message>(&hostile, "a message").is_err());
         let mut trailing = codec::encode(&Message::Have { heights: vec![] });

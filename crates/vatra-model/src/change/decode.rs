@@ -1,4 +1,4 @@
-//! Changes out of CBOR: what is not known is left out, what is malformed is named.
+//! CBOR decoder for changes. Skips unknown keys for forward compatibility and rejects malformed values.
 
 use std::str::FromStr;
 
@@ -17,10 +17,10 @@ use crate::limits::{
     SET_KEY_BYTES_MAX,
 };
 
-/// Top-level keys of one change, known and unknown.
+/// Maximum number of top-level keys in a change, including unknown keys.
 const CHANGE_KEYS_MAX: usize = 64;
 
-/// The known keys of a change's map, before they are fitted together.
+/// The recognised fields of a change, collected before its type is known.
 #[derive(Default)]
 pub(super) struct RawChange {
     kind: Option<u64>,

@@ -1,4 +1,4 @@
-//! Changes as CBOR.
+//! CBOR encoder for changes.
 
 use minicbor::Encoder;
 

@@ -1,4 +1,4 @@
-//! Numbers of the keys of a change and its operations; docs/protocol.md tells what stands under each.
+//! CBOR map keys and type codes of changes and operations. See `docs/reference/protocol.md`, section 3.
 
 pub(super) const TYPE_CREATE: u64 = 1;
 pub(super) const TYPE_EDIT: u64 = 2;

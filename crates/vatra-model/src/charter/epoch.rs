@@ -1,4 +1,4 @@
-//! One epoch of a charter: who is named, how it is written, and who signed it.
+//! Charter epochs: content, validation, CBOR encoding and signatures.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,18 @@ use crate::ids::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
 use crate::keys::{LABEL_CHARTER, Public, Secret, SignatureBytes};
 use crate::limits::MEMBERS_MAX;
 
-/// What a member may do.
+/// The role of a member in the federation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MemberRole {
-    /// Originates alerts and signs the charter.
+    /// A full member, which originates alerts and signs charter epochs.
     Member = 1,
-    /// Reads, and relays, but originates nothing.
+    /// An observer, which reads and relays records but originates none.
     Observer = 2,
 }
 
 impl MemberRole {
-    /// The role as people write it.
+    /// Returns the lower-case name of the role.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -37,80 +37,81 @@ impl MemberRole {
     }
 }
 
-/// One member as the charter names it.
+/// A member as listed in a charter epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CharterMember {
-    /// Its code.
+    /// Member code, such as `UA`.
     pub code: MemberCode,
-    /// Its name.
+    /// Human-readable name.
     pub name: String,
-    /// What it may do.
+    /// Role in the federation.
     pub role: MemberRole,
-    /// Its root key.
+    /// Ed25519 root public key.
     pub root: RootKey,
-    /// Its X25519 sealing key.
+    /// X25519 public key for sealing.
     pub sealing: [u8; 32],
-    /// Where its nodes can be reached, as `host:port` texts; informative.
+    /// Addresses of the member's nodes as `host:port`. Informational only.
     pub addresses: Vec<String>,
 }
 
-/// A node key that is no longer trusted past the named entries.
+/// Revocation of a node key. Entries after the listed ones are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocation {
-    /// The key.
+    /// The revoked key.
     pub key: NodeKey,
-    /// Whose key it is, for people, such as `vilnius-2 of LT`; empty if nobody said.
+    /// Human-readable name of the node, such as `vilnius-2 of LT`. May be empty.
     pub name: String,
-    /// The member whose logs alone it ends, as it made the revocation itself: others may have certified the key too. `None`
-    /// for all logs of the key, as a federation decides.
+    /// Member whose logs are affected, or `None` if the federation revokes the key for all logs.
+    ///
+    /// A unilateral revocation is limited to its author's logs, because other members may have certified the same key.
     pub only_of: Option<MemberCode>,
-    /// Last valid entry of each of its logs; logs not named have none.
+    /// Last valid entry of each log of the key. Logs that are not listed have no valid entries.
     pub last_valid: Vec<(LogId, Seq, EntryHash)>,
 }
 
-/// What one epoch says.
+/// The content of one charter epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CharterEpoch {
-    /// Number, from 1.
+    /// Epoch number, starting at 1.
     pub epoch: u64,
-    /// SHA-256 of the previous epoch's body; zero for epoch 1.
+    /// SHA-256 hash of the previous epoch's body, or all zeros for epoch 1.
     pub previous: [u8; 32],
     /// Name of the federation.
     pub federation: String,
     /// Members, sorted by code.
     pub members: Vec<CharterMember>,
-    /// Node keys that this epoch revokes, sorted by key and member. What earlier ones revoked stays revoked.
+    /// Node keys that this epoch revokes, sorted by key and member. Revocations from earlier epochs remain in force.
     pub revocations: Vec<Revocation>,
-    /// Sets of members that writers can name as `@name`.
+    /// Named sets of members, which an audience can refer to as `@name`.
     pub groups: BTreeMap<String, Audience>,
-    /// When old alerts are pruned; never if `None`.
+    /// Retention policy. If `None`, alerts are never pruned.
     pub retention: Option<Retention>,
 }
 
-/// How long a federation keeps alerts that have ended or expired.
+/// Retention policy for alerts that have ended or expired.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
-    /// The time after an alert's end and its last change.
+    /// Retention period in seconds, counted from an alert's end or last change, whichever is later.
     pub seconds: u32,
     /// Members that pruning does not wait for.
     pub waived: Vec<MemberCode>,
 }
 
-/// An epoch with its signed bytes and the signatures collected so far.
+/// An epoch with its encoded body and the signatures collected so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedEpoch {
     pub(super) epoch: CharterEpoch,
     pub(super) body: Vec<u8>,
-    /// By root key, so that one root counts once.
+    /// Signatures by root key, so that each root is counted once.
     pub(super) signatures: BTreeMap<RootKey, SignatureBytes>,
 }
 
 impl CharterEpoch {
-    /// Checks names, order and uniqueness.
+    /// Validates names, limits, ordering and uniqueness.
     ///
     /// # Errors
-    /// [`CharterError::Rule`] with the first broken rule.
+    /// Returns [`CharterError::Rule`] for the first rule that is violated.
     pub fn check(&self) -> Result<(), CharterError> {
         let rule = |problem: String| Err(CharterError::Rule { epoch: self.epoch, problem });
         let is_valid_name = |name: &str| {
@@ -187,12 +188,12 @@ impl CharterEpoch {
         Ok(())
     }
 
-    /// The members that originate alerts and sign charters.
+    /// Returns the full members, which originate alerts and sign charter epochs.
     pub fn full_members(&self) -> impl Iterator<Item = &CharterMember> {
         self.members.iter().filter(|member| member.role == MemberRole::Member)
     }
 
-    /// The member with this code.
+    /// Returns the member with this code, if any.
     #[must_use]
     pub fn member(&self, code: MemberCode) -> Option<&CharterMember> {
         self.members.iter().find(|member| member.code == code)
@@ -316,7 +317,7 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
 }
 
 impl Revocation {
-    /// Checks the bounds; the error says what is wrong.
+    /// Checks the size limits and returns a description of the first violation.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.last_valid.len() > REVOCATION_LOGS_MAX {
             return Err(format!("a revocation may list at most {REVOCATION_LOGS_MAX} logs"));
@@ -329,13 +330,14 @@ impl Revocation {
         Ok(())
     }
 
-    /// What revocations of one epoch are sorted by, and told apart.
+    /// Returns the key and the affected member. Revocations in an epoch are sorted by scope and unique per scope.
     #[must_use]
     pub fn scope(&self) -> (NodeKey, Option<MemberCode>) {
         (self.key, self.only_of)
     }
 
-    /// Writes `[key, [[log, seq, hash], ..], name, member]`; of the last two what is not there is left out.
+    /// Encodes `[key, [[log, seq, hash], ..], name, member]`, omitting the last two items from the end if they are
+    /// absent.
     pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
         let has_name = !self.name.is_empty() || self.only_of.is_some();
         e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?
@@ -381,34 +383,34 @@ impl Revocation {
 }
 
 impl SignedEpoch {
-    /// An epoch without signatures.
+    /// Creates an unsigned epoch.
     ///
     /// # Errors
-    /// [`CharterError::Rule`] if the epoch breaks a rule.
+    /// Returns [`CharterError::Rule`] if the epoch fails validation.
     pub fn draft(epoch: CharterEpoch) -> Result<SignedEpoch, CharterError> {
         epoch.check()?;
         let body = epoch.encode();
         Ok(SignedEpoch { epoch, body, signatures: BTreeMap::new() })
     }
 
-    /// What it says.
+    /// Returns the content of the epoch.
     #[must_use]
     pub fn epoch(&self) -> &CharterEpoch {
         &self.epoch
     }
 
-    /// The roots that have signed.
+    /// Returns the root keys that have signed the epoch.
     pub fn signers(&self) -> impl Iterator<Item = &RootKey> {
         self.signatures.keys()
     }
 
-    /// SHA-256 of the signed bytes.
+    /// Returns the SHA-256 hash of the signed body.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(&self.body).into()
     }
 
-    /// The same of an encoded epoch, of which nothing else is looked at.
+    /// Returns the hash of an encoded epoch without decoding its body or signatures.
     pub(super) fn hash_of(bytes: &[u8]) -> Result<[u8; 32], CharterError> {
         let mut d = Decoder::new(bytes);
         expect_array(&mut d, "signed epoch", 2)?;
@@ -416,15 +418,15 @@ impl SignedEpoch {
         Ok(Sha256::digest(body).into())
     }
 
-    /// Adds a root's signature.
+    /// Signs the epoch with a root key.
     pub fn sign(&mut self, root: &Secret) {
         self.signatures.insert(root.root_key(), root.sign(LABEL_CHARTER, &self.body));
     }
 
-    /// Adds the signatures that another copy of the same epoch has collected.
+    /// Adds the signatures from another copy of the same epoch.
     ///
     /// # Errors
-    /// [`CharterError::Chain`] if it is another epoch's copy.
+    /// Returns [`CharterError::Chain`] if `other` has a different body.
     pub fn merge(&mut self, other: &SignedEpoch) -> Result<(), CharterError> {
         if self.body != other.body {
             return Err(CharterError::Chain { expected_after: self.epoch.epoch, found: other.epoch.epoch });
@@ -433,10 +435,10 @@ impl SignedEpoch {
         Ok(())
     }
 
-    /// How many of the voters' signatures are there and how many are needed.
+    /// Returns the number of signatures from full members of `voters`, and the number required for a majority.
     ///
     /// # Errors
-    /// [`CharterError::Signature`] if any signature is not its root's.
+    /// Returns [`CharterError::Signature`] if any signature is invalid.
     pub fn votes(&self, voters: &CharterEpoch) -> Result<(usize, usize), CharterError> {
         for (root, signature) in &self.signatures {
             let verified = Public::new(&root.0).and_then(|key| key.verify(LABEL_CHARTER, &self.body, signature));
@@ -446,7 +448,7 @@ impl SignedEpoch {
         Ok((have, voters.full_members().count() / 2 + 1))
     }
 
-    /// The epoch and its signatures as CBOR: `[body, [[root, signature], ..]]`.
+    /// Encodes the epoch and its signatures as CBOR: `[body, [[root, signature], ..]]`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.body.len() + 128);
@@ -462,10 +464,10 @@ impl SignedEpoch {
         bytes
     }
 
-    /// Reads an epoch with its signatures; nothing is verified yet.
+    /// Decodes and validates an epoch without verifying its signatures.
     ///
     /// # Errors
-    /// [`CharterError::Malformed`] or [`CharterError::Rule`].
+    /// Returns [`CharterError::Malformed`] if the encoding is invalid, or [`CharterError::Rule`] if validation fails.
     pub fn decode(bytes: &[u8]) -> Result<SignedEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
         expect_array(&mut d, "signed epoch", 2)?;

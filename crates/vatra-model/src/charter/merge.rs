@@ -1,4 +1,4 @@
-//! Charters as they come from files, bundles and peers, and what two copies of one say together.
+//! Decoding of untrusted charters from files, bundles and peers, and merging of two copies of a charter.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +15,25 @@ use crate::cbor;
 use crate::ids::MemberCode;
 use crate::limits::MEMBERS_MAX;
 
-/// Revocations of one member that may fail to verify before the rest of it is left out: each costs a check of a signature,
-/// and anybody can make any number of them. An honest copy has some where the member's root key was replaced since.
+/// Maximum number of invalid statements per member before its remaining statements are ignored.
+///
+/// Each one costs a signature check, and an attacker can fabricate any number. An honest copy contains some if the
+/// member's root key has since been replaced.
 const FAILURES_MAX: usize = 4;
 
-/// What comes of another copy of a charter.
+/// Result of merging another copy of the charter into the local one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MergeOutcome {
-    /// What both say together, if that is more than this one did.
+    /// The merged charter, or `None` if the other copy added nothing.
     pub charter: Option<Charter>,
-    /// The other copy lacks something that is known here.
+    /// Whether the other copy is missing something that the merged charter contains.
     pub peer_is_behind: bool,
-    /// The first epoch that is another one there, if both go on from a common one and neither can take the other's place.
+    /// Number of the first conflicting epoch, if the copies branch from a common epoch and the other branch cannot
+    /// replace the local one.
     pub diverged: Option<u64>,
 }
 
-/// A charter with nothing of it looked at.
+/// The items of an encoded charter, before verification.
 struct RawCharter<'b> {
     epochs: Vec<&'b [u8]>,
     own: Vec<OwnRevocation>,
@@ -38,10 +41,10 @@ struct RawCharter<'b> {
 }
 
 impl Charter {
-    /// Reads and verifies a charter.
+    /// Decodes and verifies a charter.
     ///
     /// # Errors
-    /// [`CharterError`] names the epoch and what does not hold.
+    /// Returns a [`CharterError`] for the first epoch or statement that is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Charter, CharterError> {
         let parts = split(bytes)?;
         let mut epochs = parts.epochs.into_iter();
@@ -50,7 +53,8 @@ impl Charter {
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
         parts.rekeys.into_iter().try_for_each(|rekey| charter.add_rekey(rekey))?;
         for own in parts.own {
-            // One that was taken in stays in force when a later epoch gives the member another root key.
+            // An accepted revocation stays valid after a later epoch replaces the member's root key, so try every
+            // epoch.
             let listings = charter.epochs.iter().rev().filter_map(|epoch| epoch.epoch.member(own.member));
             let mut verified = listings.map(|member| own.verify(charter.founding_hash(), member));
             let problem = "the member is not in the charter".to_owned();
@@ -67,16 +71,18 @@ impl Charter {
         Ok(charter)
     }
 
-    /// What this charter and another copy of it say together. Epochs that are known are compared by hash alone: no key and
-    /// no signature is looked at but of what is new, one after the other, as anybody can make a long chain, and of one
-    /// that is another federation's the first hash tells. They stay as they are here: other copies of them may have fewer
-    /// signatures, or forged ones.
+    /// Merges another encoded copy of the charter with this one.
     ///
-    /// Members may have signed two epochs of one number by mistake. The one that went on takes the place of the newest one
-    /// here if it keeps all that this one said of members and revocations, so that nothing which was shown disappears.
+    /// Known epochs are compared by hash only, and the local versions are kept, because other copies may have fewer or
+    /// forged signatures. Only new epochs are verified, one at a time, which bounds the cost of a fabricated long
+    /// chain. A charter of another federation is rejected by its first hash.
+    ///
+    /// Members may sign two epochs with the same number by mistake. A branch that has been extended further replaces
+    /// the local newest epoch, provided that it preserves that epoch's members and revocations, so that no visible
+    /// record disappears.
     ///
     /// # Errors
-    /// [`CharterError`] names the epoch and what does not hold.
+    /// Returns a [`CharterError`] if the copy is malformed, belongs to another federation, or has an invalid new epoch.
     pub fn merged(&self, bytes: &[u8]) -> Result<MergeOutcome, CharterError> {
         let theirs = split(bytes)?;
         let (mut charter, diverged) = self.extended_with(&theirs.epochs)?;
@@ -88,7 +94,7 @@ impl Charter {
                 *failed += 1;
             }
         }
-        // The newest first: then no more of them are verified than are kept.
+        // Process the newest rotations first, so that no more are verified than are retained.
         let mut rekeys: Vec<&Rekey> = theirs.rekeys.iter().collect();
         rekeys.sort_unstable_by(|a, b| b.cmp(a));
         for rekey in rekeys {
@@ -104,8 +110,8 @@ impl Charter {
         Ok(MergeOutcome { charter, peer_is_behind, diverged })
     }
 
-    /// This charter with the epochs of another copy that go on from it, and the first epoch that is another one there if
-    /// that keeps them apart.
+    /// Returns this charter extended with the new epochs in `theirs`, and the number of the first conflicting epoch if
+    /// the copies cannot be reconciled.
     fn extended_with(&self, theirs: &[&[u8]]) -> Result<(Charter, Option<u64>), CharterError> {
         let mut differing = None;
         for (ours, theirs) in self.epochs.iter().zip(theirs) {
@@ -125,8 +131,9 @@ impl Charter {
         let known = charter.epochs.len();
         theirs.iter().skip(known).try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
         if differing.is_some() {
-            // Those who decide under our newest epoch must have agreed to what follows the other one. A founder is the only
-            // voter of the first epoch, and whoever steals its key would rule all who are still at the second.
+            // The voters of our newest epoch must have signed the successor of the rival epoch. A founder may be the
+            // only voter in epoch 1, so a thief of its key could otherwise take over every node that is still at
+            // epoch 2.
             let (have, need) = charter.epochs[known + 1].votes(self.current())?;
             if have < need || !charter.preserves(self.current()) {
                 return Ok((self.clone(), differing));
@@ -136,7 +143,7 @@ impl Charter {
         Ok((charter, None))
     }
 
-    /// The charter as it was before its newest epoch.
+    /// Returns the charter without its newest epoch.
     fn without_newest(&self) -> Result<Charter, CharterError> {
         let mut epochs = self.epochs[..self.epochs.len() - 1].iter().cloned();
         let mut charter =
@@ -146,7 +153,7 @@ impl Charter {
         Ok(charter)
     }
 
-    /// Whether whoever an epoch names may still have written, and what it revokes is revoked.
+    /// Returns whether this charter preserves the write permissions and the revocations of `epoch`.
     fn preserves(&self, epoch: &CharterEpoch) -> bool {
         let lists_root =
             |root| self.epochs.iter().flat_map(|epoch| &epoch.epoch.members).any(|member| member.root == root);
@@ -155,7 +162,7 @@ impl Charter {
     }
 }
 
-/// The parts of a charter, with no signature looked at.
+/// Splits an encoded charter into its items without verifying signatures.
 fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
     if bytes.len() > CHARTER_BYTES_MAX {
         return Err(CharterError::Malformed { what: "too long" });

@@ -1,7 +1,7 @@
-//! Revocations that a member signs alone, for keys of its own nodes: in force at once, without an epoch.
+//! Unilateral revocations: a member revokes one of its own node keys with immediate effect, without a new epoch.
 //!
-//! Each travels with the charter and holds by the root key that the epoch in force gives the member. All that are known
-//! count together, so the order in which they come does not matter. The next epoch takes them in.
+//! These revocations are replicated with the charter and verified against the member's root key in the current epoch.
+//! All known revocations apply together, so their arrival order does not matter. The next epoch incorporates them.
 
 use std::cmp::Ordering;
 
@@ -14,21 +14,21 @@ use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REVOCATION, Public, Secret, SignatureBytes};
 
-/// A member's own word that the key of one of its nodes is no longer trusted past the named entries.
+/// A member's signed revocation of one of its own node keys. Entries after the listed ones are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnRevocation {
-    /// The member. Of a key that other members certified as well, nothing but this member's logs is meant.
+    /// The revoking member. If other members have certified the same key, their logs are unaffected.
     pub member: MemberCode,
-    /// Which key, and how much of its logs stays valid.
+    /// The revoked key and the last valid entry of each of its logs.
     pub revocation: Revocation,
     signature: SignatureBytes,
 }
 
 impl OwnRevocation {
-    /// Signs a revocation for the federation whose founding epoch has this hash.
+    /// Signs a revocation for the federation with the founding hash `founding`.
     ///
     /// # Errors
-    /// [`CharterError::Own`] if it names too many logs, or its name is too long.
+    /// Returns [`CharterError::Own`] if the revocation lists too many logs or has an invalid name.
     pub fn sign(
         founding: [u8; 32],
         member: MemberCode,
@@ -41,7 +41,7 @@ impl OwnRevocation {
         Ok(OwnRevocation { member, revocation, signature })
     }
 
-    /// Checks that a member's root key has signed it.
+    /// Verifies the signature against the member's root key.
     pub(super) fn verify(&self, founding: [u8; 32], member: &CharterMember) -> Result<(), CharterError> {
         let bytes = signed_bytes(founding, self.member, &self.revocation);
         let verified =
@@ -50,7 +50,7 @@ impl OwnRevocation {
         verified.map_err(|_| CharterError::Own { member: self.member, problem })
     }
 
-    /// The order in which a charter lists them.
+    /// Compares revocations in the order in which a charter lists them.
     pub(super) fn order(&self, other: &OwnRevocation) -> Ordering {
         let key = |own: &'_ OwnRevocation| (own.member, own.revocation.key);
         let rest =
@@ -58,14 +58,15 @@ impl OwnRevocation {
         key(self).cmp(&key(other)).then_with(|| rest(self).cmp(&rest(other)))
     }
 
-    /// Whether another one makes this one needless. Of two that say the same the first in order stays.
+    /// Returns whether `other` makes this revocation redundant. Of two equivalent revocations, the one that sorts first
+    /// is kept.
     fn is_covered_by(&self, other: &OwnRevocation) -> bool {
         let is_same_key = (self.member, self.revocation.key) == (other.member, other.revocation.key);
         let (ours, theirs) = (&self.revocation, &other.revocation);
         is_same_key && theirs.ends_no_later(ours) && (!ours.ends_no_later(theirs) || other.order(self).is_lt())
     }
 
-    /// Writes `[member, revocation, signature]`.
+    /// Encodes `[member, revocation, signature]`.
     pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(3)?.str(self.member.as_str())?;
         self.revocation.encode(e)?;
@@ -82,7 +83,7 @@ impl OwnRevocation {
     }
 }
 
-/// `[founding hash, member, revocation]`.
+/// Returns the bytes to sign: `[founding hash, member, revocation]`.
 fn signed_bytes(founding: [u8; 32], member: MemberCode, revocation: &Revocation) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut e = Encoder::new(&mut bytes);
@@ -94,14 +95,14 @@ fn signed_bytes(founding: [u8; 32], member: MemberCode, revocation: &Revocation)
     bytes
 }
 
-/// What a list has to do with one more.
+/// Whether a revocation can be added to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Insertion {
-    /// It would be news.
+    /// The revocation is new and within the member's limit.
     Allowed,
-    /// It says nothing new.
+    /// Existing revocations already cover it.
     Redundant,
-    /// Its member has as many as may be.
+    /// The member has reached its limit.
     Full,
 }
 
@@ -113,7 +114,7 @@ pub(super) fn check_insertion(list: &[OwnRevocation], own: &OwnRevocation) -> In
     if list.iter().filter(stays).count() < OWN_REVOCATIONS_MAX { Insertion::Allowed } else { Insertion::Full }
 }
 
-/// Adds one to a list that is in order and has none that another makes needless.
+/// Inserts a revocation in sorted order and removes those that it makes redundant.
 pub(super) fn add(list: &mut Vec<OwnRevocation>, own: OwnRevocation) {
     list.retain(|existing| !existing.is_covered_by(&own));
     let index = list.partition_point(|existing| existing.order(&own).is_lt());

@@ -1,7 +1,8 @@
-//! Sealing keys that members replace alone, by their root key: in force at once, without an epoch.
+//! Sealing key rotation: a member replaces its sealing key with immediate effect, using only its root key.
 //!
-//! The statements travel with the charter, and the one with the highest number counts. No epoch takes them in, because a
-//! draft that was signed over weeks could bring back a key that was replaced meanwhile. They lapse with the root key.
+//! Rotations are replicated with the charter, and the one with the highest number wins. Epochs never incorporate them,
+//! because an epoch that takes weeks to sign could reinstate a key that was replaced in the meantime. A rotation lapses
+//! when the member's root key is replaced.
 
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
@@ -13,7 +14,7 @@ use crate::ids::MemberCode;
 use crate::keys::{LABEL_REKEY, Public, Secret, SignatureBytes};
 use crate::time::WallMs;
 
-/// A member's own word that it has another sealing key. Of one member's the greatest counts.
+/// A member's signed announcement of a new sealing key. The greatest one per member is current.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rekey {
     pub(super) member: MemberCode,
@@ -23,28 +24,30 @@ pub(super) struct Rekey {
 }
 
 impl Charter {
-    /// The key to which records for a member are sealed now; `None` if the epoch in force does not name the member.
+    /// Returns a member's current sealing key, or `None` if the member is not in the current epoch.
     #[must_use]
     pub fn sealing_key(&self, member: MemberCode) -> Option<[u8; 32]> {
         let listed = self.current().member(member)?;
         Some(self.rekeys_of(member).next_back().map_or(listed.sealing, |rekey| rekey.sealing))
     }
 
-    /// Whether a sealing key is or was a member's.
+    /// Returns whether `key` is a current or former sealing key of `member`.
     #[must_use]
     pub fn knows_sealing_key(&self, member: MemberCode, key: &[u8; 32]) -> bool {
         self.sealing_keys(member).any(|known| known == *key)
     }
 
-    /// All sealing keys that a member has or had.
+    /// Returns the current and former sealing keys of `member`.
     pub fn sealing_keys(&self, member: MemberCode) -> impl Iterator<Item = [u8; 32]> {
         self.rekeys_of(member).map(|rekey| rekey.sealing).chain(self.listings(member).map(|listed| listed.sealing))
     }
 
-    /// Replaces a member's sealing key. The time orders it after one that this copy of the charter has not heard of.
+    /// Rotates a member's sealing key.
+    ///
+    /// The rotation number is at least `now`, which orders it after earlier rotations that this copy has not received.
     ///
     /// # Errors
-    /// [`CharterError::Rekey`] if the root key is not the member's.
+    /// Returns [`CharterError::Rekey`] if `root` is not the member's root key.
     pub fn rekey(
         &mut self,
         member: MemberCode,
@@ -58,7 +61,8 @@ impl Charter {
         self.add_rekey(rekey)
     }
 
-    /// Takes a statement in, unless it is known or older than all that are kept.
+    /// Verifies and adds a rotation. Ignores it if it is known, or if the list is full and it is older than all
+    /// retained ones.
     pub(super) fn add_rekey(&mut self, rekey: Rekey) -> Result<(), CharterError> {
         let member = rekey.member;
         let Err(index) = self.rekeys.binary_search(&rekey) else { return Ok(()) };
@@ -79,11 +83,11 @@ impl Charter {
         Ok(())
     }
 
-    /// Keeps those of these statements that the members' newest root keys have signed.
+    /// Replaces the rotations with those in `rekeys` that are signed by each member's newest root key.
     pub(super) fn keep_valid_rekeys(&mut self, rekeys: Vec<Rekey>) {
         self.rekeys.clear();
         for rekey in rekeys {
-            // A root key that was replaced may be a thief's.
+            // Drop rotations signed by a replaced root key, which may have been stolen.
             let _lapsed = self.add_rekey(rekey);
         }
     }
@@ -92,21 +96,21 @@ impl Charter {
         self.rekeys.iter().filter(move |rekey| rekey.member == member)
     }
 
-    /// A member as epochs name it, the newest first.
+    /// Returns the listings of a member in all epochs, newest first.
     fn listings(&self, member: MemberCode) -> impl Iterator<Item = &CharterMember> {
         self.epochs.iter().rev().filter_map(move |epoch| epoch.epoch.member(member))
     }
 }
 
 impl Rekey {
-    /// Items of its array, which tell it from a revocation.
+    /// Length of the CBOR array, which distinguishes a rotation from a revocation.
     pub(super) const ITEMS: u64 = 4;
 
     fn signed_bytes(&self, founding: [u8; 32]) -> Vec<u8> {
         [&founding[..], &self.member.padded(), &self.number.to_le_bytes(), &self.sealing].concat()
     }
 
-    /// Writes `[member, number, sealing key, signature]`.
+    /// Encodes `[member, number, sealing key, signature]`.
     pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(Rekey::ITEMS)?
             .str(self.member.as_str())?

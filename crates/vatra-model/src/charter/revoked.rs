@@ -1,43 +1,43 @@
-//! Where revocations end the logs of a key.
+//! Index of revoked keys and of the entries at which their logs end.
 
 use std::collections::BTreeMap;
 
 use super::{CharterEpoch, OwnRevocation, Revocation};
 use crate::ids::{EntryHash, LogId, MemberCode, NodeKey, Seq};
 
-/// Where a log of a revoked key ends: its last valid entry, if it has one.
+/// The end of a log whose key was revoked.
 ///
-/// Entries before that one stay valid for good; what lies past it has no effect anywhere, and neither has another entry
-/// in its place (S11 in docs/promises.md).
+/// Entries up to the last valid entry remain valid permanently. Later entries have no effect, and neither does a
+/// different entry with the same sequence number (guarantee S11 in `docs/concepts/guarantees.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct LogEnd {
-    /// Place and hash of the last valid entry; `None` if nothing of the log is valid.
+    /// Sequence number and hash of the last valid entry, or `None` if the log has no valid entries.
     pub last: Option<(Seq, EntryHash)>,
 }
 
-/// The last valid entry of each log of a key; logs that are not named have none.
+/// The last valid entry of each log of a key. Logs that are not listed have no valid entries.
 type Ends = BTreeMap<LogId, (Seq, EntryHash)>;
 
-/// What all epochs, and members of their own nodes, say of revoked keys.
+/// Combined effect of all epoch and unilateral revocations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RevokedKeys {
-    /// By epochs.
+    /// Revocations by epochs.
     epochs: EndsByScope,
-    /// By members alone, and no epoch yet.
+    /// Unilateral revocations.
     own: EndsByScope,
 }
 
-/// Ends of the logs of a key: of all, or of those of one member.
+/// Log ends by revocation scope: a key, and optionally the one member whose logs are affected.
 type EndsByScope = BTreeMap<(NodeKey, Option<MemberCode>), Ends>;
 
 impl LogEnd {
-    /// The first place that is no longer of the log.
+    /// Returns the first sequence number past the end of the log.
     #[must_use]
     pub fn height(&self) -> u64 {
         self.last.map_or(0, |(last, _)| last.0.saturating_add(1))
     }
 
-    /// Whether an entry of the log has a place before the end, and in the last such place is the named one.
+    /// Returns whether an entry precedes the last valid entry or is that entry.
     #[must_use]
     pub fn covers(&self, seq: Seq, hash: EntryHash) -> bool {
         self.last.is_some_and(|(last, last_hash)| seq < last || (seq == last && hash == last_hash))
@@ -45,20 +45,22 @@ impl LogEnd {
 }
 
 impl RevokedKeys {
-    /// Adds what an epoch says. A key that was revoked once stays revoked, and a log's end is the lowest that any epoch
-    /// named: one that an epoch does not name any more has nothing valid.
+    /// Adds the revocations of an epoch.
+    ///
+    /// A revoked key stays revoked, and each log ends at the earliest entry that any epoch specified. A log that a
+    /// later revocation of the key omits has no valid entries.
     pub(super) fn add(&mut self, epoch: &CharterEpoch) {
         for revocation in &epoch.revocations {
             let mut listed = ends(revocation);
             if let Some(before) = self.epochs.get(&revocation.scope()) {
-                // Of two hashes for one place the first counts.
+                // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
                 listed = earliest(before, &listed, |before, listed| before.0 <= listed.0);
             }
             self.epochs.insert(revocation.scope(), listed);
         }
     }
 
-    /// Adds what a member says of its own node. The lowest end counts, whichever came first.
+    /// Adds a unilateral revocation. The earliest end wins, regardless of arrival order.
     pub(super) fn add_own(&mut self, own: &OwnRevocation) {
         let listed = ends(&own.revocation);
         let existing = self.own.entry((own.revocation.key, Some(own.member))).or_insert_with(|| listed.clone());
@@ -80,13 +82,14 @@ impl RevokedKeys {
         Some(LogEnd { last })
     }
 
-    /// What ends the logs of a member's key.
+    /// Returns the log ends of every revocation that applies to a member's key.
     fn applicable(&self, member: MemberCode, key: &NodeKey) -> impl Iterator<Item = &Ends> {
         let scopes = [(*key, None), (*key, Some(member))];
         scopes.into_iter().flat_map(|scope| [self.epochs.get(&scope), self.own.get(&scope)]).flatten()
     }
 
-    /// Whether the epochs alone end the logs of a key, all or those of a member, where a revocation does or before.
+    /// Returns whether an epoch already ends the key's logs no later than `revocation` does, either for all members or
+    /// for `member`.
     pub(super) fn covers(&self, revocation: &Revocation, member: Option<MemberCode>) -> bool {
         let mut scopes = [(revocation.key, None), (revocation.key, member)].into_iter();
         scopes.any(|scope| self.epochs.get(&scope).is_some_and(|existing| no_later(existing, &ends(revocation))))
@@ -94,12 +97,12 @@ impl RevokedKeys {
 }
 
 impl Revocation {
-    /// Whether each log ends where it does by another revocation of the key, or before.
+    /// Returns whether this revocation ends every log no later than `other` does.
     pub(super) fn ends_no_later(&self, other: &Revocation) -> bool {
         no_later(&ends(self), &ends(other))
     }
 
-    /// Ends each log where another revocation of the key does too, if that is earlier.
+    /// Merges another revocation of the same key into this one, keeping the earlier end of each log.
     pub(super) fn merge_earliest(&mut self, other: &Revocation) {
         let both = earliest(&ends(self), &ends(other), |one, other| one <= other);
         self.last_valid = both.into_iter().map(|(log, (seq, hash))| (log, seq, hash)).collect();
@@ -110,7 +113,7 @@ fn ends(revocation: &Revocation) -> Ends {
     revocation.last_valid.iter().map(|(log, seq, hash)| (*log, (*seq, *hash))).collect()
 }
 
-/// Logs that both name, each with the end of the first if that is `before` the other's.
+/// Returns the logs listed in both maps. Each has its end from `first` if `before` holds, and otherwise from `second`.
 fn earliest(first: &Ends, second: &Ends, before: impl Fn(&(Seq, EntryHash), &(Seq, EntryHash)) -> bool) -> Ends {
     let both = second.iter().filter_map(|(log, end)| Some((log, first.get(log)?, end)));
     both.map(|(log, one, other)| (*log, if before(one, other) { *one } else { *other })).collect()

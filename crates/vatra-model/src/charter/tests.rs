@@ -174,7 +174,8 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
     epoch
 }
 
-/// A revocation of key 99 by UA, whose root is 1: one log stays valid up to and including a place, if there is one.
+/// Builds UA's revocation of key 99, signed with `root_seed` (UA's root is 1). The log stays valid up to and including
+/// `last`, if given.
 fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
     let last_valid = last.map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32]))).into_iter().collect();
     let revocation = Revocation { key: root(99).node_key(), name: "kyiv-2 of UA".into(), only_of: None, last_valid };
@@ -236,7 +237,7 @@ fn charter_merge_is_order_independent() {
     assert!(ends.iter().all(|charter| charter.state_hash() == ends[0].state_hash() && charter.current().epoch == 2));
 }
 
-/// By mistake enough members sign two epochs of one number.
+/// A majority signs two epochs with the same number by mistake.
 #[test]
 fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
     let founded = two_of_three();
@@ -262,7 +263,8 @@ fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
     assert_eq!((healed.charter, healed.diverged), (Some(whole), None));
 }
 
-/// The founder alone signs the first two epochs. Whoever steals its root key can sign others, but not take over a member.
+/// The founder alone signs the first two epochs. A thief of its root key can sign a rival epoch 2, but members must not
+/// switch to that branch.
 #[test]
 fn stolen_founder_key_cannot_replace_second_epoch() {
     let alone = CharterEpoch { members: vec![member("UA", 1, MemberRole::Member)], ..founding() };
@@ -293,7 +295,7 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
     let mut both = older.merged(&newer.encode()).unwrap().charter.unwrap();
     assert_eq!(newer.merged(&older.encode()).unwrap().charter.as_ref(), Some(&both));
 
-    // An epoch that was drafted before brings no old key back.
+    // An epoch drafted before the rotation does not reinstate the old key.
     let groups = [("solo".to_owned(), vec![lt].try_into().unwrap())].into();
     both.extend(signed(CharterEpoch { epoch: 2, previous: both.hash(), groups, ..founding() }, &[1, 3])).unwrap();
     assert_eq!((both.sealing_key(lt), Charter::decode(&both.encode())), (Some([8; 32]), Ok(both.clone())));

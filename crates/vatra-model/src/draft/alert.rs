@@ -1,4 +1,4 @@
-//! Drafts of alerts.
+//! Alert drafts: validation and conversion to create changes.
 
 use std::collections::BTreeMap;
 
@@ -25,117 +25,120 @@ use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOT
 use crate::time::WallMs;
 use crate::view::AlertView;
 
-/// A new alert as people and programs send it. Unknown fields are refused.
+/// A new alert. Unknown fields are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AlertDraft {
-    /// What it is about; cannot change later.
+    /// Type of alert. Cannot be changed later.
     pub kind: AlertKind,
-    /// Headline, one line.
+    /// Single-line headline.
     #[schemars(with = "Line")]
     pub title: String,
-    /// How grave it is.
+    /// Severity of the threat or incident.
     pub severity: Severity,
-    /// Sectors that are affected, at least one.
+    /// Affected sectors. At least one is required.
     #[schemars(length(min = 1, max = ELEMENTS_MAX))]
     pub sectors: Vec<Sector>,
-    /// Who may be told; stricter than green needs an audience.
+    /// TLP 2.0 label. Labels stricter than green require an `audience`.
     pub tlp: Tlp,
-    /// Who alone can read it, beside the own member: codes, `@group` of the charter, or `@all`. Everybody when absent.
+    /// Members that can read the alert in addition to the publishing member: member codes, a charter `@group`, or
+    /// `@all`. Defaults to the whole federation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<Token<64>>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Option<Vec<String>>,
-    /// Lane; by severity when absent.
+    /// Delivery priority. By default it is derived from `severity`.
     pub class: Option<Class>,
-    /// Description, Markdown.
+    /// Description in Markdown.
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
     pub body: Option<String>,
-    /// What to do, Markdown.
+    /// Recommended actions in Markdown.
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
     pub instruction: Option<String>,
-    /// Language of the texts.
+    /// Language of the title, body and instruction.
     #[schemars(with = "Option<Language>")]
     pub lang: Option<String>,
-    /// The texts in other languages.
+    /// Translations, keyed by language tag.
     #[serde(default)]
     #[schemars(with = "BTreeMap<Language, Translation>", extend("maxProperties" = ELEMENTS_MAX))]
     pub translations: BTreeMap<String, Translation>,
-    /// How soon to act.
+    /// How soon recipients should act.
     pub urgency: Option<Urgency>,
-    /// How sure it is.
+    /// Certainty of the information.
     pub certainty: Option<Certainty>,
-    /// Confidence in percent.
+    /// Confidence as a percentage.
     #[schemars(range(min = 0, max = CONFIDENCE_MAX))]
     pub confidence: Option<i64>,
-    /// Since when it counts.
+    /// Time from which the alert applies.
     pub effective: Option<WallMs>,
-    /// When it began or will begin.
+    /// Time at which the event began or is expected to begin.
     pub onset: Option<WallMs>,
-    /// When it ceases to count.
+    /// Time at which the alert expires.
     pub expires: Option<WallMs>,
-    /// Countries that are affected.
+    /// Affected countries.
     #[serde(default)]
     #[schemars(with = "Vec<Country>", length(max = ELEMENTS_MAX))]
     pub countries: Vec<String>,
-    /// Classification codes.
+    /// Incident classification codes.
     #[serde(default)]
     #[schemars(with = "Vec<Id>", length(max = ELEMENTS_MAX))]
     pub classification: Vec<String>,
-    /// Restrictions on use.
+    /// Handling restrictions.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub handling: Vec<Handling>,
-    /// Where more can be read.
+    /// Links to further information.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub references: Vec<Reference>,
-    /// CVE and other vulnerability ids.
+    /// Vulnerability identifiers, such as CVE ids.
     #[serde(default)]
     #[schemars(with = "Vec<Id>", length(max = ELEMENTS_MAX))]
     pub vulnerabilities: Vec<String>,
-    /// What to look for.
+    /// Indicators of compromise.
     #[serde(default)]
     #[schemars(length(max = INDICATORS_TOTAL_MAX))]
     pub indicators: Vec<Indicator>,
-    /// Files.
+    /// Attached files.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub attachments: Vec<Attachment>,
-    /// What happened so far.
+    /// Timeline of events.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub timeline: Vec<TimelineEntry>,
-    /// Alerts whose place it takes.
+    /// Alerts that this alert replaces.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub supersedes: Vec<RecordId>,
-    /// Alerts that have to do with it.
+    /// Related alerts.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub related: Vec<RecordId>,
-    /// What the recipients are asked to do.
+    /// Actions requested from the recipients.
     #[serde(default)]
     #[schemars(length(max = ELEMENTS_MAX))]
     pub actions: Vec<Action>,
-    /// The running exercise that it belongs to, whose members are its audience; null for a real alert.
+    /// Name of the running exercise that the alert belongs to, or null for a real alert. The members of the exercise
+    /// form the audience.
     #[schemars(regex(pattern = NAME_PATTERN))]
     pub exercise: Option<String>,
-    /// Members that may write it; the owner alone when empty.
+    /// Members that may edit the alert. Defaults to the publishing member only.
     #[serde(default)]
     #[schemars(length(max = RECORD_WRITERS_MAX))]
     pub writers: Vec<MemberCode>,
-    /// Its id elsewhere; the same id makes the same record.
+    /// Identifier in the source system. The same identifier always maps to the same alert.
     #[schemars(with = "Option<Token<EXTERNAL_ID_BYTES_MAX>>")]
     pub external_id: Option<String>,
-    /// When its source last changed it. An older state never takes the place of a newer one.
+    /// Time of the last modification in the source system. An older version never replaces a newer one.
     pub source_modified: Option<WallMs>,
-    /// The source gave only a part of it, such as a page of a search: what is missing from a list here stays in the alert.
+    /// Whether the source provided only part of the alert, such as one page of search results. If true, list items that
+    /// are absent from this request are kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub source_partial: bool,
 }
 
 impl AlertDraft {
-    /// The smallest alert.
+    /// Creates a draft with only the required fields.
     #[must_use]
     pub fn new(kind: AlertKind, title: String, severity: Severity, sectors: Vec<Sector>, tlp: Tlp) -> AlertDraft {
         AlertDraft {
@@ -175,7 +178,7 @@ impl AlertDraft {
         }
     }
 
-    /// A draft of what the core of an alert shows, with the indicators that the view has.
+    /// Creates a draft from the core section of an alert, including the indicators present in the view.
     #[must_use]
     pub fn from_view(alert: AlertView) -> AlertDraft {
         AlertDraft {
@@ -208,20 +211,20 @@ impl AlertDraft {
         }
     }
 
-    /// Reads and checks a draft.
+    /// Parses and validates a JSON draft.
     ///
     /// # Errors
-    /// The first field that is unknown, missing or not acceptable.
+    /// Returns an error for the first field that is unknown, missing or invalid.
     pub fn from_json(bytes: &[u8]) -> Result<AlertDraft, DraftError> {
         let draft: AlertDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
     }
 
-    /// Checks a draft that was made in another way than from JSON.
+    /// Validates the draft. [`from_json`](Self::from_json) does this automatically.
     ///
     /// # Errors
-    /// The first field that is not acceptable.
+    /// Returns an error for the first invalid field.
     pub fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;
         if self.sectors.is_empty() {
@@ -272,24 +275,25 @@ impl AlertDraft {
         check::count("actions", self.actions.len(), ELEMENTS_MAX)
     }
 
-    /// The lane of the entry that will carry it.
+    /// Returns the class of the entry that will carry the alert.
     #[must_use]
     pub fn class(&self) -> Class {
         self.class.unwrap_or(self.severity.class())
     }
 
-    /// What tells this state of the alert from others that its source may give it: a hash of all that it says.
+    /// Returns the fingerprint that identifies this version of the alert in its source: a hash of the draft's content.
     #[must_use]
     pub fn source_state(&self) -> SourceState {
+        // Exclude import metadata, so that identical content always has the same hash.
         let content = AlertDraft { source_modified: None, source_partial: false, ..self.clone() };
         let hash = Sha256::digest(write_element(&content));
         SourceState { hash: hex::encode(&hash[..8]), number: 1, modified_at: self.source_modified }
     }
 
-    /// The create of an alert that needs no parts.
+    /// Converts the draft to a single create, for an alert that needs no parts.
     ///
     /// # Errors
-    /// As [`AlertDraft::into_creates`], and for more indicators than one change can hold.
+    /// Fails like [`AlertDraft::into_creates`], and also if the indicators do not fit in one change.
     pub fn into_create(self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
         let count = self.indicators.len();
         let creates = self.into_creates(owner, nonce)?;
@@ -300,11 +304,13 @@ impl AlertDraft {
         Err(DraftError::new("indicators", problem, "publish the alert together with its parts"))
     }
 
-    /// The creates of this alert and its parts by a node of `owner`. The nonce must be random; it is not used when the
-    /// draft has an external id.
+    /// Converts the draft to the creates of the alert and its parts, authored by `owner`.
+    ///
+    /// `nonce` must be random. It is ignored if the draft has an external id.
     ///
     /// # Errors
-    /// Writers that do not include the owner, repeated elements, or more than one change can hold beside indicators.
+    /// Returns an error if the writers do not include `owner`, a set has duplicate elements, or the fields other than
+    /// indicators do not fit in one change.
     pub fn into_creates(self, owner: MemberCode, nonce: [u8; 16]) -> Result<AlertCreates, DraftError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
@@ -359,7 +365,7 @@ pub(super) fn check_translation(lang: &str, translation: &Translation) -> CheckR
         .map_err(|error| error.within(lang).within("translations"))
 }
 
-/// Sorted writers; the owner must be one of them.
+/// Sorts and deduplicates `writers`, which must include `owner`. An empty list defaults to `owner`.
 pub(super) fn writers_with(owner: MemberCode, mut writers: Vec<MemberCode>) -> Result<Vec<MemberCode>, DraftError> {
     if writers.is_empty() {
         return Ok(vec![owner]);

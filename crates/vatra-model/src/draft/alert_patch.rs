@@ -1,4 +1,4 @@
-//! Patches of alerts.
+//! Alert patches: validation and conversion to edit operations.
 
 use std::collections::BTreeMap;
 
@@ -20,115 +20,115 @@ use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOT
 use crate::time::WallMs;
 use crate::view::AlertView;
 
-/// An edit of an alert's core as people and programs send it. Unknown fields are refused.
+/// Changes to an alert. Omitted fields keep their values, and unknown fields are rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AlertPatch {
-    /// Headline.
+    /// Single-line headline.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Line")]
     pub title: Patched<String>,
-    /// How grave.
+    /// Severity of the threat or incident.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Severity")]
     pub severity: Patched<Severity>,
-    /// Label; `null` is refused.
+    /// TLP 2.0 label. Cannot be `null`.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Tlp")]
     pub tlp: Patched<Tlp>,
-    /// Where it stands.
+    /// Lifecycle status.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "AlertStatus")]
     pub status: Patched<AlertStatus>,
-    /// Lane from now on; `null` goes back to the one of the severity.
+    /// Delivery priority for this and later changes. `null` restores the default, which is derived from the severity.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub class: Patched<Class>,
-    /// Description.
+    /// Description in Markdown.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
     pub body: Patched<String>,
-    /// What to do.
+    /// Recommended actions in Markdown.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Text<BODY_BYTES_MAX>>")]
     pub instruction: Patched<String>,
-    /// Language of the texts.
+    /// Language of the title, body and instruction.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Language>")]
     pub lang: Patched<String>,
-    /// Texts in other languages, language by language; `null` removes one.
+    /// Translations to add or replace, keyed by language tag. `null` removes a translation.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<Language, Option<Translation>>")]
     pub translations: BTreeMap<String, Option<Translation>>,
-    /// How soon to act.
+    /// How soon recipients should act.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub urgency: Patched<Urgency>,
-    /// How sure.
+    /// Certainty of the information.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub certainty: Patched<Certainty>,
-    /// Confidence in percent.
+    /// Confidence as a percentage.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(range(min = 0, max = CONFIDENCE_MAX))]
     pub confidence: Patched<i64>,
-    /// Since when it counts.
+    /// Time from which the alert applies.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub effective: Patched<WallMs>,
-    /// When it began.
+    /// Time at which the event began or is expected to begin.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub onset: Patched<WallMs>,
-    /// When it ceases to count.
+    /// Time at which the alert expires.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub expires: Patched<WallMs>,
-    /// Sectors.
+    /// Affected sectors.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Sector, 1, ELEMENTS_MAX>")]
     pub sectors: SetPatch<Sector>,
-    /// Countries.
+    /// Affected countries.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Country, 0, ELEMENTS_MAX>")]
     pub countries: SetPatch<String>,
-    /// Classification codes.
+    /// Incident classification codes.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Id, 0, ELEMENTS_MAX>")]
     pub classification: SetPatch<String>,
-    /// Restrictions on use.
+    /// Handling restrictions.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Handling, 0, ELEMENTS_MAX>")]
     pub handling: SetPatch<Handling>,
-    /// References, removed by URL or `source:id`.
+    /// Links to further information. Remove one by its URL or `source:id`.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Reference, 0, ELEMENTS_MAX>")]
     pub references: SetPatch<Reference>,
-    /// Vulnerability ids.
+    /// Vulnerability identifiers, such as CVE ids.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Id, 0, ELEMENTS_MAX>")]
     pub vulnerabilities: SetPatch<String>,
-    /// Indicators, removed by `iid`.
+    /// Indicators of compromise. Remove one by its `iid`.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Indicator, 0, INDICATORS_TOTAL_MAX>")]
     pub indicators: SetPatch<Indicator>,
-    /// Files, removed by `sha256`.
+    /// Attached files. Remove one by its `sha256`.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Attachment, 0, ELEMENTS_MAX>")]
     pub attachments: SetPatch<Attachment>,
-    /// New entries of the timeline, which only grows.
+    /// Entries to append to the timeline. Existing entries cannot be removed.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "Vec<TimelineEntry>", length(max = ELEMENTS_MAX))]
     pub timeline: SetPatch<TimelineEntry>,
-    /// Alerts whose place it takes.
+    /// Alerts that this alert replaces.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<RecordId, 0, ELEMENTS_MAX>")]
     pub supersedes: SetPatch<RecordId>,
-    /// Alerts that have to do with it.
+    /// Related alerts.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<RecordId, 0, ELEMENTS_MAX>")]
     pub related: SetPatch<RecordId>,
-    /// What the recipients are asked to do.
+    /// Actions requested from the recipients.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Action, 0, ELEMENTS_MAX>")]
     pub actions: SetPatch<Action>,
 }
 
-/// What to do instead of patching what cannot change.
+/// Fields that cannot be patched, each with the remedy to report.
 const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
     ("kind", "this field is immutable; publish a new alert that supersedes this one"),
     ("writers", "this field is immutable; publish a new alert that supersedes this one"),
@@ -138,26 +138,26 @@ const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
 ];
 
 impl AlertPatch {
-    /// Reads and checks a patch.
+    /// Parses and validates a JSON patch.
     ///
     /// # Errors
-    /// The first field that is unknown or not acceptable.
+    /// Returns an error for the first field that is unknown or invalid.
     pub fn from_json(bytes: &[u8]) -> Result<AlertPatch, DraftError> {
         let patch: AlertPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
         patch.check()?;
         Ok(patch)
     }
 
-    /// A patch that only changes where the alert stands.
+    /// Creates a patch that changes only the status.
     #[must_use]
     pub fn status(status: AlertStatus) -> AlertPatch {
         AlertPatch { status: Patched::To(status), ..AlertPatch::default() }
     }
 
-    /// Checks a patch that was made in another way than from JSON.
+    /// Validates the patch. [`from_json`](Self::from_json) does this automatically.
     ///
     /// # Errors
-    /// The first field that is not acceptable.
+    /// Returns an error for the first invalid field.
     pub fn check(&self) -> CheckResult {
         for (field, cleared) in [
             ("title", self.title == Patched::Clear),
@@ -201,7 +201,7 @@ impl AlertPatch {
         check::each("timeline", self.timeline.added(), Element::check)
     }
 
-    /// The lane of the entry that will carry it, given the alert as it is.
+    /// Returns the class of the entry that will carry the patch, given the current view of the alert.
     #[must_use]
     pub fn class(&self, view: &AlertView) -> Class {
         let severity = self.severity.as_new().copied().unwrap_or(view.severity);
@@ -212,10 +212,10 @@ impl AlertPatch {
         }
     }
 
-    /// The ops of an edit that rests on this view of an alert without parts, and leaves it so.
+    /// Converts the patch to the operations of a single edit based on `view`, for an alert that has and needs no parts.
     ///
     /// # Errors
-    /// As [`AlertPatch::into_changes`], and for more than one change can hold.
+    /// Fails like [`AlertPatch::into_changes`], and also if the result does not fit in one change.
     pub fn into_ops(self, view: &AlertView) -> Result<Vec<Op>, DraftError> {
         let changes = self.into_changes(view.owner, view, &[])?;
         match <[Vec<Op>; 1]>::try_from(changes.core) {
@@ -229,11 +229,14 @@ impl AlertPatch {
         }
     }
 
-    /// What a node of `member` writes so that an alert with this view and these parts becomes what the patch says. The
-    /// parts matter to a patch of indicators only; of those that the alert names, all that are held must be given.
+    /// Converts the patch to the changes that `member` must write to apply it to `view`.
+    ///
+    /// `parts` is used only if the patch modifies indicators. It must contain every locally stored part that the alert
+    /// references.
     ///
     /// # Errors
-    /// Repeated elements, sets that would grow past their limit, or more than one change can hold beside indicators.
+    /// Returns an error if a set has duplicate elements or would exceed its limit, or if the fields other than
+    /// indicators do not fit in one change.
     pub fn into_changes(
         self,
         member: MemberCode,

@@ -1,4 +1,6 @@
-//! Strict JSON reading: the fast way first; when it fails, once more with a note of the path for the error.
+//! Strict JSON parsing with field-level errors.
+//!
+//! Input is first parsed without path tracking, which is faster. On failure it is parsed again to locate the error.
 
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -8,20 +10,21 @@ use crate::draft::DraftError;
 
 const OBJECT_HINT: &str = "send a single JSON object in UTF-8";
 
-/// Reads one JSON object; an error names the field.
+/// Parses a single JSON object.
+///
+/// `remedies` pairs commonly sent but unsupported fields with the advice to report for them.
 ///
 /// # Errors
-/// The first field that is unknown, missing or of another type. `remedies` are hints for fields that people often send
-/// in vain.
+/// Returns an error that names the first field that is unknown, missing or of the wrong type.
 pub fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8], remedies: &[(&str, &str)]) -> Result<T, DraftError> {
-    // A list would be taken for the fields in their order; nobody means that.
+    // serde would accept an array as the fields in declaration order, which a client never intends.
     if bytes.trim_ascii_start().first() == Some(&b'[') {
         return Err(DraftError::new("", "must be a single JSON object, not an array", OBJECT_HINT));
     }
     serde_json::from_slice(bytes).map_err(|error| explain::<T>(bytes, error, remedies))
 }
 
-/// Why bytes are not a `T`.
+/// Converts a failure to parse `bytes` as `T` into an error that names the field.
 fn explain<T: DeserializeOwned + JsonSchema>(
     bytes: &[u8],
     error: serde_json::Error,
@@ -36,7 +39,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         Ok(_) => (String::new(), error.to_string(), None),
         Err(error) => {
             let message = error.inner().to_string();
-            // Making a schema takes longer than reading a line; only numbers have bounds.
+            // Generating the schema costs more than parsing the input, so do it only for numbers, which have bounds.
             let is_number = [", expected i64", ", expected u"].iter().any(|expected| message.contains(expected));
             let bounds = if is_number { bounds_of::<T>(error.path()) } else { None };
             (error.path().to_string(), message, bounds)
@@ -51,7 +54,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         let known = message.split_once(", expected ").map_or("", |(_, known)| known);
         let known = known.trim_start_matches("one of ").replace('`', "");
         let hint = remedies.iter().find(|(name, _)| *name == field).map(|(_, hint)| (*hint).to_owned());
-        // The reader may or may not have entered the field.
+        // The reported path may or may not already end with the unknown field.
         let field =
             if outer == field || outer.ends_with(&format!(".{field}")) { outer.into() } else { joined(outer, field) };
         return DraftError::new(field, "is not a known field", hint.unwrap_or(format!("valid fields are {known}")));
@@ -62,7 +65,7 @@ fn explain<T: DeserializeOwned + JsonSchema>(
     DraftError::new(outer, describe_problem(message, &bounds.unwrap_or_default()), "correct the value")
 }
 
-/// A reader's message as a sentence whose subject is the field, in words of JSON.
+/// Rewrites a serde error message in JSON terms, as a predicate whose subject is the field.
 fn describe_problem(message: &str, bounds: &str) -> String {
     if message.starts_with("must ") {
         return message.to_owned();
@@ -82,7 +85,7 @@ fn describe_problem(message: &str, bounds: &str) -> String {
     }
 }
 
-/// What serde calls a value or its type, as people who write JSON call it.
+/// Translates serde's name for a value or type into JSON terminology.
 fn json_term(term: &str) -> &str {
     if let Some(value) = term.strip_suffix('`').and_then(|term| term.split('`').nth(1)) {
         return value;
@@ -103,7 +106,7 @@ fn json_term(term: &str) -> &str {
     }
 }
 
-/// The bounds of the number that a path leads to, as the type's schema says them: ` from 0 to 100`.
+/// Looks up the bounds of the number at `path` in the schema of `T`, formatted as ` from 0 to 100`.
 fn bounds_of<T: JsonSchema>(path: &serde_path_to_error::Path) -> Option<String> {
     let schema = schemars::schema_for!(T).to_value();
     let mut at = &schema;

@@ -1,4 +1,4 @@
-//! Ops from fields: one builder for creates, which only add, and patches, which also clear and remove.
+//! Builder that converts draft and patch fields to operations. Creates only add values; patches also clear and remove.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,16 @@ use crate::schema::alert_elements::{Keyed, write_element};
 use crate::schema::check::CheckResult;
 use crate::time::WallMs;
 
-/// Bytes of a change that are not ops: type, writers, naming, deps.
+/// Bytes of a change reserved for everything except operations: type, writers, id source and dependencies.
 const CHANGE_HEAD_BYTES: usize = 1024;
-/// Values that a draft or patch may bring in one change. There is room for what a node adds: when the change was made, and
-/// which state of its source it follows.
+/// Maximum number of operations that a draft or patch may put in one change.
+///
+/// Two are reserved for the node, which may add the wall-clock time and the source state.
 pub(super) const OPS_MAX: usize = CHANGE_OPS_MAX - 2;
-/// Bytes that the ops of one change may take.
+/// Maximum total size of the operations of one change, in bytes.
 pub(super) const CHANGE_OPS_BYTES: usize = CHANGE_BYTES_MAX - CHANGE_HEAD_BYTES;
 
-/// Collects ops in the order in which they are named.
+/// Builder that collects operations in call order.
 #[derive(Default)]
 pub(super) struct Ops(Vec<Op>);
 
@@ -50,14 +51,14 @@ impl Ops {
         }
     }
 
-    /// Elements whose key says it all.
+    /// Adds set elements that consist only of a key.
     pub(super) fn keys(&mut self, set: &str, keys: impl IntoIterator<Item = String>) {
         for key in keys {
             self.0.push(Op::Add { set: set.to_owned(), key, value: Value::Bool(true) });
         }
     }
 
-    /// Elements with content; two that share a key are refused.
+    /// Adds set elements that have a JSON payload. Rejects two elements with the same key.
     pub(super) fn elements<T: Keyed>(&mut self, set: &str, items: &[T]) -> Result<(), DraftError> {
         let mut seen = BTreeMap::new();
         for (index, item) in items.iter().enumerate() {
@@ -81,7 +82,7 @@ impl Ops {
         self.0.push(Op::Remove { set: set.to_owned(), key });
     }
 
-    /// A register of a patch.
+    /// Adds the operation that patches a register, if any.
     pub(super) fn patched<T>(&mut self, field: &str, patched: Patched<T>, value: impl FnOnce(T) -> Value) {
         match patched {
             Patched::Keep => {}
@@ -90,7 +91,7 @@ impl Ops {
         }
     }
 
-    /// A set of a patch whose elements are keys, given what the set holds now.
+    /// Adds the operations that patch a set of keys whose content is `current`.
     pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, current: &[String]) {
         let (add, remove) = match patch {
             SetPatch::Keep => return,
@@ -106,7 +107,7 @@ impl Ops {
         self.keys(set, add);
     }
 
-    /// A set of a patch whose elements have content, given what the set holds now.
+    /// Adds the operations that patch a set of structured elements whose content is `current`.
     pub(super) fn patched_elements<T>(
         &mut self,
         set: &str,
@@ -128,7 +129,7 @@ impl Ops {
                 let mut missing: BTreeMap<String, &T> = current.iter().map(|item| (item.key(), item)).collect();
                 let kept_before = self.0.len();
                 self.elements(set, new)?;
-                // Unchanged elements need no op; those that the list lacks go.
+                // Drop the operations for unchanged elements, then remove the elements that the new list omits.
                 let mut index = kept_before;
                 for item in new {
                     match missing.remove(&item.key()) {
@@ -146,19 +147,19 @@ impl Ops {
         }
     }
 
-    /// The ops, if they fit into one change.
+    /// Returns the operations, or an error if they do not fit in one change.
     pub(super) fn finish(self) -> Result<Vec<Op>, DraftError> {
         check_fit(&self.0)?;
         Ok(self.0)
     }
 
-    /// The ops, however many there are.
+    /// Returns the operations without checking their size.
     pub(super) fn into_all(self) -> Vec<Op> {
         self.0
     }
 }
 
-/// Whether one change holds these ops.
+/// Checks that the operations fit in one change.
 pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
     if ops.len() > OPS_MAX {
         let problem = format!("has {} values, but the maximum per change is {OPS_MAX}", ops.len());
@@ -176,7 +177,7 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
     Ok(())
 }
 
-/// Ops in their order, cut so that each portion fits into one change and has at most `count_max`.
+/// Splits operations, in order, into batches that each fit in one change and have at most `count_max` operations.
 pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
     let mut batches: Vec<Vec<Op>> = Vec::new();
     let mut bytes = 0;
@@ -200,7 +201,7 @@ pub(super) fn time_value(at: WallMs) -> Value {
     Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX))
 }
 
-/// Most bytes that an op takes in CBOR: every text with a head of up to five bytes.
+/// Returns an upper bound on the CBOR size of an operation, allowing five header bytes per string.
 pub(super) fn op_bytes(op: &Op) -> usize {
     let value_bytes = |value: &Value| match value {
         Value::Text(text) => text.len() + 5,

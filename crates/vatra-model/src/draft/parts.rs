@@ -1,8 +1,9 @@
-//! Alerts with more indicators than one change holds: which stand in the core and which in parts.
+//! Distribution of a large alert's indicators between its core section and its parts.
 //!
-//! A change is bounded so that an urgent one never waits long behind another. So the core of a large alert has the first
-//! of its indicators and says how many there are in all; the others stand in parts ([`crate::part`]). Whoever writes or
-//! reads an alert need not know of that: a draft and a patch name indicators, and here they are put where they belong.
+//! Changes have a size limit so that an urgent change is never delayed for long by another. The core of a large alert
+//! therefore contains only the first indicators and the total count, and the rest are stored in parts
+//! ([`crate::part`]). Clients do not see this split: drafts and patches list indicators, and this module assigns them
+//! to records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,47 +18,50 @@ use crate::schema::alert_elements::{Indicator, Keyed, write_element};
 use crate::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use crate::view::{AlertView, PartView};
 
-/// The set of indicators, in cores of alerts and in their parts.
+/// Name of the indicator set, in both the core of an alert and its parts.
 const INDICATORS: &str = "indicators";
-/// The set by which an alert names its parts: under each member's code, how many indicators each of its parts holds.
+/// Name of the set through which an alert references its parts. Maps a member code to the indicator count of each of
+/// its parts.
 const PARTS: &str = "parts";
-/// The set in which an alert keeps the states that its source gave it.
+/// Name of the set in which an alert records the versions received from its source.
 const SOURCE_STATES: &str = "source_states";
-/// Room that is left in the core of a new alert to name its parts.
+/// Bytes reserved in the core of a new alert for the references to its parts.
 const PARTS_BYTES: usize = 8 * PARTS_MAX;
 
-/// What makes a new alert: its own create, and those of its parts. All are needed, and the alert comes first.
+/// The creates that make up a new alert. All must be written, starting with the alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertCreates {
-    /// The alert.
+    /// Create of the alert itself.
     pub alert: Create,
-    /// Its parts; none for most alerts.
+    /// Creates of its parts. Empty for most alerts.
     pub parts: Vec<Create>,
 }
 
-/// What a patch of an alert comes to. Nothing is to be written if it is empty.
+/// The changes that implement an alert patch. If both lists are empty, nothing needs to be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlertChanges {
-    /// The ops of one edit of the alert's core after another, all of which rest on the same changes. Only a patch of
-    /// very many indicators needs more than one; the first tells of all that changes.
+    /// Operations for successive edits of the core section, all with the same dependencies.
+    ///
+    /// Only a patch with very many indicators needs more than one edit. The first edit touches every field that
+    /// changes.
     pub core: Vec<Vec<Op>>,
     /// Creates and edits of parts.
     pub parts: Vec<Change>,
 }
 
-/// A part of an alert as it is held, with what it has taken of the room of a section.
+/// A locally stored part of an alert, with its usage of the section limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredPart {
-    /// The part.
+    /// Current view of the part.
     pub view: PartView,
-    /// Bytes of all its changes so far.
+    /// Total size of the part's changes in bytes.
     pub bytes: usize,
-    /// Changes so far.
+    /// Number of changes applied to the part.
     pub changes: usize,
 }
 
 impl StoredPart {
-    /// A part with its create and no edit.
+    /// Describes a part that has been created but never edited.
     #[must_use]
     pub fn unedited(view: PartView) -> StoredPart {
         let bytes = view.indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum();
@@ -65,7 +69,7 @@ impl StoredPart {
     }
 }
 
-/// Moves indicators that the create of an alert cannot hold into parts.
+/// Moves the indicators that do not fit in an alert's create into parts.
 pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<AlertCreates, DraftError> {
     let Err(too_large) = check_fit(&alert.ops) else { return Ok(AlertCreates { alert, parts: Vec::new() }) };
     let ops = std::mem::take(&mut alert.ops);
@@ -75,7 +79,7 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
         return Err(too_large);
     }
     check_fit(&others)?;
-    // Parts say too which state of its source the alert follows, so that a later one is compared with all of it.
+    // Record the source state in the parts too, so that a later import can be compared against the whole alert.
     let source = others.iter().find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES)).cloned();
     let mut bytes = PARTS_BYTES + others.iter().map(op_bytes).sum::<usize>();
     let capacity = OPS_MAX.saturating_sub(others.len() + 1).min(INDICATORS_FIRST);
@@ -96,8 +100,9 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     Ok(AlertCreates { alert, parts })
 }
 
-/// Creates of parts that hold these indicators. `counts` has how many each part of the same owner holds, and gets those
-/// of the new ones.
+/// Builds the creates of new parts for `indicators`.
+///
+/// `counts` holds the indicator count of each existing part of the same owner. The new counts are appended to it.
 fn new_parts(
     writers: &[MemberCode],
     audience: Option<&Audience>,
@@ -139,15 +144,15 @@ fn add_op(indicator: &Indicator) -> Op {
     Op::Add { set: INDICATORS.to_owned(), key: indicator.key(), value: Value::Text(write_element(indicator)) }
 }
 
-/// The core of an alert or one of its parts, as a patch leaves it so far.
+/// Working state of the core or of one part while a patch is applied.
 struct Shard<'a> {
-    /// The part; `None` for the core.
+    /// The part, or `None` for the core.
     part: Option<(PartRef, &'a StoredPart)>,
     indicators: BTreeMap<&'a str, &'a Indicator>,
     ops: Vec<Op>,
-    /// Bytes of the ops, and of what was there before.
+    /// Size of the existing content plus the new operations, in bytes.
     bytes: usize,
-    /// Nothing of it counts any more.
+    /// Whether the part is retired, so that its content no longer counts.
     is_retired: bool,
 }
 
@@ -178,7 +183,8 @@ impl<'a> Shard<'a> {
         }
     }
 
-    /// Whether there is room for so many bytes more: in the core as in one change, in a part as in its section.
+    /// Returns whether `more` bytes fit. The core is limited to the size of one change, and a part by the section
+    /// limits.
     fn has_capacity(&self, more: usize) -> bool {
         match &self.part {
             None => self.bytes + more <= CHANGE_OPS_BYTES,
@@ -190,7 +196,8 @@ impl<'a> Shard<'a> {
     }
 }
 
-/// Puts what a patch says of indicators where it belongs. The ops of the core go to `core`.
+/// Distributes the indicator changes of a patch. Appends the operations for the core to `core` and returns the changes
+/// to parts.
 pub(super) fn patch_indicators(
     member: MemberCode,
     alert: &AlertView,
@@ -213,7 +220,7 @@ pub(super) fn patch_indicators(
     if shards.len() <= referenced.len() {
         check_missing(alert, &shards, patch)?;
         if matches!(patch, SetPatch::Exactly(_)) {
-            // What has not arrived is not in the list either.
+            // The patch replaces the whole list, so retire the parts that have not arrived.
             for part in referenced.iter().filter(|part| stored.iter().all(|stored| stored.view.id != part.id)) {
                 retire(&mut counts, &mut touched, part);
             }
@@ -223,7 +230,7 @@ pub(super) fn patch_indicators(
     for shard in &mut shards {
         let Some((part, _)) = &shard.part else { continue };
         if !shard.ops.is_empty() && (shard.indicators.is_empty() || !shard.has_capacity(0)) {
-            // What a full part still holds moves.
+            // Retire an empty or full part and relocate its remaining indicators.
             retire(&mut counts, &mut touched, part);
             new.extend(shard.indicators.values());
             shard.is_retired = true;
@@ -263,13 +270,13 @@ pub(super) fn patch_indicators(
         changes.extend(creates.into_iter().map(Change::Create));
         touched.insert(member);
     }
-    // Also where the numbers are as before: whoever rests on the core learns that the indicators have changed.
+    // Rewrite the counts even if they are unchanged, so that readers of the core learn that the indicators changed.
     let names = touched.iter().filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
     core.splice(0..0, names);
     Ok(changes)
 }
 
-/// A part is read no more.
+/// Retires a part by setting its count to zero, after which readers ignore it.
 fn retire(counts: &mut BTreeMap<MemberCode, Vec<u32>>, touched: &mut BTreeSet<MemberCode>, part: &PartRef) {
     if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
         *slot = 0;
@@ -277,7 +284,7 @@ fn retire(counts: &mut BTreeMap<MemberCode, Vec<u32>>, touched: &mut BTreeSet<Me
     }
 }
 
-/// An indicator to be taken out that is not found may stand in a part that has not arrived.
+/// Rejects the removal of an unknown indicator, because it may be in a part that has not arrived.
 fn check_missing(alert: &AlertView, shards: &[Shard<'_>], patch: &SetPatch<Indicator>) -> check::CheckResult {
     let SetPatch::Change { remove, .. } = patch else { return Ok(()) };
     let is_stored = |key: &String| shards.iter().any(|shard| shard.indicators.contains_key(key.as_str()));
@@ -288,8 +295,10 @@ fn check_missing(alert: &AlertView, shards: &[Shard<'_>], patch: &SetPatch<Indic
     Err(DraftError::new(format!("{INDICATORS}.remove[{unknown}]"), problem, "retry after they have arrived"))
 }
 
-/// Takes out and replaces what is there; gives what is new. Beside parts a core only loses indicators, so that a list
-/// which changes every day does not fill it up: what changes there moves.
+/// Applies removals and replacements, and returns the indicators that still need a shard.
+///
+/// If the alert has parts, a modified indicator moves out of the core, so that a list that changes daily does not fill
+/// the core.
 fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
     let added: BTreeSet<&str> = patch.added().iter().map(|item| item.iid.as_str()).collect();
     for shard in shards.iter_mut() {
@@ -310,7 +319,7 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
         for shard in shards.iter_mut() {
             match shard.indicators.get(item.iid.as_str()) {
                 None => {}
-                // Two who wrote at the same time may have put it into different parts.
+                // Concurrent writers may have added the indicator to different parts. Keep only one copy.
                 Some(_) if is_present => shard.remove(&item.iid),
                 Some(old) if *old == item => is_present = true,
                 Some(_) if shard.part.is_none() && !has_core_only => shard.remove(&item.iid),
@@ -327,8 +336,9 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
     new
 }
 
-/// Puts new indicators where there is room: into the core of an alert without parts, or else into its parts. Gives those
-/// that need new parts.
+/// Adds new indicators to shards with free capacity: the core if the alert has no parts, otherwise the existing parts.
+///
+/// Returns the indicators that need new parts.
 fn fill_shards<'a>(shards: &mut [Shard<'a>], new: Vec<&'a Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
     let mut open = shards.iter_mut().filter(|shard| !shard.is_retired && shard.part.is_none() == has_core_only);
     let mut current = open.next();

@@ -1,4 +1,4 @@
-//! What a patch says of a field: nothing, a new value, or that it is to be cleared.
+//! Patch values, which distinguish an omitted field from `null` and from a new value.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,26 +9,26 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A register in a patch: absent, `null` or a value.
+/// Patch of a register. In JSON it is omitted, `null` or a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Patched<T> {
-    /// Stays as it is.
+    /// Keeps the current value.
     #[default]
     Keep,
-    /// Is cleared.
+    /// Clears the register.
     Clear,
-    /// Gets a new value.
+    /// Assigns a new value.
     To(T),
 }
 
 impl<T> Patched<T> {
-    /// Whether the patch says nothing of the field.
+    /// Returns whether the patch leaves the field unchanged.
     #[must_use]
     pub fn is_keep(&self) -> bool {
         matches!(self, Patched::Keep)
     }
 
-    /// The new value, if there is one.
+    /// Returns the new value, if any.
     #[must_use]
     pub fn as_new(&self) -> Option<&T> {
         match self {
@@ -70,15 +70,15 @@ impl<T: JsonSchema> JsonSchema for Patched<T> {
     }
 }
 
-/// A set in a patch: absent, a list that is its exact new content, or `{"add": [..], "remove": [keys]}`.
+/// Patch of a set. In JSON it is omitted, an array that replaces the set, or `{"add": [..], "remove": [keys]}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum SetPatch<T> {
-    /// Stays as it is.
+    /// Keeps the current elements.
     #[default]
     Keep,
-    /// Becomes exactly this.
+    /// Replaces all elements.
     Exactly(Vec<T>),
-    /// Gains and loses elements.
+    /// Adds and removes individual elements.
     Change {
         /// Elements to add or replace.
         add: Vec<T>,
@@ -88,13 +88,13 @@ pub enum SetPatch<T> {
 }
 
 impl<T> SetPatch<T> {
-    /// Whether the patch says nothing of the set.
+    /// Returns whether the patch leaves the set unchanged.
     #[must_use]
     pub fn is_keep(&self) -> bool {
         matches!(self, SetPatch::Keep)
     }
 
-    /// The elements that the set gains.
+    /// Returns the elements to add or replace.
     #[must_use]
     pub fn added(&self) -> &[T] {
         match self {

@@ -1,4 +1,4 @@
-//! This member's answer to an alert.
+//! Response drafts: the local member's response to an alert.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,82 +16,82 @@ use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
 use crate::view::{AlertView, ResponseView};
 
-/// What this member has to say to an alert. Absent fields stay as they are, `null` clears one, so that the
-/// desk that assesses does not undo the acknowledgement of the desk that was on duty.
+/// Changes to this member's response to an alert. Omitted fields keep their values and `null` clears a field, so that
+/// one desk can add an assessment without undoing another desk's acknowledgement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResponseDraft {
-    /// When the alert came here. Only the node says so, and only in exercises.
+    /// Time at which the alert arrived at this node. Set only by the node, and only in exercises.
     #[serde(skip)]
     pub received_at: Option<WallMs>,
-    /// When somebody saw the alert.
+    /// Time at which a person first saw the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub seen_at: Patched<WallMs>,
-    /// Who took note of it.
+    /// Acknowledgement of the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub acknowledged: Patched<AcknowledgementDraft>,
-    /// How the member is affected.
+    /// Whether and how the member is affected.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub assessment: Patched<Assessment>,
-    /// What it does to the member.
+    /// Impact on the member.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub impact: Patched<Impact>,
-    /// National advisories, removed by URL.
+    /// National advisories. Remove one by its URL.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Advisory, 0, ELEMENTS_MAX>")]
     pub advisories: SetPatch<Advisory>,
-    /// Whether it needs or gives help.
+    /// Whether the member requests or offers assistance.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub assistance: Patched<Assistance>,
-    /// Which help.
+    /// Description of the assistance.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Note>")]
     pub assistance_text: Patched<String>,
-    /// Its opinion of the alert.
+    /// The member's opinion of the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub agreement: Patched<Agreement>,
-    /// Anything else.
+    /// Free-form comment.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Note>")]
     pub note: Patched<String>,
-    /// Whom to ask: a record id of the roster or a name.
+    /// Point of contact: the record id of a roster contact, or a name.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Line>")]
     pub contact: Patched<String>,
-    /// New observations; those that are there already stay.
+    /// Sightings to add. Existing sightings are kept.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = SIGHTINGS_MAX))]
     pub sightings: Vec<Sighting>,
 }
 
-/// An acknowledgement whose time may be left to the node.
+/// Acknowledgement of an alert, with an optional time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcknowledgementDraft {
-    /// Who.
+    /// Person or desk that acknowledges the alert.
     #[schemars(with = "Line")]
     pub by: String,
-    /// When; now when absent.
+    /// Time of the acknowledgement. Defaults to the current time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub at: Option<WallMs>,
 }
 
 impl ResponseDraft {
-    /// Reads and checks an answer.
+    /// Parses and validates a JSON response draft.
     ///
     /// # Errors
-    /// The first field that is unknown or not acceptable.
+    /// Returns an error for the first field that is unknown or invalid.
     pub fn from_json(bytes: &[u8]) -> Result<ResponseDraft, DraftError> {
         let draft: ResponseDraft = json::parse(bytes, &[])?;
         draft.check()?;
         Ok(draft)
     }
 
-    /// Checks an answer that was made in another way than from JSON.
+    /// Validates the draft. [`from_json`](Self::from_json) does this automatically.
     ///
     /// # Errors
-    /// The first field that is not acceptable.
+    /// Returns an error for the first invalid field.
     pub fn check(&self) -> CheckResult {
         if let Some(acknowledged) = self.acknowledged.as_new() {
             check::line("by", &acknowledged.by).map_err(|error| error.within("acknowledged"))?;
@@ -112,8 +112,9 @@ impl ResponseDraft {
         check::each_up_to("sightings", &self.sightings, SIGHTINGS_MAX, Element::check)
     }
 
-    /// What says which state of the alert an answer is to. An acknowledgement always says it; what is added to one later
-    /// does not make it younger.
+    /// Returns the operation that records which version of the alert this response refers to, if one is needed.
+    ///
+    /// The first response sets the version and each acknowledgement updates it. Other later edits leave it unchanged.
     #[must_use]
     pub fn responded_version_op(&self, alert: &AlertView, member: MemberCode) -> Option<Op> {
         let recorded = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
@@ -125,11 +126,14 @@ impl ResponseDraft {
         Some(Op::Set { field: "answered".to_owned(), value: Value::Text(write_element(&answered)) })
     }
 
-    /// The ops of an edit of this member's section. `view` is its answer so far; `now` stamps an
-    /// acknowledgement without a time, and an acknowledged alert counts as seen.
+    /// Converts the draft to the operations of an edit of this member's response section.
+    ///
+    /// `view` is the existing response, if any. `now` is the default time of an acknowledgement. Acknowledging an alert
+    /// also marks it as seen.
     ///
     /// # Errors
-    /// Repeated elements, too many sightings, or more than one change can hold.
+    /// Returns an error if a set has duplicate elements, there are too many sightings, or the draft does not fit in one
+    /// change.
     pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, DraftError> {
         let mut ops = Ops::default();
         ops.time("received_at", self.received_at.filter(|_| view.is_none_or(|view| view.received_at.is_none())));

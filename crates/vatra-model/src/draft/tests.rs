@@ -12,7 +12,7 @@ fn ua() -> MemberCode {
     "UA".parse().expect("valid member code")
 }
 
-/// The smallest alert with more fields.
+/// Returns the minimal alert with `fields` appended.
 fn with(fields: &str) -> String {
     format!("{},{fields}}}", MINIMAL.trim_end_matches('}'))
 }

@@ -1,13 +1,15 @@
-//! Ranges of pruned places.
+//! Interval set of pruned changes and entries.
 
 use std::collections::BTreeMap;
 
 use crate::{LogId, Seq};
 
-/// Each entry has so many points: one for each change that it could hold, and the last for its header.
+/// Number of points per entry: one for each possible change, and the last one for the header.
 const POINTS: u64 = 512;
 
-/// Sorted ranges of points, `512 * seq + index`, that do not touch. An entry is gone when all its points are pruned.
+/// Sorted, non-adjacent ranges of pruned points, where a point is `512 * seq + index`.
+///
+/// An entry is fully pruned when all its points are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct Pruned(BTreeMap<(LogId, u64), u64>);
 
@@ -16,12 +18,12 @@ fn point(seq: u64, index: u64) -> u64 {
 }
 
 impl Pruned {
-    /// Log, first point, and the point after the last.
+    /// Returns each range as `(log, first point, exclusive end point)`.
     pub fn ranges(&self) -> impl ExactSizeIterator<Item = (LogId, u64, u64)> {
         self.0.iter().map(|((log, from), to)| (*log, *from, *to))
     }
 
-    /// The ranges of one log that end after the beginning of an entry.
+    /// Returns the ranges of a log that end after the first point of entry `seq`.
     pub fn ranges_from(&self, log: LogId, seq: u64) -> impl Iterator<Item = (u64, u64)> {
         let first = self.range_containing(log, point(seq, 0)).map_or(point(seq, 0), |(from, _)| from);
         self.0.range((log, first)..=(log, u64::MAX)).map(|((_, from), to)| (*from, *to))
@@ -35,12 +37,12 @@ impl Pruned {
             .filter(|(_, to)| point < *to)
     }
 
-    /// Adds all ranges of another.
+    /// Adds all ranges of `other`.
     pub fn merge(&mut self, other: &Pruned) {
         other.ranges().for_each(|range| self.insert(range));
     }
 
-    /// Adds a range.
+    /// Adds a half-open range of points, coalescing it with overlapping and adjacent ranges.
     pub fn insert(&mut self, (log, mut from, mut to): (LogId, u64, u64)) {
         if from >= to {
             return;
@@ -52,50 +54,51 @@ impl Pruned {
         self.0.insert((log, from), to);
     }
 
-    /// Prunes one change of an entry that has `count` of them.
+    /// Prunes the change at `index` of an entry that has `count` changes.
     pub fn add_change(&mut self, log: LogId, seq: Seq, index: u16, count: u16) {
+        // The last change also covers the unused points up to the header, so that the ranges can coalesce.
         let end = if index + 1 == count { POINTS - 1 } else { u64::from(index) + 1 };
         self.insert((log, point(seq.0, index.into()), point(seq.0, end)));
     }
 
-    /// Prunes the header of an entry, if none of its changes is left.
+    /// Prunes the header of an entry if all its changes are pruned.
     pub fn add_header(&mut self, log: LogId, seq: Seq) {
         if self.has_changes(log, seq.0, seq.0) {
             self.insert((log, point(seq.0, 0), point(seq.0, POINTS)));
         }
     }
 
-    /// Whether nothing is left from one entry to another but the header of the last.
+    /// Returns whether the entries `first..=last` are fully pruned, except possibly the header of `last`.
     #[must_use]
     pub fn has_changes(&self, log: LogId, first: u64, last: u64) -> bool {
         self.range_containing(log, point(first, 0)).is_some_and(|(_, to)| to >= point(last, POINTS - 1))
     }
 
-    /// Whether a change is pruned.
+    /// Returns whether a change is pruned.
     #[must_use]
     pub fn has_change(&self, log: LogId, seq: Seq, index: u16) -> bool {
         self.range_containing(log, point(seq.0, index.into())).is_some()
     }
 
-    /// Whether an entry is gone.
+    /// Returns whether an entry is fully pruned.
     #[must_use]
     pub fn has_entry(&self, log: LogId, seq: u64) -> bool {
         self.next_kept(log, seq) > seq
     }
 
-    /// The first entry from a place on that is not gone.
+    /// Returns the first sequence number at or after `seq` whose entry is not fully pruned.
     #[must_use]
     pub fn next_kept(&self, log: LogId, seq: u64) -> u64 {
         self.range_containing(log, point(seq, 0)).map_or(seq, |(_, to)| to / POINTS)
     }
 
-    /// The first entry from a place on of which anything is pruned.
+    /// Returns the first sequence number at or after `seq` whose entry is at least partly pruned.
     #[must_use]
     pub fn next_touched(&self, log: LogId, seq: u64) -> Option<u64> {
         self.ranges_from(log, seq).next().map(|(from, _)| seq.max(from / POINTS))
     }
 
-    /// The runs of entries within `from..to` that are not gone.
+    /// Returns the half-open ranges of entries within `from..to` that are not fully pruned.
     #[must_use]
     pub fn kept(&self, log: LogId, (mut from, to): (u64, u64)) -> Vec<(u64, u64)> {
         let mut kept = Vec::new();

@@ -1,4 +1,4 @@
-//! How people name a record: by the beginning of its id.
+//! Abbreviated record ids for human use: hexadecimal prefixes and short reference codes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,39 +7,39 @@ use thiserror::Error;
 
 use super::{RecordId, truncated};
 
-/// Hexadecimal digits at least; so many stand in lines where a whole id has no room.
+/// Minimum number of hexadecimal digits in a prefix. Output that abbreviates ids shows this many.
 const DIGITS_MIN: usize = 8;
-/// Digits of Crockford's base 32, which leaves out letters that are heard or read as others.
+/// Crockford's Base32 alphabet, which omits letters that are easily misheard or misread.
 const CODE_DIGITS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
-/// Characters of a code, its hyphen in the middle among them.
+/// Length of a reference code, including the hyphen in the middle.
 const CODE_CHARS: usize = 9;
 
-/// The beginning of a record's id: all of it, at least its first 8 digits, or its code.
+/// A prefix of a record id, parsed from 8 to 32 hexadecimal digits or from a reference code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordPrefix {
     value: u128,
     digits: usize,
 }
 
-/// A text names no record. Nothing was looked for.
+/// Error for a string that is not a record id, prefix or reference code.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
     "a record id must be 32 hexadecimal characters, a prefix of at least {DIGITS_MIN}, or a reference code such \
          as 7F3K-2Q9M, not {found:?}"
 )]
 pub struct ParsePrefixError {
-    /// The text found, cut to 80 characters.
+    /// The input, truncated to 80 characters.
     found: String,
 }
 
 impl RecordPrefix {
-    /// Whether the id begins so.
+    /// Returns whether `record` starts with this prefix.
     #[must_use]
     pub fn matches(&self, record: RecordId) -> bool {
         u128::from_be_bytes(record.0) >> (128 - 4 * self.digits) == self.value
     }
 
-    /// The id, if all of it was given.
+    /// Returns the record id if the prefix is a complete id.
     #[must_use]
     pub fn full_id(&self) -> Option<RecordId> {
         (self.digits == 2 * RecordId::LEN).then_some(RecordId(self.value.to_be_bytes()))
@@ -68,7 +68,7 @@ impl FromStr for RecordPrefix {
     }
 }
 
-/// The 40 bits of a code, whatever its case; a letter that it leaves out counts as the digit that it looks like.
+/// Decodes the 40 bits of a reference code. Ignores case, and reads `O` as 0 and `I` or `L` as 1.
 fn code_bits(text: &str) -> Option<u128> {
     let (first, second) = text.split_once('-').filter(|(first, _)| text.len() == CODE_CHARS && first.len() == 4)?;
     first.bytes().chain(second.bytes()).try_fold(0, |bits, character| {
@@ -83,7 +83,8 @@ fn code_bits(text: &str) -> Option<u128> {
 }
 
 impl RecordId {
-    /// The id's first 40 bits for speech, as `7F3K-2Q9M`.
+    /// Returns the reference code: the first 40 bits of the id in a form suitable for reading aloud, such as
+    /// `7F3K-2Q9M`.
     #[must_use]
     pub fn code(&self) -> String {
         let bits = u128::from_be_bytes(self.0) >> 88;

@@ -1,4 +1,4 @@
-//! Structured elements of an alert's sets. In changes they are JSON texts; the JSON is the same in drafts and views.
+//! Structured elements of an alert's sets. Changes store them as JSON text, in the same form that drafts and views use.
 
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -10,32 +10,33 @@ use crate::schema::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 use crate::schema::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::time::WallMs;
 
-/// A structured element of a set or a structured value of a register.
+/// A structured set element or register value.
 pub trait Element: Serialize + DeserializeOwned {
-    /// Names of its fields in this version.
+    /// Field names that this version knows.
     const FIELDS: &'static [&'static str];
 
-    /// Checks its texts and numbers.
+    /// Validates the element.
     ///
     /// # Errors
-    /// The field that is not acceptable.
+    /// Returns an error for the first invalid field.
     fn check(&self) -> CheckResult;
 }
 
-/// An element that stands in a set under a key of its own.
+/// A set element that is identified by a key.
 pub trait Keyed: Element {
-    /// The key that says which elements are the same.
+    /// Returns the key. Elements with the same key are the same element.
     fn key(&self) -> String;
 
-    /// The key of the element that a person means by this text.
+    /// Normalises user input to the key that it refers to.
     #[must_use]
     fn normalize_key(text: &str) -> String {
         text.to_owned()
     }
 }
 
-/// Reads an element from the JSON text of a change. `None` when it is not acceptable.
-/// The flag says that it has fields of a newer version, which are left out.
+/// Parses an element from the JSON text of a change. Returns `None` if it is invalid.
+///
+/// Fields from a newer version are dropped, and the returned flag reports whether there were any.
 #[must_use]
 pub fn read_element<T: Element>(json: &str) -> Option<(T, IsNewer)> {
     let (element, newer) = match serde_json::from_str::<T>(json) {
@@ -50,39 +51,39 @@ pub fn read_element<T: Element>(json: &str) -> Option<(T, IsNewer)> {
     Some((element, newer))
 }
 
-/// Whether something contains what only a newer version understands.
+/// Whether a value contains data that only a newer version understands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IsNewer {
-    /// It does.
+    /// The value contains unknown data.
     Yes,
-    /// It does not.
+    /// The value is fully understood.
     No,
 }
 
-/// The JSON text of an element, as changes carry it.
+/// Serialises an element to the JSON text that changes carry.
 #[must_use]
 pub fn write_element<T: Serialize>(element: &T) -> String {
     serde_json::to_string(element).expect("elements have string keys and serialise infallibly")
 }
 
-/// Where more can be read.
+/// Link to further information. Either `url` or `id` is required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("if" = {"required": ["url"]}, "else" = {"required": ["id"]}))]
 #[serde(deny_unknown_fields)]
 pub struct Reference {
-    /// Who publishes it.
+    /// Publisher of the referenced document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub source: Option<String>,
-    /// Its address.
+    /// URL of the document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Url")]
     pub url: Option<String>,
-    /// Its id at the source.
+    /// Identifier of the document at its source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub id: Option<String>,
-    /// SHA-256 of its content.
+    /// SHA-256 hash of the document's content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Sha256Hex")]
     pub hash: Option<String>,
@@ -112,35 +113,35 @@ impl Keyed for Reference {
     }
 }
 
-/// Something to look for.
+/// Indicator of compromise. Either `value` or `pattern` is required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("if" = {"required": ["value"]}, "else" = {"required": ["pattern"]}))]
 #[serde(deny_unknown_fields)]
 pub struct Indicator {
-    /// Its id, unique in the alert.
+    /// Identifier, unique within the alert.
     #[schemars(with = "Id")]
     pub iid: String,
-    /// What kind of value it has, such as `domain`, `ipv4-addr`, `sha256`.
+    /// Type of the value, such as `domain`, `ipv4-addr` or `sha256`.
     #[serde(rename = "type")]
     #[schemars(with = "Id")]
     pub kind: String,
-    /// The value; this or `pattern` is there.
+    /// Observable value. Required unless `pattern` is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Text<PATTERN_BYTES_MAX>")]
     pub value: Option<String>,
-    /// A STIX pattern.
+    /// STIX pattern. Required unless `value` is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Text<PATTERN_BYTES_MAX>")]
     pub pattern: Option<String>,
-    /// Since when it holds.
+    /// Start of the validity period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub valid_from: Option<WallMs>,
-    /// Until when it holds.
+    /// End of the validity period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub valid_until: Option<WallMs>,
-    /// Whether it is fit for automatic detection.
+    /// Whether the indicator is suitable for automated detection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
     pub to_ids: Option<bool>,
@@ -167,25 +168,25 @@ impl Keyed for Indicator {
     }
 }
 
-/// A file that belongs to an alert, fetched on demand.
+/// File attached to an alert. Its content is fetched on demand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Attachment {
-    /// SHA-256 of its content, in hexadecimal.
+    /// SHA-256 hash of the content, in hexadecimal.
     #[schemars(with = "Sha256Hex")]
     pub sha256: String,
-    /// Its bytes.
+    /// Size in bytes.
     #[schemars(range(max = ATTACHMENT_BYTES_MAX))]
     pub size: u64,
-    /// Its media type.
+    /// Media type.
     #[schemars(with = "Id")]
     pub mime: String,
-    /// Its name.
+    /// File name.
     #[schemars(with = "Line")]
     pub name: String,
 }
 
-/// Bytes that an attachment may have.
+/// Maximum size of an attachment in bytes.
 pub const ATTACHMENT_BYTES_MAX: u64 = 1 << 40;
 
 impl Element for Attachment {
@@ -205,17 +206,17 @@ impl Keyed for Attachment {
     }
 }
 
-/// Something that happened in the course of it.
+/// Event in the timeline of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TimelineEntry {
-    /// When.
+    /// Time of the event.
     pub at: WallMs,
-    /// Who wrote it down.
+    /// Author of the entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub author: Option<String>,
-    /// What.
+    /// Description of the event.
     #[schemars(with = "Note")]
     pub text: String,
 }
@@ -230,22 +231,23 @@ impl Element for TimelineEntry {
 }
 
 impl Keyed for TimelineEntry {
-    /// Time and content, so that entries sort by time and the same entry stands there once.
+    /// Combines the time with a content hash, so that entries sort chronologically and duplicates collapse.
     fn key(&self) -> String {
         let hash = Sha256::digest(write_element(self));
         format!("{:015}-{}", self.at.0, hex::encode(&hash[..8]))
     }
 }
 
-/// A state of an alert that its source gave it. All of them are kept, so that an older one is known when it comes again.
+/// A version of an alert that was imported from its source. All versions are recorded, so that an old one is recognised
+/// if it is imported again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SourceState {
-    /// First 8 bytes of the SHA-256 of what the alert said, in hexadecimal.
+    /// First 8 bytes of the SHA-256 hash of the imported content, in hexadecimal.
     pub hash: String,
-    /// The how many-th state it is, from 1.
+    /// Sequence number of this version, starting at 1.
     pub number: u32,
-    /// When the source made it so, if it says.
+    /// Modification time reported by the source, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_at: Option<WallMs>,
 }
@@ -264,14 +266,14 @@ impl Keyed for SourceState {
     }
 }
 
-/// An alert's texts in another language.
+/// Translation of an alert's text fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Translation {
-    /// Title.
+    /// Translated title.
     #[schemars(with = "Line")]
     pub title: String,
-    /// Body.
+    /// Translated body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Text<BODY_BYTES_MAX>")]
     pub body: Option<String>,
@@ -286,7 +288,7 @@ impl Element for Translation {
     }
 }
 
-/// A later bound is not before the earlier one.
+/// Checks that `until` is not before `from`, if both are given.
 pub(crate) fn check_time_order(field: &str, from: Option<WallMs>, until: Option<WallMs>) -> CheckResult {
     match (from, until) {
         (Some(from), Some(until)) if until < from => Err(DraftError::new(

@@ -1,29 +1,29 @@
-//! Checks of texts and lists, and the error that says which field of a draft is wrong.
+//! Validators for strings, numbers and lists, and the error type that identifies the invalid field.
 
 use thiserror::Error;
 
 use crate::schema::{ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX};
 
-/// A draft or patch is not acceptable. Nothing was changed; its author corrects the named field.
+/// Validation error in a draft or patch. Nothing was written, and the client must correct the named field.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {problem}; {remedy}")]
 pub struct DraftError {
-    /// Path of the field, such as `references[2].url`; empty for the whole.
+    /// Path of the field, such as `references[2].url`. Empty if the error concerns the whole document.
     pub field: String,
-    /// What is wrong, with the limit and what was found.
+    /// Description of the problem, phrased to follow the field name, with the limit and the actual value.
     pub problem: String,
-    /// What to do.
+    /// Advice on how to fix the problem.
     pub remedy: String,
 }
 
 impl DraftError {
-    /// An error of a field.
+    /// Creates an error for `field`.
     #[must_use]
     pub fn new(field: impl Into<String>, problem: impl Into<String>, remedy: impl Into<String>) -> DraftError {
         DraftError { field: field.into(), problem: problem.into(), remedy: remedy.into() }
     }
 
-    /// The same error, seen from the value that contains the field.
+    /// Prefixes the field path with the path of the enclosing value.
     #[must_use]
     pub fn within(mut self, outer: &str) -> DraftError {
         self.field = match self.field.is_empty() {
@@ -35,7 +35,7 @@ impl DraftError {
     }
 }
 
-/// Whether a part of a draft is acceptable.
+/// Result of validating a draft or one of its fields.
 pub type CheckResult = Result<(), DraftError>;
 
 fn truncated(text: &str) -> String {
@@ -43,17 +43,18 @@ fn truncated(text: &str) -> String {
 }
 
 fn has_control(text: &str, layout_allowed: bool) -> bool {
-    // Those of the second set, U+0080 to U+009F, begin with the byte C2. A fold does not end early, so it becomes vector code.
+    // Pre-filter on bytes: the C1 controls, U+0080 to U+009F, start with 0xC2 in UTF-8. Unlike `any`, `fold` does not
+    // short-circuit, so the compiler can vectorise it.
     text.bytes().fold(false, |found, byte| found | (byte < 0x20) | (byte == 0x7f) | (byte == 0xc2))
         && text.chars().any(|c| c.is_control() && !(layout_allowed && matches!(c, '\n' | '\r' | '\t')))
 }
 
-/// One line of text: not blank, no control characters, at most [`LINE_CHARS_MAX`] characters.
+/// Validates a single line: not blank, no control characters, and at most [`LINE_CHARS_MAX`] characters.
 pub fn line(field: &str, text: &str) -> CheckResult {
     if text.trim().is_empty() {
         return Err(DraftError::new(field, "is empty", "provide a value"));
     }
-    // Every character takes at least one byte, so short texts need no count.
+    // A character takes at least one byte, so short strings do not need to be counted.
     let chars = if text.len() <= LINE_CHARS_MAX { 0 } else { text.chars().count() };
     if chars > LINE_CHARS_MAX {
         let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
@@ -65,7 +66,7 @@ pub fn line(field: &str, text: &str) -> CheckResult {
     Ok(())
 }
 
-/// A text of several lines and at most `bytes_max` bytes.
+/// Validates multi-line text: at most `bytes_max` bytes, and no control characters except line breaks and tabs.
 pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.len() > bytes_max {
         let problem = format!("has {} bytes, but the maximum is {bytes_max}", text.len());
@@ -77,7 +78,7 @@ pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     Ok(())
 }
 
-/// An id: 1 to [`ID_CHARS_MAX`] characters, no spaces and control characters.
+/// Validates an id: 1 to [`ID_CHARS_MAX`] characters, with no whitespace or control characters.
 pub fn id(field: &str, text: &str) -> CheckResult {
     let chars = text.chars().count();
     if !(1..=ID_CHARS_MAX).contains(&chars) {
@@ -87,7 +88,7 @@ pub fn id(field: &str, text: &str) -> CheckResult {
     no_spaces(field, text)
 }
 
-/// A URL with a scheme, at most [`URL_BYTES_MAX`] bytes, without spaces and control characters.
+/// Validates a URL: a scheme, at most [`URL_BYTES_MAX`] bytes, and no whitespace or control characters.
 pub fn url(field: &str, text: &str) -> CheckResult {
     token(field, text, URL_BYTES_MAX)?;
     let scheme = text.split_once(':').map(|(scheme, _)| scheme).unwrap_or_default();
@@ -101,7 +102,7 @@ pub fn url(field: &str, text: &str) -> CheckResult {
     Ok(())
 }
 
-/// A text without spaces and control characters, of 1 to `bytes_max` bytes.
+/// Validates a token: 1 to `bytes_max` bytes, with no whitespace or control characters.
 pub fn token(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.is_empty() || text.len() > bytes_max {
         let problem = format!("has {} bytes, but must have 1 to {bytes_max}", text.len());
@@ -117,7 +118,7 @@ fn no_spaces(field: &str, text: &str) -> CheckResult {
     Ok(())
 }
 
-/// A language tag such as `en`, `uk` or `sr-Latn` (BCP 47; its shape only).
+/// Validates the syntax of a BCP 47 language tag, such as `en`, `uk` or `sr-Latn`. Subtags are not looked up.
 pub fn language(field: &str, text: &str) -> CheckResult {
     let is_well_formed = text.len() <= LANGUAGE_CHARS_MAX
         && text.split('-').enumerate().all(|(index, part)| {
@@ -132,7 +133,7 @@ pub fn language(field: &str, text: &str) -> CheckResult {
     Err(DraftError::new(field, problem, "use a BCP 47 tag such as en or sr-Latn"))
 }
 
-/// A country code: two letters A-Z (ISO 3166-1 alpha-2, or `EU`).
+/// Validates the syntax of a country code: two letters A-Z (ISO 3166-1 alpha-2, or `EU`).
 pub fn country(field: &str, text: &str) -> CheckResult {
     if text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase()) {
         return Ok(());
@@ -141,12 +142,12 @@ pub fn country(field: &str, text: &str) -> CheckResult {
     Err(DraftError::new(field, problem, "use an upper-case two-letter ISO 3166-1 code, or EU"))
 }
 
-/// A classification code such as `availability:outage` (RSIT and other taxonomies).
+/// Validates a classification code such as `availability:outage` (RSIT and other taxonomies).
 pub fn classification(field: &str, text: &str) -> CheckResult {
     id(field, text)
 }
 
-/// Lower-case hexadecimal of exactly `chars` characters.
+/// Validates a lower-case hexadecimal string of exactly `chars` characters.
 pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
     let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
     if text.len() == chars && text.bytes().all(hex) {
@@ -156,7 +157,7 @@ pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
     Err(DraftError::new(field, problem, "write the hash in lower-case hexadecimal"))
 }
 
-/// A number within bounds.
+/// Checks that a number is in the range `min..=max`.
 pub fn number<T: PartialOrd + std::fmt::Display>(field: &str, number: &T, min: &T, max: &T) -> CheckResult {
     if number >= min && number <= max {
         return Ok(());
@@ -165,7 +166,7 @@ pub fn number<T: PartialOrd + std::fmt::Display>(field: &str, number: &T, min: &
     Err(DraftError::new(field, problem, "correct the number"))
 }
 
-/// A list of at most `count_max` elements.
+/// Checks that a list of `found` elements has at most `count_max`.
 pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
     if found <= count_max {
         return Ok(());
@@ -174,12 +175,12 @@ pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
     Err(DraftError::new(field, problem, "shorten the list or attach it as a file"))
 }
 
-/// A list of at most [`ELEMENTS_MAX`] elements, each of which passes its check.
+/// Validates each element of a list of at most [`ELEMENTS_MAX`] elements.
 pub fn each<T>(field: &str, items: &[T], check: impl Fn(&T) -> CheckResult) -> CheckResult {
     each_up_to(field, items, ELEMENTS_MAX, check)
 }
 
-/// A list of at most `count_max` elements, each of which passes its check.
+/// Validates each element of a list of at most `count_max` elements.
 pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(&T) -> CheckResult) -> CheckResult {
     count(field, items.len(), count_max)?;
     for (index, item) in items.iter().enumerate() {
@@ -188,7 +189,7 @@ pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(
     Ok(())
 }
 
-/// A value that is there passes its check.
+/// Validates a value if it is present.
 pub fn optional<T: ?Sized, V: std::ops::Deref<Target = T>>(
     value: &Option<V>,
     check: impl Fn(&T) -> CheckResult,

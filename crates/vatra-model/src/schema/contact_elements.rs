@@ -1,4 +1,4 @@
-//! Structured elements of a contact.
+//! Structured elements of a contact: phone numbers, addresses, keys, hours and shifts.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,24 +14,24 @@ use crate::time::WallMs;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Phone {
-    /// The number, international: `+380 44 281 88 25`.
+    /// Number in international format, such as `+380 44 281 88 25`.
     #[schemars(with = "PhoneNumber")]
     pub number: String,
-    /// What it is for.
+    /// Purpose of the number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "PhoneUsage")]
     pub usage: Option<PhoneUsage>,
-    /// IANA time zone of the hours at which it is answered.
+    /// IANA time zone of the hours during which the number is staffed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Id")]
     pub tz: Option<String>,
-    /// Anything to know before calling.
+    /// Note for callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub comment: Option<String>,
 }
 
-/// Digits and separators of a phone number.
+/// Maximum length of a phone number in characters, including separators.
 pub const PHONE_CHARS_MAX: usize = 40;
 
 impl Element for Phone {
@@ -59,20 +59,20 @@ impl Keyed for Phone {
     }
 }
 
-/// An e-mail address.
+/// An email address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Email {
-    /// The address.
+    /// Email address.
     #[schemars(with = "EmailAddress")]
     pub address: String,
-    /// What it is for.
+    /// Purpose of the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "EmailUsage")]
     pub usage: Option<EmailUsage>,
 }
 
-/// Bytes of an e-mail address (RFC 5321 section 4.5.3.1).
+/// Maximum length of an email address in bytes (RFC 5321, section 4.5.3.1).
 pub const EMAIL_BYTES_MAX: usize = 254;
 
 impl Element for Email {
@@ -97,13 +97,13 @@ impl Keyed for Email {
     }
 }
 
-/// An address of another service.
+/// An address on a messaging service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Chat {
-    /// The service.
+    /// Messaging service.
     pub service: ChatService,
-    /// The address or call sign there.
+    /// Address or call sign on that service.
     #[schemars(with = "Line")]
     pub address: String,
 }
@@ -126,16 +126,16 @@ impl Keyed for Chat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ContactKey {
-    /// What it is for.
+    /// Type of key.
     pub kind: KeyKind,
-    /// Fingerprint or the whole of a short key.
+    /// Fingerprint of the key, or the key itself if it is short.
     #[schemars(with = "Line")]
     pub fingerprint: String,
-    /// When it ends.
+    /// Expiry time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub expires: Option<WallMs>,
-    /// Where it can be fetched.
+    /// URL from which the key can be downloaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Url")]
     pub url: Option<String>,
@@ -157,17 +157,17 @@ impl Keyed for ContactKey {
     }
 }
 
-/// Hours at which a contact answers, in the contact's time zone.
+/// A period of availability, in the contact's time zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Hours {
-    /// On which days.
+    /// Days of the week on which the period applies.
     #[schemars(length(min = 1, max = Day::ALL.len()))]
     pub days: Vec<Day>,
-    /// From, as `08:00`.
+    /// Start time, such as `08:00`.
     #[schemars(with = "TimeOfDay")]
     pub from: String,
-    /// To, as `17:30`; `24:00` is the end of the day; before `from` means the next day.
+    /// End time, such as `17:30`. `24:00` is the end of the day, and a time before `from` is on the next day.
     #[schemars(with = "TimeOfDay")]
     pub to: String,
 }
@@ -198,43 +198,43 @@ fn time_of_day(field: &str, text: &str) -> CheckResult {
     }
 }
 
-/// The hours of one week as one value.
+/// Weekly hours of availability, stored as a single value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct WeekHours(#[schemars(length(max = HOURS_MAX))] pub Vec<Hours>);
 
-/// Spans in the hours of one week.
+/// Maximum number of periods in the weekly hours.
 pub const HOURS_MAX: usize = 21;
 
 impl WeekHours {
-    /// Checks the number of spans and each of them.
+    /// Validates the number of periods and each period.
     ///
     /// # Errors
-    /// The span that is not acceptable.
+    /// Returns an error if there are too many periods, or for the first invalid one.
     pub fn check(&self) -> CheckResult {
         check::each_up_to("", &self.0, HOURS_MAX, Hours::check)
     }
 }
 
-/// Who is on duty from when to when.
+/// A duty shift.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Shift {
-    /// Its id, unique in the contact.
+    /// Identifier, unique within the contact.
     #[schemars(with = "Id")]
     pub id: String,
-    /// The person: a record id of the roster or a name.
+    /// Person on duty: the record id of a roster contact, or a name.
     #[schemars(with = "Line")]
     pub person: String,
-    /// From.
+    /// Start of the shift.
     pub from: WallMs,
-    /// To.
+    /// End of the shift.
     pub to: WallMs,
-    /// First or second to be called.
+    /// Whether the person is the primary or the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ShiftDuty")]
     pub duty: Option<ShiftDuty>,
-    /// Anything to know.
+    /// Free-form note.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Note")]
     pub note: Option<String>,

@@ -1,4 +1,5 @@
-//! The fixed vocabularies of records: one enum each, ordered where a join needs an order.
+//! Controlled vocabularies for record fields. Where a merge rule takes a maximum or minimum, variant order is
+//! significant.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,16 +11,17 @@ use thiserror::Error;
 
 use crate::class::Class;
 
-/// A text is none of a vocabulary's words. Nothing was changed; use one of the words.
+/// Error for a string that is not a value of the expected enum.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("must be one of {allowed}, not {found:?}")]
 pub struct ParseEnumError {
-    /// The words, separated by commas.
+    /// Comma-separated list of the allowed values.
     pub allowed: String,
-    /// The text found, cut to 80 characters.
+    /// The input, truncated to 80 characters.
     pub found: String,
 }
 
+/// Declares an enum that is serialised as a string. Its doc comments become the JSON Schema description.
 macro_rules! string_enum {
     ($(#[doc = $doc:literal])* $name:ident {
         $($(#[doc = $variant_doc:literal])* $variant:ident = $text:literal,)+
@@ -32,10 +34,10 @@ macro_rules! string_enum {
         }
 
         impl $name {
-            /// All words, in order.
+            /// All values in ascending order.
             pub const ALL: &'static [$name] = &[$($name::$variant,)+];
 
-            /// The word as it stands in JSON and in changes.
+            /// Returns the string that represents the value in JSON and in changes.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self {
@@ -43,7 +45,7 @@ macro_rules! string_enum {
                 }
             }
 
-            /// The word with this text; `None` for one of a newer version.
+            /// Returns the value for this string, or `None` if this version does not know it.
             #[must_use]
             pub fn find(text: &str) -> Option<$name> {
                 match text {
@@ -108,19 +110,19 @@ macro_rules! string_enum {
 }
 
 string_enum! {
-    /// What an alert is about; fixed at creation.
+    /// Type of alert. Fixed when the alert is created.
     AlertKind {
-        /// Something happened.
+        /// A security incident has occurred.
         Incident = "incident",
-        /// A service is down.
+        /// A service is unavailable.
         Outage = "outage",
-        /// Somebody may attack.
+        /// An attack may occur.
         Threat = "threat",
-        /// A weakness is known.
+        /// A vulnerability has been identified.
         Vulnerability = "vulnerability",
-        /// Connected attacks of one actor.
+        /// A series of related attacks by one actor.
         Campaign = "campaign",
-        /// Advice without a particular event.
+        /// Guidance that is not tied to a specific event.
         Advisory = "advisory",
         /// A request to other members.
         Request = "request",
@@ -128,11 +130,11 @@ string_enum! {
 }
 
 string_enum! {
-    /// How grave it is (CAP 1.2); the order is that of the join, gravest last.
+    /// Severity (CAP 1.2), in ascending order. The highest of concurrent values wins.
     Severity {
-        /// Not known.
+        /// The severity is not known.
         Unknown = "unknown",
-        /// Little or no threat.
+        /// Minimal or no threat.
         Minor = "minor",
         /// Possible threat.
         Moderate = "moderate",
@@ -144,69 +146,69 @@ string_enum! {
 }
 
 string_enum! {
-    /// Traffic Light Protocol 2.0 label, most restrictive last.
+    /// Traffic Light Protocol (TLP) 2.0 label, from least to most restrictive.
     Tlp {
         /// No limit on disclosure.
         Clear = "clear",
-        /// The community.
+        /// May be shared within the community.
         Green = "green",
-        /// The recipients' organisations and their clients.
+        /// May be shared within the recipients' organisations and with their clients.
         Amber = "amber",
-        /// The recipients' organisations only.
+        /// May be shared within the recipients' organisations only.
         AmberStrict = "amber+strict",
-        /// The named recipients only.
+        /// For the named recipients only.
         Red = "red",
     }
 }
 
 string_enum! {
-    /// How soon one must act (CAP 1.2).
+    /// How soon action is required (CAP 1.2).
     Urgency {
-        /// At once.
+        /// Act immediately.
         Immediate = "immediate",
-        /// Within the hour.
+        /// Act within the next hour.
         Expected = "expected",
-        /// In the near future.
+        /// Act in the near future.
         Future = "future",
-        /// No longer.
+        /// Action is no longer required.
         Past = "past",
-        /// Not known.
+        /// The urgency is not known.
         Unknown = "unknown",
     }
 }
 
 string_enum! {
-    /// How sure it is (CAP 1.2).
+    /// Certainty of the information (CAP 1.2).
     Certainty {
-        /// Happened or ongoing.
+        /// Has occurred or is ongoing.
         Observed = "observed",
         /// More likely than not.
         Likely = "likely",
         /// Possible but not likely.
         Possible = "possible",
-        /// Hardly.
+        /// Not expected to occur.
         Unlikely = "unlikely",
-        /// Not known.
+        /// The certainty is not known.
         Unknown = "unknown",
     }
 }
 
 string_enum! {
-    /// Where an alert stands; every word but the first is an ending.
+    /// Lifecycle status of an alert. Every status other than `active` ends the alert.
     AlertStatus {
-        /// It holds.
+        /// The alert is in effect.
         Active = "active",
-        /// What it is about is over.
+        /// The event is over.
         Resolved = "resolved",
-        /// Another alert takes its place.
+        /// Another alert replaces this one.
         Superseded = "superseded",
-        /// It should not have been, or holds no more.
+        /// The alert was issued in error or no longer applies.
         Cancelled = "cancelled",
     }
 }
 
 string_enum! {
-    /// Sector of the economy or the state that is affected.
+    /// Affected sector of the economy or government.
     Sector {
         /// Energy.
         Energy = "energy",
@@ -234,7 +236,7 @@ string_enum! {
         Elections = "elections",
         /// Civil defence and rescue.
         CivilDefence = "civil-defence",
-        /// Civil side of defence.
+        /// Civilian part of the defence sector.
         DefenceCivil = "defence-civil",
         /// Food.
         Food = "food",
@@ -256,81 +258,81 @@ string_enum! {
 }
 
 string_enum! {
-    /// Restriction on what a recipient may do with an alert.
+    /// Restriction on how recipients may use an alert.
     Handling {
-        /// Not to be referred to in public.
+        /// Do not refer to the alert in public.
         NoPublicReference = "no-public-reference",
-        /// No automatic action on its indicators.
+        /// Do not act on the indicators automatically.
         NoAutomatedAction = "no-automated-action",
-        /// The source may not be named.
+        /// Do not name the source.
         ChathamHouse = "chatham-house",
-        /// To be stored encrypted.
+        /// Store only in encrypted form.
         EncryptAtRest = "encrypt-at-rest",
-        /// Permissible Actions Protocol: no limit.
+        /// Permissible Actions Protocol: no restrictions.
         PapClear = "pap:clear",
-        /// Permissible Actions Protocol: active actions allowed.
+        /// Permissible Actions Protocol: active measures are allowed.
         PapGreen = "pap:green",
-        /// Permissible Actions Protocol: passive actions only.
+        /// Permissible Actions Protocol: passive measures only.
         PapAmber = "pap:amber",
-        /// Permissible Actions Protocol: nothing that can be noticed.
+        /// Permissible Actions Protocol: undetectable measures only.
         PapRed = "pap:red",
     }
 }
 
 string_enum! {
-    /// What the owner asks the recipients to do.
+    /// Action that the publisher requests from recipients.
     Action {
-        /// Acknowledge by the time that the text names.
+        /// Acknowledge by the deadline given in the text.
         AcknowledgeBy = "acknowledge-by",
         /// Report sightings.
         ReportSightings = "report-sightings",
-        /// Patch.
+        /// Apply patches.
         Patch = "patch",
-        /// Isolate what is affected.
+        /// Isolate affected systems.
         Isolate = "isolate",
-        /// Watch.
+        /// Monitor for related activity.
         Monitor = "monitor",
     }
 }
 
 string_enum! {
-    /// How a member is affected, as it judges itself.
+    /// A member's own assessment of whether it is affected.
     Assessment {
-        /// Not known yet.
+        /// Not yet known.
         Unknown = "unknown",
         /// Not affected.
         NotAffected = "not-affected",
-        /// Looking into it.
+        /// Under investigation.
         Investigating = "investigating",
         /// Affected.
         Affected = "affected",
-        /// Affected, no longer spreading.
+        /// Affected, but contained.
         Contained = "contained",
-        /// Back to normal.
+        /// Normal operation has been restored.
         Recovered = "recovered",
     }
 }
 
 string_enum! {
-    /// Where an impact is heading.
+    /// Expected trend of an impact.
     Outlook {
-        /// Getting better.
+        /// The situation is improving.
         Improving = "improving",
-        /// Staying.
+        /// The situation is unchanged.
         Stable = "stable",
-        /// Getting worse.
+        /// The situation is worsening.
         Worsening = "worsening",
     }
 }
 
 string_enum! {
-    /// Whether a member needs or gives help.
+    /// Whether a member requests or offers assistance.
     Assistance {
-        /// Neither.
+        /// Assistance is neither requested nor offered.
         None = "none",
-        /// Needs help.
+        /// The member requests assistance.
         Requested = "requested",
-        /// Gives help.
+        /// The member offers assistance.
         Offered = "offered",
     }
 }
@@ -342,7 +344,7 @@ string_enum! {
         StronglyDisagree = "strongly-disagree",
         /// Disagrees.
         Disagree = "disagree",
-        /// Has no opinion.
+        /// Neither agrees nor disagrees.
         Neutral = "neutral",
         /// Agrees.
         Agree = "agree",
@@ -352,69 +354,69 @@ string_enum! {
 }
 
 string_enum! {
-    /// What an observation says.
+    /// Result of an observation.
     SightingKind {
-        /// Seen.
+        /// Observed.
         Seen = "seen",
-        /// Seen and found harmless.
+        /// Observed and found to be harmless.
         FalsePositive = "false-positive",
-        /// Seen and confirmed.
+        /// Observed and confirmed.
         TruePositive = "true-positive",
-        /// Looked for and not seen; its count is 0.
+        /// Searched for but not observed. The count is 0.
         NotSeen = "not-seen",
     }
 }
 
 string_enum! {
-    /// Who a contact is.
+    /// Type of contact.
     Party {
-        /// One person.
+        /// An individual.
         Person = "person",
         /// A team.
         Team = "team",
-        /// An agency or other body.
+        /// An agency or other organisation.
         Organisation = "organisation",
     }
 }
 
 string_enum! {
-    /// What a contact is there for.
+    /// Function of a contact.
     ContactRole {
-        /// On duty.
+        /// Duty officer.
         DutyOfficer = "duty-officer",
-        /// Head.
+        /// Head of the team or organisation.
         Head = "head",
-        /// Liaison.
+        /// Liaison officer.
         Liaison = "liaison",
-        /// Technical.
+        /// Technical contact.
         Technical = "technical",
-        /// Press.
+        /// Press contact.
         Press = "press",
         /// Crisis management (EU-CyCLONe).
         Crisis = "crisis",
-        /// Exercises.
+        /// Contact for exercises.
         Exercise = "exercise",
     }
 }
 
 string_enum! {
-    /// Whether a contact is still there; leaving wins over concurrent edits.
+    /// Whether a contact is active or has left. `left` wins over a concurrent `active`.
     ContactStatus {
-        /// There.
+        /// The contact is current.
         Active = "active",
-        /// Gone.
+        /// The contact has left.
         Left = "left",
     }
 }
 
 string_enum! {
-    /// What a phone number is for.
+    /// Purpose of a phone number.
     PhoneUsage {
-        /// Speech.
+        /// Voice calls.
         Voice = "voice",
-        /// Emergencies at any hour.
+        /// Emergencies, 24 hours a day.
         Emergency = "emergency",
-        /// Mobile.
+        /// Mobile phone.
         Mobile = "mobile",
         /// Fax.
         Fax = "fax",
@@ -424,19 +426,19 @@ string_enum! {
 }
 
 string_enum! {
-    /// What an e-mail address is for.
+    /// Purpose of an email address.
     EmailUsage {
-        /// Anything.
+        /// General enquiries.
         Contact = "contact",
-        /// Reports of abuse.
+        /// Abuse reports.
         Abuse = "abuse",
-        /// Alerts.
+        /// Alert notifications.
         Alerts = "alerts",
     }
 }
 
 string_enum! {
-    /// A means of conversation other than phone and e-mail.
+    /// Communication service other than phone and email.
     ChatService {
         /// Matrix.
         Matrix = "matrix",
@@ -454,7 +456,7 @@ string_enum! {
 }
 
 string_enum! {
-    /// What a contact's key is for.
+    /// Type of a contact's key.
     KeyKind {
         /// OpenPGP.
         Openpgp = "openpgp",
@@ -468,11 +470,11 @@ string_enum! {
 }
 
 string_enum! {
-    /// Place of a person in a shift.
+    /// Role of a person in a duty shift.
     ShiftDuty {
-        /// First to be called.
+        /// Called first.
         Primary = "primary",
-        /// Called when the first does not answer.
+        /// Called if the primary does not respond.
         Backup = "backup",
     }
 }
@@ -498,7 +500,7 @@ string_enum! {
 }
 
 impl Severity {
-    /// The lane of an alert that names none.
+    /// Returns the default class for an alert of this severity.
     #[must_use]
     pub fn class(self) -> Class {
         match self {
@@ -510,7 +512,7 @@ impl Severity {
 }
 
 impl AlertStatus {
-    /// Whether the alert no longer holds.
+    /// Returns whether this status ends the alert.
     #[must_use]
     pub fn is_terminal(self) -> bool {
         self != AlertStatus::Active
@@ -518,7 +520,7 @@ impl AlertStatus {
 }
 
 impl Sector {
-    /// The sector's bit in a set of sectors.
+    /// Returns the bit that represents this sector in a bit set.
     #[must_use]
     pub fn bit(self) -> u32 {
         1 << (self as u8)

@@ -1,4 +1,4 @@
-//! Structured values of a member's answer to an alert.
+//! Structured values of a member's response to an alert.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,14 +10,14 @@ use crate::schema::string_schemas::{Id, Language, Line, Note, Url};
 use crate::schema::{NOTE_BYTES_MAX, SIGHTING_COUNT_MAX};
 use crate::time::WallMs;
 
-/// A human act: somebody has taken note. (Which nodes hold an alert is known without it.)
+/// Confirmation that a person has taken note of an alert. Delivery to nodes is tracked separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Acknowledgement {
-    /// Who.
+    /// Person or desk that acknowledged the alert.
     #[schemars(with = "Line")]
     pub by: String,
-    /// When.
+    /// Time of the acknowledgement.
     pub at: WallMs,
 }
 
@@ -29,13 +29,13 @@ impl Element for Acknowledgement {
     }
 }
 
-/// The state of the alert that a member answered.
+/// The version of an alert that a member responded to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Answered {
-    /// How grave the alert was.
+    /// Severity of the alert at that time.
     pub severity: Severity,
-    /// The alert's version tag: what its `ETag` said.
+    /// Version tag of the alert at that time, as in its `ETag`.
     pub version: String,
 }
 
@@ -47,19 +47,19 @@ impl Element for Answered {
     }
 }
 
-/// What an event does to a member.
+/// Impact of an event on a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Impact {
-    /// Sectors that are hit.
+    /// Affected sectors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = Sector::ALL.len()))]
     pub sectors: Vec<Sector>,
-    /// Where it is heading.
+    /// Expected trend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Outlook")]
     pub outlook: Option<Outlook>,
-    /// In words.
+    /// Description of the impact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Note")]
     pub text: Option<String>,
@@ -74,22 +74,22 @@ impl Element for Impact {
     }
 }
 
-/// A national advisory on the alert.
+/// A national advisory about the alert.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Advisory {
-    /// Its language.
+    /// Language of the advisory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Language")]
     pub lang: Option<String>,
-    /// Its title.
+    /// Title of the advisory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub title: Option<String>,
-    /// Where it is.
+    /// URL of the advisory.
     #[schemars(with = "Url")]
     pub url: String,
-    /// When it came out.
+    /// Time of publication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub published: Option<WallMs>,
@@ -111,42 +111,42 @@ impl Keyed for Advisory {
     }
 }
 
-/// An observation; it never changes, a correction is a new one that replaces it.
+/// An observation related to an alert. Sightings are immutable: to correct one, add another that `replaces` it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Sighting {
-    /// Its id, unique in the member's answer; repeating an observation under one id counts once.
+    /// Identifier, unique within the member's response. A sighting that is repeated with the same id counts once.
     #[schemars(with = "Id")]
     pub id: String,
-    /// The indicator or record that was seen; the alert itself when absent.
+    /// Indicator or record that was observed. Defaults to the alert itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Id")]
     pub of: Option<String>,
-    /// What it says.
+    /// Result of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "SightingKind")]
     pub kind: Option<SightingKind>,
-    /// First time.
+    /// Time of the first observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub first_seen: Option<WallMs>,
-    /// Last time.
+    /// Time of the last observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub last_seen: Option<WallMs>,
-    /// How often.
+    /// Number of observations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64", range(max = SIGHTING_COUNT_MAX))]
     pub count: Option<u64>,
-    /// Organisation, country or sector where it was seen; may be withheld.
+    /// Organisation, country or sector where it was observed. May be withheld.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub location: Option<String>,
-    /// What saw it.
+    /// Sensor or other source of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Line")]
     pub source: Option<String>,
-    /// Id of the observation that it corrects.
+    /// Identifier of the sighting that this one corrects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Id")]
     pub replaces: Option<String>,

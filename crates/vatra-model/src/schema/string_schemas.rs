@@ -1,6 +1,7 @@
-//! How the texts that [`check`](super::check) accepts are described in JSON Schema: one type for each check. A field
-//! names its own as `#[schemars(with = "Option<Line>")]`. What counts bytes says so in `x-max-bytes`, because
-//! `maxLength` counts characters.
+//! JSON Schema marker types for validated strings, one for each validator in [`check`](super::check).
+//!
+//! A field selects its schema with an attribute such as `#[schemars(with = "Option<Line>")]`. Limits in bytes are
+//! expressed as `x-max-bytes`, because `maxLength` counts characters.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -10,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use crate::schema::contact_elements::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
 use crate::schema::{ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX};
 
-/// Gives a type its schema, which stands wherever the type is used.
+/// Implements `JsonSchema` with a schema that is inlined wherever the type is used.
 macro_rules! inline_schema {
     ($name:ident $(<$limit:ident>)?, $schema:tt) => {
         impl $(<const $limit: usize>)? schemars::JsonSchema for $name $(<$limit>)? {
@@ -35,7 +36,7 @@ macro_rules! inline_schema {
 }
 pub(crate) use inline_schema;
 
-/// A type that only stands for the schema of a text.
+/// Declares a marker type whose only purpose is to carry the schema of a string.
 macro_rules! described_text {
     ($(#[$doc:meta])* $name:ident $(<$limit:ident>)?, $schema:tt) => {
         $(#[$doc])*
@@ -47,7 +48,7 @@ macro_rules! described_text {
 }
 
 described_text!(
-    /// [`line`](super::check::line): something to see, no control characters.
+    /// Schema for [`line`](super::check::line): not blank, and no control characters.
     Line,
     {
         "type": "string", "minLength": 1, "maxLength": LINE_CHARS_MAX,
@@ -56,7 +57,7 @@ described_text!(
 );
 
 described_text!(
-    /// [`text`](super::check::text) of at most `BYTES` bytes.
+    /// Schema for [`text`](super::check::text) of at most `BYTES` bytes.
     Text<BYTES>,
     {
         "type": "string", "x-max-bytes": BYTES,
@@ -64,11 +65,11 @@ described_text!(
     }
 );
 
-/// A text that is a note or comment.
+/// Schema for a note or comment.
 pub type Note = Text<NOTE_BYTES_MAX>;
 
 described_text!(
-    /// [`id`](super::check::id).
+    /// Schema for [`id`](super::check::id).
     Id,
     {
         "type": "string", "minLength": 1, "maxLength": ID_CHARS_MAX,
@@ -77,7 +78,7 @@ described_text!(
 );
 
 described_text!(
-    /// [`token`](super::check::token) of at most `BYTES` bytes.
+    /// Schema for a [`token`](super::check::token) of at most `BYTES` bytes.
     Token<BYTES>,
     {
         "type": "string", "minLength": 1, "x-max-bytes": BYTES,
@@ -86,7 +87,7 @@ described_text!(
 );
 
 described_text!(
-    /// [`url`](super::check::url).
+    /// Schema for [`url`](super::check::url).
     Url,
     {
         "type": "string", "x-max-bytes": URL_BYTES_MAX,
@@ -96,29 +97,29 @@ described_text!(
 );
 
 described_text!(
-    /// [`language`](super::check::language).
+    /// Schema for [`language`](super::check::language).
     Language,
     {
-        // Four parts are never too long; of the keys of a map only the pattern is kept.
+        // The pattern allows four subtags, which cannot exceed the length limit. Only the pattern applies to map keys.
         "type": "string", "maxLength": LANGUAGE_CHARS_MAX, "pattern": "^[A-Za-z]{2,8}(-[A-Za-z0-9]{1,8}){0,3}$",
         "examples": ["en", "uk", "sr-Latn"],
     }
 );
 
 described_text!(
-    /// [`country`](super::check::country).
+    /// Schema for [`country`](super::check::country).
     Country,
     {"type": "string", "pattern": "^[A-Z]{2}$", "examples": ["UA", "EU"]}
 );
 
 described_text!(
-    /// [`hexadecimal`](super::check::hexadecimal) of a SHA-256.
+    /// Schema for a SHA-256 hash in [`hexadecimal`](super::check::hexadecimal).
     Sha256Hex,
     {"type": "string", "pattern": "^[0-9a-f]{64}$"}
 );
 
 described_text!(
-    /// The number of a [`Phone`](super::contact_parts::Phone).
+    /// Schema for the number of a [`Phone`](super::contact_elements::Phone).
     PhoneNumber,
     {
         "type": "string", "maxLength": PHONE_CHARS_MAX,
@@ -128,7 +129,7 @@ described_text!(
 );
 
 described_text!(
-    /// The address of an [`Email`](super::contact_parts::Email).
+    /// Schema for the address of an [`Email`](super::contact_elements::Email).
     EmailAddress,
     {
         "type": "string", "x-max-bytes": EMAIL_BYTES_MAX,
@@ -138,13 +139,13 @@ described_text!(
 );
 
 described_text!(
-    /// A time in the [`Hours`](super::contact_parts::Hours) of a contact.
+    /// Schema for a time of day in the [`Hours`](super::contact_elements::Hours) of a contact.
     TimeOfDay,
     {"type": "string", "pattern": "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)$", "examples": ["08:00"]}
 );
 
-/// A set in a patch, as [`SetPatch`](crate::draft::SetPatch) reads it: `MIN` to `MAX` elements as the exact content, or
-/// some to add and keys to remove.
+/// Schema for a [`SetPatch`](crate::draft::SetPatch): either a replacement list of `MIN` to `MAX` elements, or elements
+/// to add and keys to remove.
 #[derive(Clone, Copy, Debug)]
 pub struct ListOrChange<T, const MIN: usize, const MAX: usize>(PhantomData<T>);
 

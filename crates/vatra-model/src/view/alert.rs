@@ -1,4 +1,4 @@
-//! The view of an alert and of the members' answers to it.
+//! Views of alerts and of the members' responses to them.
 
 use std::collections::BTreeMap;
 
@@ -19,158 +19,163 @@ use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impa
 use crate::time::WallMs;
 use crate::view::{Conflicts, WallUs, add_record_tag, version_tag};
 
-/// An alert as everybody sees it. The order of the fields is that of the JSON; lists are sorted by key.
+/// An alert, as seen by all its readers. Lists are sorted by key.
+// Field order determines the canonical JSON, and therefore the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(transform = add_alert_record)]
 pub struct AlertView {
-    /// The record.
+    /// Record id.
     pub id: RecordId,
-    /// Short code of the record for speech.
+    /// Short reference code, suitable for reading aloud.
     pub code: String,
-    /// The number that its site gave it, such as `UA-2026-000142`; none while the site could not agree on one.
+    /// Serial number assigned by the publishing site, such as `UA-2026-000142`. Absent until the site has agreed on
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
-    /// The member that made it.
+    /// Member that published the alert.
     pub owner: MemberCode,
-    /// The members that may write it.
+    /// Members that may edit the alert.
     pub writers: Vec<MemberCode>,
-    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    /// Members that can read the alert, including the owner. Absent if the whole federation can read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<Audience>,
-    /// The exercise that it belongs to; absent if it is real.
+    /// Exercise that the alert belongs to. Absent for a real alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exercise: Option<Exercise>,
-    /// Its id in the system it was imported from.
+    /// Identifier in the system that the alert was imported from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_id: Option<String>,
-    /// What it is about.
+    /// Type of alert.
     pub kind: AlertKind,
-    /// Where it stands.
+    /// Lifecycle status.
     pub status: AlertStatus,
-    /// It was ended by somebody who had not seen another change; it stands until someone who saw both decides.
+    /// Whether the alert was ended concurrently with another change. It stays active until a writer who has seen both
+    /// changes resolves the conflict.
     pub cancel_disputed: bool,
-    /// Its lane.
+    /// Delivery priority.
     pub class: Class,
-    /// Headline.
+    /// Single-line headline.
     pub title: String,
-    /// Description, Markdown.
+    /// Description in Markdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
-    /// What to do, Markdown.
+    /// Recommended actions in Markdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instruction: Option<String>,
-    /// Language of the texts.
+    /// Language of the title, body and instruction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lang: Option<String>,
-    /// The texts in other languages.
+    /// Translations, keyed by language tag.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub translations: BTreeMap<String, Translation>,
-    /// How grave; the gravest of concurrent values.
+    /// Severity. The highest of concurrent values wins.
     pub severity: Severity,
-    /// How soon to act.
+    /// How soon recipients should act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub urgency: Option<Urgency>,
-    /// How sure.
+    /// Certainty of the information.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certainty: Option<Certainty>,
-    /// Confidence in percent; the lowest of concurrent values.
+    /// Confidence as a percentage. The lowest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confidence: Option<u8>,
-    /// Who may be told; the most restrictive of concurrent values.
+    /// TLP 2.0 label. The most restrictive of concurrent values wins.
     pub tlp: Tlp,
-    /// Since when it counts.
+    /// Time from which the alert applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effective: Option<WallMs>,
-    /// When it began or will begin.
+    /// Time at which the event began or is expected to begin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub onset: Option<WallMs>,
-    /// When it ceases to count; the latest of concurrent values.
+    /// Time at which the alert expires. The latest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<WallMs>,
-    /// Sectors that are affected.
+    /// Affected sectors.
     pub sectors: Vec<Sector>,
-    /// Countries that are affected.
+    /// Affected countries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub countries: Vec<String>,
-    /// Classification codes.
+    /// Incident classification codes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub classification: Vec<String>,
-    /// Restrictions on use.
+    /// Handling restrictions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub handling: Vec<Handling>,
-    /// Where more can be read.
+    /// Links to further information.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub references: Vec<Reference>,
-    /// CVE and other vulnerability ids.
+    /// Vulnerability identifiers, such as CVE ids.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vulnerabilities: Vec<String>,
-    /// What to look for; of a long list, the first ones.
+    /// Indicators of compromise. For a long list, only the first ones are included.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indicators: Vec<Indicator>,
-    /// How many there are to look for in all.
+    /// Total number of indicators, including those not listed in `indicators`.
     #[serde(default)]
     pub indicators_total: u64,
-    /// How many of them stand in each part of the alert, by the member that made the part and by its number. A part with
-    /// none is read no more. What the parts hold is served as the alert's own.
+    /// Indicator count of each part, by creating member and part number.
+    ///
+    /// A part with a count of zero is retired. Indicators in parts are served as if they were in the alert itself.
     #[serde(skip)]
     pub parts: BTreeMap<MemberCode, Vec<u32>>,
-    /// Files.
+    /// Attached files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
-    /// What happened so far, by time.
+    /// Timeline of events in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<TimelineEntry>,
-    /// Alerts whose place it takes.
+    /// Alerts that this alert replaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<RecordId>,
-    /// Alerts that have to do with it.
+    /// Related alerts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub related: Vec<RecordId>,
-    /// What the recipients are asked to do.
+    /// Actions requested from the recipients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub actions: Vec<Action>,
-    /// The states that its source gave it.
+    /// Versions of the alert that were imported from its source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub source_states: Vec<SourceState>,
-    /// When it was made, by its maker's clock.
+    /// Creation time according to the publisher's clock.
     pub issued_at: WallMs,
-    /// When anything of it last changed, by the changer's clock; different for different states.
+    /// Time of the last change according to its author's clock. Each version has a distinct value.
     pub modified_at: WallUs,
-    /// The newest changes of the core: what an edit of this view rests on.
+    /// Ids of the latest changes to the core section. An edit of this view depends on them.
     pub version: Vec<ChangeId>,
-    /// Concurrent values that nobody has settled yet.
+    /// Unresolved concurrent values, by field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
-    /// The members' answers.
+    /// Responses, by member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub responses: BTreeMap<MemberCode, ResponseView>,
-    /// A part was written by a newer version and is not shown.
+    /// Whether the alert contains data from a newer software version that this node cannot show.
     pub newer_than_node: bool,
-    /// A change of it lies at or past the fork of its log: its origin, or a copy of it, contradicted itself there.
+    /// Whether a change to the alert is at or after a fork, where its origin node or a clone of it signed conflicting
+    /// entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
 }
 
 impl AlertView {
-    /// What tells this state of the core from others; answers of members do not change it.
+    /// Returns the version tag of the core section. Responses do not affect it.
     #[must_use]
     pub fn version_tag(&self) -> String {
         version_tag(&self.version)
     }
 
-    /// The newest state that the alert's source gave it.
+    /// Returns the newest version that was imported from the alert's source.
     #[must_use]
     pub fn newest_source_state(&self) -> Option<&SourceState> {
         self.source_states.iter().max_by_key(|state| (state.modified_at, state.number, &state.hash))
     }
 
-    /// The parts that hold indicators of the alert, in the order in which these are read after those of the core.
+    /// Returns the parts that contain indicators, in the order in which their indicators follow those of the core.
     #[must_use]
     pub fn active_parts(&self) -> Vec<PartRef> {
         self.all_parts().into_iter().filter(|part| part.indicators > 0).collect()
     }
 
-    /// The same with parts that are read no more.
+    /// Returns all parts, including retired ones.
     #[must_use]
     pub fn all_parts(&self) -> Vec<PartRef> {
         let numbered = |(owner, counts): (&MemberCode, &Vec<u32>)| {
@@ -184,68 +189,68 @@ impl AlertView {
         self.parts.iter().flat_map(numbered).map(to_ref).collect()
     }
 
-    /// Whether the alert has ceased to count at a moment.
+    /// Returns whether the alert has expired at `now`.
     #[must_use]
     pub fn expired_at(&self, now: WallMs) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
 }
 
-/// A member's answer to an alert.
+/// A member's response to an alert.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResponseView {
-    /// When the first of its nodes stored the alert; told in exercises only.
+    /// Time at which the first of the member's nodes stored the alert. Reported only in exercises.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_at: Option<WallMs>,
-    /// When somebody there saw the alert.
+    /// Time at which a person at the member saw the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_at: Option<WallMs>,
-    /// Who there took note of it.
+    /// Acknowledgement of the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Acknowledgement>,
-    /// The state of the alert that was answered last.
+    /// Version of the alert that the member last responded to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<Answered>,
-    /// The alert has become graver since: whoever acknowledged it has to look again.
+    /// Whether the severity has been raised since the response, so that the alert must be acknowledged again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outdated: bool,
-    /// How the member is affected.
+    /// Whether and how the member is affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assessment: Option<Assessment>,
-    /// What it does to the member.
+    /// Impact on the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub impact: Option<Impact>,
     /// National advisories.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advisories: Vec<Advisory>,
-    /// Whether it needs or gives help.
+    /// Whether the member requests or offers assistance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assistance: Option<Assistance>,
-    /// Which help.
+    /// Description of the assistance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assistance_text: Option<String>,
-    /// Its opinion of the alert.
+    /// The member's opinion of the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agreement: Option<Agreement>,
-    /// Anything else.
+    /// Free-form comment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Whom to ask: a record id of its roster or a name.
+    /// Point of contact: the record id of a contact in the member's roster, or a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contact: Option<String>,
-    /// Observations.
+    /// Sightings reported by the member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sightings: Vec<Sighting>,
-    /// When it last changed, by the changer's clock.
+    /// Time of the last change according to its author's clock.
     pub modified_at: WallMs,
-    /// Its newest changes: what an edit of it rests on.
+    /// Ids of the latest changes to the response. An edit of it depends on them.
     pub version: Vec<ChangeId>,
-    /// Concurrent values that nobody has settled yet.
+    /// Unresolved concurrent values, by field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
 }
 
-/// The description of the view says which kind of record it is.
+/// Adds the `record` tag to the schema of an alert.
 fn add_alert_record(schema: &mut Schema) {
     add_record_tag(schema, "alert");
 }

@@ -1,4 +1,4 @@
-//! The view of a contact.
+//! View of a roster contact.
 
 use std::collections::BTreeMap;
 
@@ -12,47 +12,48 @@ use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
 use crate::time::WallMs;
 use crate::view::{Conflicts, WallUs, add_record_tag};
 
-/// A contact as everybody sees it. The order of the fields is that of the JSON; lists are sorted by key.
+/// A roster contact, as seen by all its readers. Lists are sorted by key.
+// Field order determines the canonical JSON, and therefore the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(transform = add_contact_record)]
 pub struct ContactView {
-    /// The record.
+    /// Record id.
     pub id: RecordId,
-    /// Short code of the record for speech.
+    /// Short reference code, suitable for reading aloud.
     pub code: String,
-    /// The member on whose roster it is.
+    /// Member whose roster contains the contact.
     pub owner: MemberCode,
-    /// The members that may write it.
+    /// Members that may edit the contact.
     pub writers: Vec<MemberCode>,
-    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    /// Members that can read the contact, including the owner. Absent if the whole federation can read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<Audience>,
-    /// Its id in the system it was imported from.
+    /// Identifier in the system that the contact was imported from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_id: Option<String>,
-    /// Whether it is still there.
+    /// Whether the contact is active or has left.
     pub status: ContactStatus,
-    /// Person, team or organisation.
+    /// Whether the contact is a person, a team or an organisation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub party: Option<Party>,
-    /// Name of the person, team or post.
+    /// Name of the person, team or position.
     pub name: String,
-    /// What it is there for.
+    /// Function of the contact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<ContactRole>,
-    /// Agency.
+    /// Agency that the contact belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agency: Option<String>,
     /// Official name of the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-    /// Kind of team.
+    /// Type of team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team_type: Option<String>,
     /// Trusted Introducer status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ti_status: Option<String>,
-    /// For whom it works.
+    /// Constituency that the contact serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub constituency: Option<String>,
     /// Languages spoken.
@@ -61,71 +62,72 @@ pub struct ContactView {
     /// Phone numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub phones: Vec<Phone>,
-    /// E-mail addresses.
+    /// Email addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub emails: Vec<Email>,
-    /// Addresses of other services.
+    /// Addresses on messaging services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub chat: Vec<Chat>,
     /// Public keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<ContactKey>,
-    /// Hours at which it answers.
+    /// Weekly hours of availability.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hours: Option<WeekHours>,
-    /// IANA time zone of the hours.
+    /// IANA time zone of `hours`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tz: Option<String>,
-    /// Days on which the hours do not hold.
+    /// Days on which `hours` does not apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holidays: Option<String>,
-    /// Who is on duty when; overlaps are shown as they are.
+    /// Duty shifts, which may overlap.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shifts: Vec<Shift>,
-    /// Who may be told of it; the most restrictive of concurrent values.
+    /// TLP 2.0 label of this contact record. The most restrictive of concurrent values wins.
     pub tlp: Tlp,
-    /// The most restrictive label that it may read; the lowest of concurrent values.
+    /// Most restrictive TLP label that the contact is cleared to read. The lowest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tlp_clearance: Option<Tlp>,
     /// Need-to-know groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Since when it is valid.
+    /// Start of the validity period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_from: Option<WallMs>,
-    /// Until when it is valid; the latest of concurrent values.
+    /// End of the validity period. The latest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_until: Option<WallMs>,
-    /// When somebody last checked it; the latest of concurrent values.
+    /// Time at which the details were last verified. The latest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<WallMs>,
-    /// Where its RFC 2350 description is.
+    /// URL of the team's RFC 2350 description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rfc2350: Option<String>,
-    /// Where its security.txt is.
+    /// URL of the team's security.txt file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_txt: Option<String>,
-    /// Anything else.
+    /// Free-form note.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// When it was made, by its maker's clock.
+    /// Creation time according to the publisher's clock.
     pub issued_at: WallMs,
-    /// When it last changed, by the changer's clock; different for different states.
+    /// Time of the last change according to its author's clock. Each version has a distinct value.
     pub modified_at: WallUs,
-    /// The newest changes: what an edit of this view rests on.
+    /// Ids of the latest changes. An edit of this view depends on them.
     pub version: Vec<ChangeId>,
-    /// Concurrent values that nobody has settled yet.
+    /// Unresolved concurrent values, by field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
-    /// A part was written by a newer version and is not shown.
+    /// Whether the contact contains data from a newer software version that this node cannot show.
     pub newer_than_node: bool,
-    /// A change of it lies at or past the fork of its log: its origin, or a copy of it, contradicted itself there.
+    /// Whether a change to the contact is at or after a fork, where its origin node or a clone of it signed conflicting
+    /// entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
 }
 
 impl ContactView {
-    /// The shifts that cover a moment, first to be called first; several are an overlap to be shown.
+    /// Returns all shifts that include `now`, with primary shifts first. Overlapping shifts are all returned.
     #[must_use]
     pub fn on_call_at(&self, now: WallMs) -> Vec<&Shift> {
         let mut shifts: Vec<&Shift> = self.shifts.iter().filter(|s| s.from <= now && now < s.to).collect();
@@ -133,7 +135,7 @@ impl ContactView {
         shifts
     }
 
-    /// Whether the contact is there and valid at a moment.
+    /// Returns whether the contact is active and within its validity period at `now`.
     #[must_use]
     pub fn valid_at(&self, now: WallMs) -> bool {
         self.status == ContactStatus::Active
@@ -142,7 +144,7 @@ impl ContactView {
     }
 }
 
-/// The description of the view says which kind of record it is.
+/// Adds the `record` tag to the schema of a contact.
 fn add_contact_record(schema: &mut Schema) {
     add_record_tag(schema, "contact");
 }

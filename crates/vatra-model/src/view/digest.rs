@@ -1,4 +1,4 @@
-//! The digest: one number that two nodes compare to see whether they show the same.
+//! State digest: an order-independent hash that two nodes compare to check that their views have converged.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,27 +10,29 @@ use crate::schema::string_schemas::inline_schema;
 
 use crate::ids::RecordId;
 
-/// Sum modulo 2^256 of the digest items of views, big-endian. Order does not matter and items can be taken
-/// out again, so it is kept up incrementally. It compares honest nodes; it proves nothing against a liar.
+/// Sum of the digest items of all views, as a big-endian integer modulo 2^256.
+///
+/// Addition is commutative and reversible, so the digest is maintained incrementally. It detects divergence between
+/// honest nodes, but offers no protection against a malicious one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
-/// A text is not a digest. Nothing was changed.
+/// Error for a string that is not a valid digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a digest must be 64 hexadecimal characters")]
 pub struct ParseDigestError;
 
 impl Digest {
-    /// The digest of no views.
+    /// The digest of an empty set of views.
     pub const ZERO: Digest = Digest([0; 32]);
 
-    /// What a view adds: `SHA-256(record id || canonical bytes of the view)`.
+    /// Returns a view's contribution to the digest: `SHA-256(record id || canonical bytes of the view)`.
     #[must_use]
     pub fn item(record: RecordId, canonical: &[u8]) -> [u8; 32] {
         crate::ids::sha256(&[&record.0, canonical])
     }
 
-    /// Counts an item in.
+    /// Adds an item to the digest.
     pub fn add(&mut self, item: &[u8; 32]) {
         let mut carry = 0_u16;
         for (byte, other) in self.0.iter_mut().zip(item).rev() {
@@ -40,7 +42,7 @@ impl Digest {
         }
     }
 
-    /// Takes an item out.
+    /// Subtracts an item from the digest.
     pub fn remove(&mut self, item: &[u8; 32]) {
         let mut borrow = false;
         for (byte, other) in self.0.iter_mut().zip(item).rev() {

@@ -1,4 +1,4 @@
-//! The view of a part of an alert.
+//! View of a part of an alert.
 
 use std::collections::BTreeMap;
 
@@ -9,35 +9,35 @@ use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::alert_elements::Indicator;
 use crate::view::{Conflicts, WallUs};
 
-/// Indicators for which an alert's core has no room. People see it as a piece of its alert only.
+/// Indicators that do not fit in the core of an alert. Users see them only as part of that alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartView {
-    /// The record.
+    /// Record id of the part.
     pub id: RecordId,
-    /// The alert that it belongs to.
+    /// Alert that the part belongs to.
     pub alert: RecordId,
-    /// Its number among the parts of this owner, from 1.
+    /// Number among the parts of this owner, starting at 1.
     pub number: u16,
-    /// The member that made it.
+    /// Member that created the part.
     pub owner: MemberCode,
-    /// The members that may write it: those of the alert.
+    /// Members that may edit the part, which are the alert's writers.
     pub writers: Vec<MemberCode>,
-    /// The members that alone can read it, the owner among them; absent for the whole federation.
+    /// Members that can read the part, including the owner. `None` if the whole federation can read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<Audience>,
-    /// What to look for.
+    /// Indicators of compromise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indicators: Vec<Indicator>,
-    /// When it last changed, by the changer's clock; different for different states.
+    /// Time of the last change according to its author's clock. Each version has a distinct value.
     pub modified_at: WallUs,
-    /// Its newest changes: what an edit of it rests on.
+    /// Ids of the latest changes. An edit of this view depends on them.
     pub version: Vec<ChangeId>,
-    /// Concurrent values that nobody has settled yet.
+    /// Unresolved concurrent values, by field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub conflicts: Conflicts,
-    /// Something of it was written by a newer version and is not shown.
+    /// Whether the part contains data from a newer software version that this node cannot show.
     pub newer_than_node: bool,
-    /// A change of it lies past a fork.
+    /// Whether a change to the part is at or after a fork point.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
 }

@@ -1,4 +1,4 @@
-//! The facts by which lists and filters choose, in a few bytes.
+//! Fixed-size record summaries, which let lists and filters select records without loading their views.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -11,55 +11,57 @@ use crate::ids::MemberCode;
 use crate::schema::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
 use crate::view::{AlertView, ContactView, PartView, View};
 
-/// An index row's worth of a view.
+/// The fields of a view that are stored in an index row.
 ///
-/// Bytes: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `exercise << 7 | class + 1` or 0,
-/// `sectors u32 LE`, `owner [8]`,
-/// `item [8]`, `texts u32 LE`, `answers u32 LE`.
+/// The encoding is, in order: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `exercise
+/// << 7 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u32 LE` and
+/// `ack_hash u32 LE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Summary {
-    /// What the record is.
+    /// Type of the record.
     pub record_kind: RecordKind,
-    /// Label of the record.
+    /// TLP label of the record.
     pub tlp: Tlp,
-    /// What an alert is about; `None` for other records.
+    /// Type of alert, or `None` for other records.
     pub alert_kind: Option<AlertKind>,
-    /// How grave an alert is; unknown for other records.
+    /// Severity of an alert, or `Unknown` for other records.
     pub severity: Severity,
-    /// Where an alert stands; a contact is active or, once it has left, cancelled.
+    /// Status of an alert. A contact is `Active`, or `Cancelled` once it has left.
     pub status: AlertStatus,
-    /// Whether an ending of the alert is disputed.
+    /// Whether the alert was ended concurrently with another change.
     pub cancel_disputed: bool,
     /// Whether the view lists conflicts.
     pub has_conflicts: bool,
     /// Whether the record has an audience.
     pub is_sealed: bool,
-    /// Whether it belongs to an exercise.
+    /// Whether the record belongs to an exercise.
     pub is_exercise: bool,
-    /// Urgency of an alert; `None` for other records.
+    /// Class of an alert, or `None` for other records.
     pub class: Option<Class>,
-    /// Bits of the sectors that are affected.
+    /// Bit set of the affected sectors.
     pub sectors: u32,
-    /// The member that made the record.
+    /// Member that created the record.
     pub owner: MemberCode,
-    /// What tells which alerts of several owners are about the same item; `None` for what stands alone.
+    /// Tag shared by alerts of different owners about the same item, or `None` if the record has no such identity.
     pub item: Option<ItemTag>,
-    /// Whether its time has passed although it is active. A view knows no clock: the node says so.
+    /// Whether the record is active but past its expiry time. The node sets this, because views do not depend on a
+    /// clock.
     pub is_expired: bool,
-    /// Tells apart what filters find in the view alone: where this is the same, so are the texts.
+    /// Hash of the searchable text, which filters can match only against the full view. Used to detect changes to it.
     pub text_hash: u32,
-    /// The same for who has acknowledged an alert as it is.
+    /// Hash of the set of members whose acknowledgement of the alert is up to date.
     pub ack_hash: u32,
 }
 
-/// Short name of an item that several members may have made alerts of: the same for all of them. That of a vulnerability
-/// follows from its CVE number, that of anything else from its external id.
+/// Short hash that groups alerts from different members about the same item.
+///
+/// It is derived from the CVE id for a vulnerability alert, and otherwise from the external id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ItemTag(pub [u8; 8]);
 
 impl ItemTag {
     fn of(alert: &AlertView) -> Option<ItemTag> {
-        // Two incidents in which one vulnerability was used are two items.
+        // Use the CVE id only for vulnerability alerts. Two incidents that exploit the same vulnerability are distinct.
         let cve = match alert.vulnerabilities.as_slice() {
             [only] if alert.kind == AlertKind::Vulnerability => Some(only.to_ascii_uppercase()),
             _ => None,
@@ -72,18 +74,18 @@ impl ItemTag {
     }
 }
 
-/// Bytes of a stored summary.
+/// Size of an encoded summary in bytes.
 pub const SUMMARY_BYTES: usize = 32;
 const FLAG_DISPUTED: u8 = 1;
 const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
 const FLAG_EXERCISE: u8 = 128;
-/// Alert kind of a record that is none; no word has this number.
+/// Alert kind code for records that are not alerts. No `AlertKind` has this number.
 const NO_ALERT_KIND: u8 = 15;
 
 impl Summary {
-    /// The summary of a view.
+    /// Summarises a view.
     #[must_use]
     pub fn of(view: &View) -> Summary {
         match view {
@@ -141,7 +143,7 @@ impl Summary {
         }
     }
 
-    /// A part is shown with its alert only, whose label counts; by itself nobody may see it.
+    /// Summarises a part. A part is visible only through its alert, whose label applies, so its own label is TLP:RED.
     fn of_part(part: &PartView) -> Summary {
         Summary {
             record_kind: RecordKind::Part,
@@ -163,7 +165,7 @@ impl Summary {
         }
     }
 
-    /// The summary as an index stores it.
+    /// Encodes the summary for storage in an index.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SUMMARY_BYTES] {
         let mut bytes = [0; SUMMARY_BYTES];
@@ -183,7 +185,7 @@ impl Summary {
         bytes
     }
 
-    /// Reads a stored summary; `None` when the bytes are not one.
+    /// Decodes a stored summary. Returns `None` if the bytes are invalid.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; SUMMARY_BYTES]) -> Option<Summary> {
         let at = |index: u8| usize::from(index);
@@ -223,8 +225,10 @@ fn acknowledging_members(alert: &AlertView) -> Vec<MemberCode> {
     acknowledged.map(|(member, _)| *member).collect()
 }
 
-/// A hash that another version may compute otherwise: then a filter takes equal texts for different ones, which costs a
-/// subscriber no more than an event too many.
+/// Hashes a value with the standard library's default hasher.
+///
+/// The result may differ between versions. A filter then treats unchanged text as changed, which at worst sends a
+/// subscriber a redundant event.
 fn hash_of(value: impl Hash) -> u32 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! Beacons: what a node tells of itself and its links.
+//! Beacons: signed link-state announcements that describe a node, its links and its log heights.
 
 use core::net::SocketAddr;
 
@@ -9,58 +9,58 @@ use crate::ids::{Incarnation, LogId, NodeKey};
 use crate::keys::{LABEL_BEACON, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
 
-/// Addresses in one beacon.
+/// Maximum number of addresses in one beacon.
 pub const BEACON_ADDRESSES_MAX: usize = 4;
 
-/// A node's small announcement: who it hears, what it holds.
+/// A node's announcement of its neighbours and its replication state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Beacon {
-    /// The node.
+    /// Key of the announcing node.
     pub node: NodeKey,
-    /// Incarnation of its store.
+    /// Incarnation of the node's store.
     pub incarnation: Incarnation,
-    /// When that incarnation began: orders incarnations.
+    /// Start time of that incarnation, used to order incarnations.
     pub opened: WallMs,
-    /// Starts of the node within this incarnation: orders beacons together with `counter`.
+    /// Number of times the node has started in this incarnation. Together with `counter`, it orders beacons.
     pub boot: u64,
-    /// Beacons since the start.
+    /// Number of beacons since the node started.
     pub counter: u64,
-    /// Its wall clock.
+    /// The node's wall-clock time.
     pub clock: WallMs,
-    /// Its charter epoch.
+    /// Number of the node's current charter epoch.
     pub charter_epoch: u64,
-    /// First bytes of the hash of that epoch: of two epochs with one number, these tell which it has.
+    /// First 8 bytes of that epoch's hash, which distinguish conflicting epochs with the same number.
     pub charter_hash: [u8; 8],
-    /// First bytes of its charter's state hash: whoever is linked with the node and has another one tells it.
+    /// First 8 bytes of the charter's state hash. A neighbour with a different hash sends the node its charter.
     pub charter_state: [u8; 8],
-    /// Where it can be reached, as its peers see it; at most [`BEACON_ADDRESSES_MAX`].
+    /// Addresses of the node as observed by its peers. At most [`BEACON_ADDRESSES_MAX`].
     pub addresses: Vec<SocketAddr>,
-    /// Its live links.
+    /// The node's active links.
     pub neighbours: Vec<Neighbour>,
-    /// Its store takes writes.
+    /// Whether the node's store accepts writes.
     pub writable: bool,
-    /// Hash of its whole frontier.
+    /// Hash of the node's full frontier.
     pub frontier_hash: [u8; 32],
-    /// Heights: of all its logs if `complete`, else of those that changed lately.
+    /// Heights of all logs if `complete` is set, and otherwise of the logs that changed recently.
     pub heights: Vec<(LogId, u64)>,
-    /// `heights` names all of its logs.
+    /// Whether `heights` lists all the node's logs.
     pub complete: bool,
-    /// Its signed certificate, in complete beacons.
+    /// The node's encoded certificate. Present in complete beacons.
     pub certificate: Option<Vec<u8>>,
 }
 
-/// One live link as its node measures it.
+/// An active link, as measured by the announcing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Neighbour {
-    /// The node at the other end.
+    /// Key of the peer.
     pub node: NodeKey,
-    /// Round trip in milliseconds.
+    /// Round-trip time in milliseconds.
     pub rtt_ms: u32,
-    /// Cost class: 0 lan, 1 wan, 2 metered.
+    /// Cost class: 0 for LAN, 1 for WAN, 2 for metered.
     pub cost: u8,
 }
 
-/// A beacon with the bytes that were signed.
+/// An encoded beacon with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SignedBeacon {
     /// Encoded [`Beacon`].
@@ -78,18 +78,18 @@ impl SignedBeacon {
         SignedBeacon { body, signature }
     }
 
-    /// What it says; believed only after [`SignedBeacon::verify`].
+    /// Decodes the beacon. The result is untrusted until [`SignedBeacon::verify`] succeeds.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is malformed.
+    /// Returns a [`DecodeError`] if the body is malformed.
     pub fn beacon(&self) -> Result<Beacon, DecodeError> {
         codec::decode(&self.body, "a beacon")
     }
 
-    /// Checks the node's signature.
+    /// Verifies the node's signature.
     ///
     /// # Errors
-    /// [`VerifyError`].
+    /// Returns a [`VerifyError`] if the signature is invalid.
     pub fn verify(&self, key: &Public) -> Result<(), VerifyError> {
         key.verify(LABEL_BEACON, &self.body, &self.signature)
     }

@@ -1,4 +1,4 @@
-//! How much one message may hold, so that no frame of the allowed size costs more than it should to look at.
+//! Per-message limits, which bound the processing cost of any frame that is within the size limit.
 
 use thiserror::Error;
 
@@ -12,23 +12,23 @@ use crate::limits::{
     WANT_STRAYS_MAX,
 };
 
-/// A message holds more of something than one may. Nothing of it is used.
+/// A message exceeds a limit. The whole message is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the message has {found} {what}, but the maximum is {limit}")]
 pub struct MessageTooLarge {
-    /// What there is too much of.
+    /// Description of the limited quantity.
     pub what: &'static str,
-    /// How much there may be.
+    /// Maximum allowed value.
     pub limit: usize,
-    /// How much there is.
+    /// Actual value.
     pub found: usize,
 }
 
 impl Message {
-    /// Checks the message's bounds; to be called on every message of a peer before anything else.
+    /// Checks the message against all limits. Call this on every received message before processing it.
     ///
     /// # Errors
-    /// [`MessageTooLarge`] for the first bound that is exceeded.
+    /// Returns [`MessageTooLarge`] for the first limit that is exceeded.
     pub fn check(&self) -> Result<(), MessageTooLarge> {
         match self {
             Message::Hello(hello) => {
@@ -69,7 +69,7 @@ fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
     for log in &frame.logs {
         check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, log.certificate.len())?;
     }
-    // A run without entries would cost its receiver for nothing.
+    // Limit runs separately, because empty runs cost the receiver work but do not count as entries.
     check_limit("runs", FRAME_ENTRIES_MAX, frame.runs.len())?;
     check_limit("entries", FRAME_ENTRIES_MAX, frame.runs.iter().map(|run| run.entries.len()).sum())?;
     let entries = frame.runs.iter().flat_map(|run| &run.entries);

@@ -1,4 +1,4 @@
-//! The small, frequent sibling of the beacon.
+//! Pulses: small, frequent state announcements that supplement beacons.
 
 use bincode::{Decode, Encode};
 
@@ -7,30 +7,30 @@ use crate::ids::{Incarnation, LogId, NodeKey};
 use crate::keys::{LABEL_PULSE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
 
-/// What changes often of a node's announcements, without its links: newer than its last [`super::Beacon`].
+/// The frequently changing state of a node, without its links. It updates the node's last [`super::Beacon`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Pulse {
-    /// The node.
+    /// Key of the announcing node.
     pub node: NodeKey,
-    /// Incarnation of its store.
+    /// Incarnation of the node's store.
     pub incarnation: Incarnation,
-    /// Starts of the node within this incarnation.
+    /// Number of times the node has started in this incarnation.
     pub boot: u64,
-    /// Beacons and pulses since the start: one count for both.
+    /// Number of beacons and pulses since the node started. Both share one counter.
     pub counter: u64,
-    /// Its wall clock.
+    /// The node's wall-clock time.
     pub clock: WallMs,
-    /// Its charter epoch.
+    /// Number of the node's current charter epoch.
     pub charter_epoch: u64,
-    /// Its store takes writes.
+    /// Whether the node's store accepts writes.
     pub writable: bool,
-    /// Hash of its whole frontier.
+    /// Hash of the node's full frontier.
     pub frontier_hash: [u8; 32],
-    /// Heights of its logs that changed lately, at most [`super::PULSE_HEIGHTS_MAX`], the newest.
+    /// Heights of the most recently changed logs. At most [`super::PULSE_HEIGHTS_MAX`].
     pub heights: Vec<(LogId, u64)>,
 }
 
-/// A pulse with the bytes that were signed.
+/// An encoded pulse with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SignedPulse {
     /// Encoded [`Pulse`].
@@ -48,27 +48,27 @@ impl SignedPulse {
         SignedPulse { body, signature }
     }
 
-    /// What it says; believed only after [`SignedPulse::verify`].
+    /// Decodes the pulse. The result is untrusted until [`SignedPulse::verify`] succeeds.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is malformed.
+    /// Returns a [`DecodeError`] if the body is malformed.
     pub fn pulse(&self) -> Result<Pulse, DecodeError> {
         codec::decode(&self.body, "a pulse")
     }
 
-    /// The node whose it claims to be, which it begins with; nothing else is read.
+    /// Returns the claimed sender, reading only the key at the start of the body.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is too short.
+    /// Returns a [`DecodeError`] if the body is shorter than a key.
     pub fn node(&self) -> Result<NodeKey, DecodeError> {
         let key = self.body.first_chunk().copied().map(NodeKey);
         key.ok_or_else(|| DecodeError { what: "a pulse", reason: "the node key is truncated".into() })
     }
 
-    /// Checks the node's signature.
+    /// Verifies the node's signature.
     ///
     /// # Errors
-    /// [`VerifyError`].
+    /// Returns a [`VerifyError`] if the signature is invalid.
     pub fn verify(&self, key: &Public) -> Result<(), VerifyError> {
         key.verify(LABEL_PULSE, &self.body, &self.signature)
     }

@@ -1,4 +1,4 @@
-//! Entries on the wire: runs of consecutive places of one log, without what their receiver can work out.
+//! Wire encoding of entries as runs: consecutive entries of one log, without the fields that the receiver can derive.
 
 use std::sync::Arc;
 
@@ -10,71 +10,71 @@ use crate::ids::{AudienceId, EntryHash, Incarnation, LogId, Realm, Seq};
 use crate::keys::{Public, SignatureBytes};
 use crate::time::Hlc;
 
-/// What is needed to check a log's entries: told once per link and lane before the first of them.
+/// The information needed to verify a log's entries. Sent once per link and lane, before the first entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LogDescriptor {
-    /// Signed certificate of the origin.
+    /// Encoded certificate of the origin.
     pub certificate: Arc<[u8]>,
-    /// The incarnation of the origin's store.
+    /// Incarnation of the origin's store.
     pub incarnation: Incarnation,
-    /// Who may read the log.
+    /// Audience that may read the log.
     pub audience: AudienceId,
-    /// The realm of its entries.
+    /// Realm of the log's entries.
     pub realm: Realm,
 }
 
-/// Entries in runs of consecutive places.
+/// A batch of entries, grouped into runs.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EntriesFrame {
-    /// The request that this answers; `None` when pushed.
+    /// Id of the request that this frame responds to, or `None` for a push.
     pub request: Option<u32>,
-    /// Logs that the receiver of this lane has not been told of yet.
+    /// Descriptors of the logs that have not yet been described on this lane.
     pub logs: Vec<LogDescriptor>,
-    /// The entries.
+    /// Runs of entries.
     pub runs: Vec<Run>,
 }
 
 /// Consecutive entries of one log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Run {
-    /// The log.
+    /// Log that the entries belong to.
     pub log: LogId,
-    /// Place of the first entry.
+    /// Sequence number of the first entry.
     pub first: u64,
-    /// `prev` of the first entry; later ones follow.
+    /// The `prev` hash of the first entry. The receiver computes it for the others.
     pub prev: EntryHash,
-    /// The entries' own parts.
+    /// The fields of each entry that cannot be derived.
     pub entries: Vec<RunEntry>,
 }
 
-/// What of an entry the receiver cannot work out.
+/// The fields of an entry that the receiver cannot derive from its run.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RunEntry {
-    /// Stamp.
+    /// Hybrid logical clock timestamp.
     pub hlc: u64,
-    /// Urgency lane.
+    /// Priority class, as a wire number.
     pub class: u8,
-    /// Hours after which it may be pruned; 0 = never.
+    /// Hours after which the entry may be pruned, or 0 for never.
     pub expires_hours: u32,
     /// The origin's signature.
     pub signature: SignatureBytes,
-    /// The changes.
+    /// The changes, in order.
     pub changes: Vec<WireSlot>,
-    /// `changes_len` of the header, which erased changes hide; `None` when nothing was erased.
+    /// The header's `changes_len`. Present only if a change is erased, because it cannot be computed then.
     pub changes_len: Option<u32>,
 }
 
 /// A change in a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum WireSlot {
-    /// Its bytes.
+    /// The encoded change.
     Present(Arc<[u8]>),
-    /// Only its hash is left.
+    /// The hash of an erased change.
     Erased([u8; 32]),
 }
 
 impl Run {
-    /// The run of these entries, which must be of one log and follow each other; `None` if there are none.
+    /// Builds a run from consecutive entries of one log. Returns `None` if `entries` is empty.
     #[must_use]
     pub fn of(entries: &[&Entry]) -> Option<Run> {
         let (first, others) = entries.split_first()?;
@@ -83,22 +83,22 @@ impl Run {
         Some(run)
     }
 
-    /// The run that begins with an entry.
+    /// Starts a run with one entry.
     #[must_use]
     pub fn from_first(entry: &Entry) -> Run {
         let EntryHeader { log, seq, prev, .. } = entry.header;
         Run { log, first: seq.0, prev, entries: vec![RunEntry::of(entry)] }
     }
 
-    /// Adds the entry that follows the last one.
+    /// Appends an entry, which must directly follow the last one.
     pub fn push(&mut self, entry: &Entry) {
         self.entries.push(RunEntry::of(entry));
     }
 
-    /// The entries, if they are what they claim and their origin signed them.
+    /// Reconstructs the entries and verifies the origin's signature on each.
     ///
     /// # Errors
-    /// The place of the first entry that does not hold, and why.
+    /// Returns the sequence number of the first invalid entry, and the reason.
     pub fn check(self, realm: Realm, origin: &Public) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
         let mut position = RunPosition { realm, log: self.log, seq: Seq(self.first), prev: self.prev };
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
@@ -117,7 +117,7 @@ impl Run {
     }
 }
 
-/// What an entry's run says of it.
+/// The header fields that an entry inherits from its position in a run.
 #[derive(Clone, Copy, Debug)]
 struct RunPosition {
     realm: Realm,
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(codec::decode::<Message>(&bytes, "a message"), Ok(message));
     }
 
-    /// A change of what a run says of its second entry.
+    /// Returns the run with one field of its second entry or of its header modified, selected by `case`.
     fn tampered(run: &Run, case: usize) -> Run {
         let mut run = run.clone();
         let entry = &mut run.entries[1];
