@@ -1,4 +1,4 @@
-//! Who may write what: a pure function of a change, its author and the record's identity.
+//! Write authorisation, as a pure function of a change, its author and the record's identity.
 
 use thiserror::Error;
 use vatra_model::change::{Create, Edit, IdSource, RecordKind, SectionId, record_id};
@@ -7,36 +7,38 @@ use vatra_model::part::PartName;
 use vatra_model::schema::SectionSchema;
 use vatra_model::{Audience, MemberCode, RecordId};
 
-/// A change has no effect on the record, on any node, at any time. It stays in its log as evidence.
+/// Reason for rejecting a change.
+///
+/// The verdict is permanent and the same on every node. The change stays in its log as evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum RejectReason {
-    /// It is neither a create nor an edit.
+    /// The change is neither a create nor an edit.
     #[error("the change is neither a create nor an edit of a record")]
     NotRecordChange,
-    /// It belongs to another record: for a create, its author, writers and naming make another id.
+    /// The change targets another record. For a create, its author, writers and id source derive a different id.
     #[error("the change belongs to another record")]
     OtherRecord,
-    /// Its author is not among the record's writers.
+    /// The author is not one of the record's writers.
     #[error("the author is not a writer of the record")]
     NotWriter,
-    /// It stands in a log of another audience than the record's, or names a writer outside of it.
+    /// The change is in a log with a different audience than the record, or lists a writer outside the audience.
     #[error("the audience of the change does not match the record")]
     OtherAudience,
-    /// It edits another member's answer.
+    /// The change edits another member's response.
     #[error("the author may not edit another member's response")]
     NotOwnResponse,
-    /// The record's kind has no such section.
+    /// This type of record has no such section.
     #[error("the record has no such section")]
     NoSuchSection,
-    /// It creates a part and does not say of which alert.
-    #[error("the change creates a part that does not identify its alert")]
+    /// The change creates a part without identifying its alert.
+    #[error("the change creates an indicator overflow record (part) that does not identify its parent alert")]
     NoAlert,
-    /// It has more ops or deps than a change may have.
+    /// The change exceeds the limit on operations or dependencies.
     #[error("the change has more than {CHANGE_OPS_MAX} operations or {CHANGE_DEPS_MAX} dependencies")]
     TooMany,
 }
 
-/// What a record's id commits to.
+/// The immutable properties of a record, to which its id is cryptographically bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) kind: RecordKind,
@@ -47,7 +49,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// The identity that a create by this author gives the record.
+    /// Validates a create by `author` and returns the identity that it defines.
     pub(crate) fn from_create(record: RecordId, author: MemberCode, create: &Create) -> Result<Identity, RejectReason> {
         if create.ops.len() > CHANGE_OPS_MAX {
             return Err(RejectReason::TooMany);
@@ -77,7 +79,7 @@ impl Identity {
         })
     }
 
-    /// Whether a member may make an edit of this record.
+    /// Checks that `author` may make this edit, and that it has the record's audience.
     pub(crate) fn allows_edit(&self, author: MemberCode, edit: &Edit) -> Result<(), RejectReason> {
         if edit.audience == self.audience {
             self.allows(author, edit.section)
@@ -86,7 +88,7 @@ impl Identity {
         }
     }
 
-    /// Whether a member may write a section of this record.
+    /// Checks that `author` may write to a section of this record.
     pub(crate) fn allows(&self, author: MemberCode, section: SectionId) -> Result<(), RejectReason> {
         match section {
             SectionId::Core if self.writers.contains(&author) => Ok(()),
@@ -100,7 +102,7 @@ impl Identity {
     }
 }
 
-/// What can be said of an edit without knowing the record's identity.
+/// Performs the checks of an edit that do not require the record's identity.
 pub(crate) fn check_edit(record: RecordId, author: MemberCode, edit: &Edit) -> Result<(), RejectReason> {
     if edit.record != record {
         return Err(RejectReason::OtherRecord);

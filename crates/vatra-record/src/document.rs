@@ -1,8 +1,11 @@
-//! A section's Automerge document: made from the record id, extended by derived changes, read as cells.
+//! Automerge backend: stores the concurrent values of a section's fields as multi-value registers.
 //!
-//! The only file that names automerge. Rules that keep it safe: flat keys at the root; scalars only; each
-//! change is its own actor with sequence 1 and time 0, so equal changes are equal bytes on every replica;
-//! changes rest on exactly their deps, by a fork where the document holds more.
+//! This is the only module that uses Automerge. These invariants keep it safe and deterministic:
+//!
+//! - Documents contain only scalars, under flat keys at the root.
+//! - Each change is its own actor, with sequence number 1 and time 0, so it has identical bytes on every replica.
+//! - Each change depends on exactly its declared dependencies. If the document contains other changes, the change is
+//!   built on an Automerge fork.
 
 use automerge::transaction::{CommitOptions, Transactable, Transaction};
 use automerge::{ActorId, Automerge, AutomergeError, ChangeHash, ObjId, ROOT, ReadDoc, ScalarValue, Value as AmValue};
@@ -11,24 +14,24 @@ use vatra_model::{ChangeId, RecordId, SectionId};
 
 use crate::effect::FieldKey;
 
-/// Actor of every section's first change.
+/// Actor of the genesis change of every section.
 const GENESIS_ACTOR: &[u8; 16] = b"vatra genesis v1";
-/// Keys of the first change; no name of the schema begins with a slash.
+/// Keys written by the genesis change. No schema field starts with a slash.
 const GENESIS_RECORD: &str = "/record";
 const GENESIS_SECTION: &str = "/section";
 
-/// The derived Automerge hash of a change; equal on every replica of one version.
+/// Hash of the Automerge change derived from a typed change. Identical on all replicas of the same version.
 pub(crate) type DerivedHash = [u8; 32];
 
-/// One step of a derived change.
+/// One operation of a derived change.
 pub(crate) enum Write<'a> {
-    /// Put a value.
+    /// Assigns a value to a key.
     Put(FieldKey<'a>, &'a Value),
-    /// Delete what is there.
+    /// Deletes the values of a key that the change has observed.
     Delete(FieldKey<'a>),
 }
 
-/// One of the values that stand at a place.
+/// One of the concurrent values of a key, with the change that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnedCell {
     pub(crate) key: String,
@@ -36,7 +39,7 @@ pub(crate) struct OwnedCell {
     pub(crate) writer: ChangeId,
 }
 
-/// Automerge did not take a change or give back a document; the caller discards what it was working on.
+/// Automerge failed to apply a change or load a document. The caller discards the work in progress.
 #[derive(Debug)]
 pub(crate) struct DocumentError;
 
@@ -46,7 +49,7 @@ impl From<AutomergeError> for DocumentError {
     }
 }
 
-/// A section's document.
+/// The Automerge document of one section.
 #[derive(Clone)]
 pub(crate) struct Document {
     automerge: Automerge,
@@ -54,7 +57,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// The document of a section before any change, a function of the ids alone.
+    /// Creates the initial document of a section, which depends only on the two ids.
     pub(crate) fn genesis(record: RecordId, section: SectionId) -> Document {
         let mut automerge = Automerge::new().with_actor(ActorId::from(GENESIS_ACTOR.as_slice()));
         let mut tx = automerge.transaction();
@@ -67,7 +70,7 @@ impl Document {
         Document { automerge, genesis }
     }
 
-    /// Derives and applies the change `id` that rests on the changes with these hashes.
+    /// Builds and applies the Automerge change for `id`, on top of the changes `deps`. Returns its hash.
     pub(crate) fn derive(
         &mut self,
         id: ChangeId,
@@ -88,6 +91,8 @@ impl Document {
             self.automerge.set_actor(actor);
             return commit(&mut self.automerge, writes);
         }
+        // Build the change on a snapshot at `deps`, so that it does not overwrite concurrent values and its hash
+        // does not depend on the order of arrival.
         let mut fork = self.automerge.fork_at(&deps)?;
         fork.set_actor(actor);
         let hash = commit(&mut fork, writes)?;
@@ -96,8 +101,9 @@ impl Document {
         Ok(hash)
     }
 
-    /// All values that stand at any place, those of one place side by side. A derived document holds nothing
-    /// but scalars of changes at its root; anything else would be passed over.
+    /// Returns all current values, with the concurrent values of each key adjacent.
+    ///
+    /// A derived document contains only scalars at its root. Any other content is skipped.
     pub(crate) fn cells(&self) -> Vec<OwnedCell> {
         let mut cells = Vec::new();
         let mut push = |key: &str, value: &AmValue<'_>, id: &ObjId| {
@@ -121,7 +127,7 @@ impl Document {
         cells
     }
 
-    /// What the change with this hash wrote: keys with values, `None` for what it deleted.
+    /// Returns the keys and values written by the change with this hash. The value is `None` for a deletion.
     pub(crate) fn writes_of(&self, hash: &DerivedHash) -> Option<Vec<(String, Option<Value>)>> {
         let change = self.automerge.get_change_by_hash(&ChangeHash(*hash))?.decode();
         let writes = change.operations.into_iter().filter_map(|op| {
@@ -132,18 +138,19 @@ impl Document {
         Some(writes.collect())
     }
 
-    /// Hash of the first change.
+    /// Returns the hash of the genesis change.
     pub(crate) fn genesis_hash(&self) -> DerivedHash {
         self.genesis
     }
 
-    /// The document as bytes for this store; they differ between equal replicas and are never compared.
+    /// Serialises the document for local storage. Equal replicas may produce different bytes, so never compare them.
     pub(crate) fn save(&self) -> Vec<u8> {
         self.automerge.save_nocompress()
     }
 
-    /// A document from bytes that [`Document::save`] made on this node. Bytes of others must never come here:
-    /// Automerge can be made to panic, to hang or to exhaust memory by them.
+    /// Loads a document that [`Document::save`] produced on this node.
+    ///
+    /// Never pass bytes from another node: crafted input can make Automerge panic, hang or exhaust memory.
     pub(crate) fn load(genesis: DerivedHash, bytes: &[u8]) -> Result<Document, DocumentError> {
         Ok(Document { automerge: Automerge::load_unverified_heads(bytes)?, genesis })
     }
@@ -162,7 +169,7 @@ fn commit(automerge: &mut Automerge, writes: &[Write<'_>]) -> Result<DerivedHash
         let (hash, _) = tx.commit_with(at_time_zero());
         return hash.map(|hash| hash.0).ok_or(DocumentError);
     }
-    // A change without effect still stands in the graph: later ones may rest on it.
+    // Commit an empty change, because later changes may depend on one that has no effect.
     tx.rollback();
     Ok(automerge.empty_commit(at_time_zero()).0)
 }
@@ -173,8 +180,8 @@ fn perform(tx: &mut Transaction<'_>, write: &Write<'_>) -> Result<(), AutomergeE
         Write::Put(field, value) => {
             let key = field.to_key();
             let new = to_scalar(value);
-            // Automerge drops a put of the value that is there, and with it what the author affirmed against
-            // concurrent changes. Deleting first makes the put count.
+            // Automerge discards a put that repeats the current value, which would lose the author's reassertion of it
+            // against concurrent changes. Deleting first forces the put to be recorded.
             let repeats = match tx.get(ROOT, key.as_str())? {
                 Some((AmValue::Scalar(old), _)) => *old == new,
                 Some(_) | None => false,
@@ -213,7 +220,7 @@ fn scalar_value(scalar: &ScalarValue) -> Option<Value> {
     }
 }
 
-/// The change that wrote a value: its actor.
+/// Returns the id of the change that wrote a value, which is its Automerge actor.
 fn writer(id: &ObjId) -> Option<ChangeId> {
     match id {
         ObjId::Id(_, actor, _) => ChangeId::from_slice(actor.to_bytes()),

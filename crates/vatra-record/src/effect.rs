@@ -1,23 +1,23 @@
-//! What an op does to a section: the one place where ops meet the schema, used with and without Automerge.
+//! Maps operations to their effect under the schema's merge rules. Shared by the Automerge path and the fast path.
 
 use vatra_model::change::{Op, Value};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
-/// A place in a section: a register, or an element of a set.
+/// Address of a value in a section: a register or a set element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FieldKey<'a> {
-    /// Register or set.
+    /// Name of the register or set.
     pub(crate) name: &'a str,
-    /// Key of the element; `None` for a register.
+    /// Key of the set element, or `None` for a register.
     pub(crate) element: Option<&'a str>,
 }
 
-/// Between a set's name and an element's key. No name of the schema contains it.
+/// Separator between a set name and an element key. No schema field name contains it.
 const SEPARATOR: char = '/';
 
 impl<'a> FieldKey<'a> {
-    /// The flat key of the place at the root of a document.
+    /// Returns the flat key used at the root of the document.
     pub(crate) fn to_key(self) -> String {
         match self.element {
             None => self.name.to_owned(),
@@ -25,7 +25,7 @@ impl<'a> FieldKey<'a> {
         }
     }
 
-    /// The place with this flat key.
+    /// Parses a flat key.
     pub(crate) fn from_key(key: &'a str) -> FieldKey<'a> {
         match key.split_once(SEPARATOR) {
             None => FieldKey { name: key, element: None },
@@ -34,31 +34,31 @@ impl<'a> FieldKey<'a> {
     }
 }
 
-/// What an op does.
+/// The effect of an operation on a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect<'a> {
-    /// Puts a value somewhere.
+    /// Assigns a value.
     Put(FieldKey<'a>, &'a Value),
-    /// Removes an element in a way that a concurrent put survives.
+    /// Removes the observed values of an element. A concurrent put survives (add-wins).
     Delete(FieldKey<'a>),
-    /// Nothing, by the rules of this version.
+    /// The operation is valid but ignored by the merge rule.
     Ignored,
-    /// Something that only a newer version knows.
+    /// The operation or field is known only to a newer version.
     Newer,
 }
 
-/// Whether ops come with a record's create or later.
+/// The type of change that contains an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeKind {
-    /// With a create.
+    /// A create.
     Create,
-    /// With an edit.
+    /// An edit.
     Edit,
 }
 
 static NULL: Value = Value::Null;
 
-/// What an op does to a section of this table.
+/// Returns the effect of an operation on a section with this schema.
 pub(crate) fn effect_of<'a>(schema: Option<SectionSchema>, kind: ChangeKind, op: &'a Op) -> Effect<'a> {
     let Some(schema) = schema else { return Effect::Newer };
     match op {
@@ -75,7 +75,7 @@ pub(crate) fn effect_of<'a>(schema: Option<SectionSchema>, kind: ChangeKind, op:
             let field_key = FieldKey { name: set, element: Some(key) };
             match schema.rule(set) {
                 Some(Rule::Set(SetJoin::AddWins)) => Effect::Delete(field_key),
-                // A null that stands beside a concurrent value shows that somebody removed it.
+                // Write a null tombstone, which remains visible next to a concurrent add and lets the removal win.
                 Some(Rule::Set(SetJoin::RemoveWins)) => Effect::Put(field_key, &NULL),
                 Some(Rule::Set(SetJoin::GrowOnly)) => Effect::Ignored,
                 Some(Rule::Register(_)) | None => Effect::Newer,
@@ -85,7 +85,7 @@ pub(crate) fn effect_of<'a>(schema: Option<SectionSchema>, kind: ChangeKind, op:
     }
 }
 
-/// The status that ops give an alert, if they speak of it; the last one counts. Clearing it makes it active.
+/// Returns the last status that `ops` assign to an alert, if any. Clearing the status makes the alert active.
 pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Option<AlertStatus> {
     if schema != Some(SectionSchema::Alert) {
         return None;
@@ -97,12 +97,12 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
     })
 }
 
-/// Whether ops do nothing but say where the alert stands.
+/// Returns whether `ops` only set the status.
 pub(crate) fn only_status(ops: &[Op]) -> bool {
     ops.iter().all(|op| matches!(op, Op::Set { field, .. } if field == "status"))
 }
 
-/// Bytes of the texts of ops, by which sections are bounded.
+/// Returns the approximate payload size of `ops` in bytes, which counts towards the section limit.
 pub(crate) fn weight(ops: &[Op]) -> usize {
     let value = |value: &Value| match value {
         Value::Text(text) => text.len(),

@@ -1,4 +1,4 @@
-//! The changes of a section and what each rests on: heads, causal pasts, endings and their disputes.
+//! Causal graph (DAG) of a section's changes: heads, causal history, and the merge rule for an alert's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,29 +8,29 @@ use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 use crate::document::DerivedHash;
 use crate::record::QuarantineReason;
 
-/// What is kept of a change beside its document.
+/// Metadata of one change, stored alongside the document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) author: MemberCode,
     pub(crate) origin: NodeKey,
     pub(crate) hlc: Hlc,
     pub(crate) deps: Vec<ChangeId>,
-    /// Bytes of its texts.
+    /// Approximate size of the change's operations in bytes.
     pub(crate) weight: u32,
     pub(crate) is_create: bool,
-    /// It contains what only a newer version understands.
+    /// Whether the change contains data that only a newer version understands.
     pub(crate) is_newer: bool,
-    /// Where it says that the alert stands.
+    /// Status that the change assigns to the alert, if any.
     pub(crate) status: Option<AlertStatus>,
     pub(crate) outcome: Outcome,
 }
 
-/// What became of a change.
+/// Result of applying a change to the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It is in the document under this hash.
+    /// The change was applied and has this Automerge hash.
     Derived(DerivedHash),
-    /// It has no effect.
+    /// The change is in the graph but has no effect.
     Quarantined(QuarantineReason),
 }
 
@@ -47,30 +47,30 @@ impl Node {
     }
 }
 
-/// The changes of one section. A node's deps are always there before it.
+/// The causal graph of one section. A node is always inserted after its dependencies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
     nodes: BTreeMap<ChangeId, Node>,
-    /// The nodes as they came: each after its deps.
+    /// Node ids in insertion order, which is a topological order.
     order: Vec<ChangeId>,
     heads: BTreeSet<ChangeId>,
     weight: usize,
 }
 
-/// Number and bytes of a set of changes.
+/// Count and total size in bytes of a set of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) count: usize,
     pub(crate) weight: usize,
 }
 
-/// Where an alert stands by the changes of its core.
+/// Status of an alert, merged from the changes to its core section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MergedStatus {
     pub(crate) status: AlertStatus,
-    /// Somebody ended the alert without having seen another change.
+    /// Whether a terminal status was set concurrently with another change and is therefore not in effect.
     pub(crate) disputed: bool,
-    /// All that was said of it and not yet superseded, newest first, when there is more than one word.
+    /// Distinct statuses that have not been superseded, newest first. Empty unless there are at least two.
     pub(crate) claims: Vec<AlertStatus>,
 }
 
@@ -83,7 +83,7 @@ impl Graph {
         self.nodes.get(id)
     }
 
-    /// The changes in an order in which each comes after its deps.
+    /// Iterates over the changes in topological order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ChangeId, &Node)> {
         self.order.iter().filter_map(|id| self.nodes.get_key_value(id))
     }
@@ -100,7 +100,7 @@ impl Graph {
         Extent { count: self.nodes.len(), weight: self.weight }
     }
 
-    /// Adds a change whose deps are all there.
+    /// Adds a change. Panics if any of its dependencies is missing.
     pub(crate) fn insert(&mut self, id: ChangeId, node: Node) {
         assert!(node.deps.iter().all(|dep| self.contains(dep)), "a change must be inserted after its dependencies");
         for dep in &node.deps {
@@ -112,7 +112,7 @@ impl Graph {
         self.nodes.insert(id, node);
     }
 
-    /// Everything that these changes rest on, themselves included.
+    /// Returns the causal history of `deps`, including `deps` themselves.
     fn causal_history(&self, deps: &[ChangeId]) -> BTreeSet<ChangeId> {
         let mut past: BTreeSet<ChangeId> = deps.iter().copied().collect();
         let mut stack: Vec<ChangeId> = deps.to_vec();
@@ -122,14 +122,14 @@ impl Graph {
         past
     }
 
-    /// How much there is in the past of a change with these deps.
+    /// Returns the count and size of the causal history of a change with these dependencies.
     pub(crate) fn extent_of_past(&self, deps: &[ChangeId]) -> Extent {
         let past = self.causal_history(deps);
         let weight = past.iter().filter_map(|id| self.nodes.get(id)).map(|node| node.weight as usize).sum();
         Extent { count: past.len(), weight }
     }
 
-    /// The hashes that a change with these deps rests on: of quarantined deps, the nearest applied ones before them.
+    /// Maps dependencies to Automerge hashes. A quarantined dependency is replaced by its nearest applied ancestors.
     pub(crate) fn derived_deps(&self, deps: &[ChangeId]) -> Vec<DerivedHash> {
         let mut hashes = BTreeSet::new();
         let mut seen: BTreeSet<ChangeId> = deps.iter().copied().collect();
@@ -145,10 +145,10 @@ impl Graph {
         hashes.into_iter().collect()
     }
 
-    /// Where the alert stands.
+    /// Merges the status of the alert.
     ///
-    /// An ending holds when its author had seen every change but other endings. One that is concurrent with
-    /// something else is disputed: the alert stands until a change that saw both settles it.
+    /// A terminal status takes effect only if every change concurrent with it also sets a terminal status. Otherwise it
+    /// is disputed, and the alert stays active until a causally later change resolves the conflict.
     pub(crate) fn merged_status(&self) -> MergedStatus {
         let mut claims = self.claims();
         claims.sort_by_key(|(id, node, _)| std::cmp::Reverse((node.hlc, **id)));
@@ -167,7 +167,7 @@ impl Graph {
         MergedStatus { status: undisputed.unwrap_or(AlertStatus::Active), disputed, claims: distinct }
     }
 
-    /// What was said of the status by changes that no later change of the status rests on.
+    /// Returns the concurrent status assignments: those that no later status assignment causally follows.
     fn claims(&self) -> Vec<(&ChangeId, &Node, AlertStatus)> {
         let all: Vec<_> = self.applied().filter_map(|(id, node)| Some((id, node, node.status?))).collect();
         if all.len() < 2 {
@@ -180,10 +180,11 @@ impl Graph {
         all.into_iter().filter(|(id, _, _)| !superseded.contains(id)).collect()
     }
 
-    /// Whether an ending is concurrent with a change that is not one.
+    /// Returns whether the change `terminal` is concurrent with a change that does not set a terminal status.
     fn is_disputed(&self, terminal: &ChangeId) -> bool {
         let past = self.causal_history(&[*terminal]);
         let mut future = BTreeSet::from([*terminal]);
+        // Topological order lets a single pass find all descendants.
         for (id, node) in self.iter() {
             if node.deps.iter().any(|dep| future.contains(dep)) {
                 future.insert(*id);

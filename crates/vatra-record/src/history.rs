@@ -1,4 +1,4 @@
-//! Who changed what and when, change by change.
+//! Change history of a record: the author, time and content of each change.
 
 use serde::Serialize;
 use vatra_model::change::Value;
@@ -13,38 +13,38 @@ use crate::section::Section;
 /// One change in the history of a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryItem {
-    /// The change.
+    /// Identifier of the change.
     pub change: ChangeId,
-    /// When, by its author's clock.
+    /// Time of the change according to its author's clock.
     pub at: WallMs,
-    /// The member whose node signed it.
+    /// Member whose node signed the change.
     pub member: MemberCode,
-    /// The node that signed it.
+    /// Key of the node that signed the change.
     pub node: NodeKey,
-    /// The section, `core` or `response(UA)`.
+    /// Changed section, such as `core` or `response(UA)`.
     pub section: String,
-    /// Whether it made the record.
+    /// Whether the change created the record.
     pub creates: bool,
-    /// The changes it rests on.
+    /// Causal dependencies of the change.
     pub deps: Vec<ChangeId>,
-    /// Why it has no effect, if it has none.
+    /// Reason why the change has no effect, if it is quarantined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantined: Option<String>,
-    /// What it set, in the order of the fields' names.
+    /// Fields that the change wrote, sorted by name.
     pub fields: Vec<HistoryField>,
 }
 
-/// A field that a change wrote.
+/// A field written by a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryField {
-    /// Its name; an element of a set as `set/key`.
+    /// Field name, or `set/key` for a set element.
     pub field: String,
-    /// Its new value; null when it was cleared or removed. Structured values are their JSON text.
+    /// New value, or null if the field was cleared or removed. Structured values appear as JSON text.
     pub value: Scalar,
 }
 
 impl Record {
-    /// The applied and quarantined changes of the record, oldest first by their authors' clocks.
+    /// Returns the applied and quarantined changes of the record, in ascending HLC order.
     #[must_use]
     pub fn history(&self) -> Vec<HistoryItem> {
         let mut items: Vec<_> = self
@@ -66,7 +66,7 @@ fn item(section_id: SectionId, section: &Section, change: &ChangeId, node: &Node
     };
     let mut fields: Vec<HistoryField> =
         fields.into_iter().map(|(field, value)| HistoryField { field, value: scalar(value) }).collect();
-    // Where a value was deleted first and then put again, the put says what happened.
+    // If a key was deleted and then put again, report only the put. The sort is stable, so the put comes last.
     fields.sort_by(|a, b| a.field.cmp(&b.field));
     fields.dedup_by(|later, earlier| {
         let same = later.field == earlier.field;

@@ -1,11 +1,73 @@
-//! Alert and contact records: typed changes applied, projected to views.
+//! The CRDT layer: applies changes to alerts and contacts, and projects the result to views.
 //!
-//! A record has sections, each one small Automerge document that every replica derives from the typed
-//! changes it holds; no Automerge bytes ever come from a peer. The same changes give
-//! the same views, byte for byte, in whatever order they come.
+//! A [`Record`] is an operation-based CRDT. Replicas that have applied the same changes produce byte-identical views,
+//! regardless of arrival order or duplication. A record consists of sections, each with its own writers and causal
+//! graph. Every replica derives one small Automerge document per section from the typed changes, so Automerge never
+//! parses data from a peer.
 //!
-//! What is not here: which changes are genuine and whose (vatra-replica), where they are kept (vatra-store),
-//! what JSON comes in (vatra-model's `draft`). No clock, disk or network.
+//! This crate performs no I/O and reads no clock. `vatra-replica` authenticates changes, `vatra-store` persists them,
+//! and [`vatra_model::draft`] validates client input.
+//!
+//! # Merge rules
+//!
+//! Each field is a multi-value register that retains all concurrent values. The rule for the field in
+//! [`vatra_model::schema`] selects the value to show, and the view lists the concurrent values as a conflict.
+//!
+//! | Rule | Example fields |
+//! |---|---|
+//! | last-writer-wins, by hybrid logical clock | `title`, `body` |
+//! | maximum or minimum (join semilattice) | `severity`, `tlp`, `expires`, `confidence` |
+//! | add-wins set | `sectors`, `indicators` |
+//! | remove-wins set | `phones`, `emails`, `keys` |
+//! | grow-only set | `timeline`, `sightings` |
+//! | immutable | `kind` |
+//!
+//! An alert's `status` has its own rule: ending the alert takes effect only if no other edit of the core section is
+//! concurrent with it, unless that edit also ends the alert (ADR 0006).
+//!
+//! # Call sequence
+//!
+//! 1. Create a record with [`Record::new`], or restore it with [`Record::load`].
+//! 2. Pass each [`AuthoredChange`] to [`Record::apply`], which returns an [`ApplyOutcome`]. A change whose dependencies
+//!    are missing is buffered.
+//! 3. Read the result with [`Record::view`] or [`Record::history`], and persist it with [`Record::save`].
+//!
+//! For a record that has never been edited, [`view_of_create`] builds the same view without Automerge.
+//!
+//! # Example
+//!
+//! ```
+//! use vatra_model::draft::AlertDraft;
+//! use vatra_model::{Change, ChangeId, Edit, Hlc, MemberCode, NodeKey, Op, SectionId, Value, record_id};
+//! use vatra_record::{AuthoredChange, Record};
+//!
+//! let author: MemberCode = "UA".parse()?;
+//! let json = br#"{"kind":"outage","title":"Grid down","severity":"moderate","sectors":["energy"],"tlp":"green"}"#;
+//! let create = AlertDraft::from_json(json)?.into_create(author, [7; 16])?;
+//! let id = record_id(author, &create);
+//!
+//! // Both edits depend only on the create, so they are concurrent.
+//! let set_severity = |severity: &str| {
+//!     let ops = vec![Op::Set { field: "severity".into(), value: Value::Text(severity.into()) }];
+//!     let deps = vec![ChangeId([0; 16])];
+//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, ops, audience: None })
+//! };
+//! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
+//!
+//! // Apply the changes in reverse order. The edits are buffered until the create arrives.
+//! let mut record = Record::new(id);
+//! for n in [2_u8, 1, 0] {
+//!     let (origin, hlc, change) = (NodeKey([1; 32]), Hlc(u64::from(n)), &changes[usize::from(n)]);
+//!     record.apply(AuthoredChange { id: ChangeId([n; 16]), author, origin, hlc, change });
+//! }
+//!
+//! // The higher severity wins, and both values are reported.
+//! let view = record.view().expect("the create was applied");
+//! let alert = view.as_alert().expect("the record is an alert");
+//! assert_eq!(alert.severity.as_str(), "extreme");
+//! assert_eq!(alert.conflicts["severity"].len(), 2);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod record;
 

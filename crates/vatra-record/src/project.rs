@@ -1,6 +1,6 @@
-//! From sections to views: cells are grouped by place, concurrent values joined by the rules of the schema.
+//! Projection of sections to views: groups cells by field and merges concurrent values using the schema's rules.
 //!
-//! The same code serves documents and unedited creates, so that both show the same.
+//! Automerge documents and unedited creates share this code, so both produce identical views.
 
 mod alert;
 mod contact;
@@ -22,7 +22,7 @@ use crate::effect::FieldKey;
 use crate::graph::MergedStatus;
 use crate::section::Section;
 
-/// A value that stands at a place, with the change that wrote it.
+/// One concurrent value of a field, with the change that wrote it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cell<'a> {
     pub(crate) field: FieldKey<'a>,
@@ -31,31 +31,31 @@ pub(crate) struct Cell<'a> {
     pub(crate) writer: ChangeId,
 }
 
-/// Cells in the order in which they are joined: by place, newest first.
+/// Sorts cells into merge order: by field, then newest first by HLC timestamp, with the change id as tie-breaker.
 pub(crate) fn sort_cells(cells: &mut [Cell<'_>]) {
     cells.sort_unstable_by(|a, b| (a.field, b.hlc, b.writer).cmp(&(b.field, a.hlc, a.writer)));
 }
 
-/// What is known of a section beside its cells.
+/// Metadata of a section that is not stored in its cells.
 #[derive(Clone, Debug)]
 pub(crate) struct SectionMeta {
     pub(crate) heads: Vec<ChangeId>,
     pub(crate) newest: Hlc,
-    /// When the newest change was made, by its maker's clock.
+    /// Time of the newest change according to its author's clock.
     pub(crate) newest_at: WallMs,
     pub(crate) is_newer: bool,
 }
 
-/// What is known of a core beside its cells.
+/// Metadata of a core section that is not stored in its cells.
 #[derive(Clone, Debug)]
 pub(crate) struct CoreMeta {
     pub(crate) section: SectionMeta,
     pub(crate) merged_status: MergedStatus,
-    /// Stamp of the first create.
+    /// HLC timestamp of the earliest create.
     pub(crate) created: Hlc,
 }
 
-/// The view of a record with these sections.
+/// Builds the view of a record. Returns `None` if no create has been applied.
 pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<SectionId, Section>) -> Option<View> {
     let core = sections.get(&SectionId::Core)?;
     let created = core.graph.applied().filter(|(_, node)| node.is_create).map(|(_, node)| node.hlc).min()?;
@@ -88,8 +88,10 @@ fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
     }
 }
 
-/// When the change with this stamp was made. Stamps never go back, so after a clock that ran ahead was set right they stay
-/// ahead for long; a change made then says its time itself.
+/// Returns the wall-clock time of the change with timestamp `hlc`.
+///
+/// An HLC never moves backwards, so it stays ahead long after a fast clock is corrected. Changes made in that period
+/// record their wall-clock time explicitly, and that time takes precedence.
 pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
     let explicit = cells.iter().filter(|cell| cell.hlc == hlc && cell.field.element.is_none());
     let explicit = explicit.filter(|cell| matches!(cell.field.name, ISSUED_AT | MODIFIED_AT));
@@ -104,7 +106,7 @@ fn cells<'a>(section: &'a Section, owned: &'a [crate::document::OwnedCell]) -> V
     owned.iter().filter_map(cell).collect()
 }
 
-/// A view from the cells of its core and the answers to it.
+/// Builds a view from the sorted cells of the core section and the projected responses.
 pub(crate) fn assemble(
     id: RecordId,
     identity: &Identity,
@@ -126,7 +128,7 @@ pub(crate) fn assemble(
     }
 }
 
-/// What views of all kinds begin with.
+/// The fields that all types of view have in common.
 struct ViewHeader<'a> {
     id: RecordId,
     identity: &'a Identity,
@@ -144,7 +146,7 @@ impl ViewHeader<'_> {
     }
 }
 
-/// The newest stamp of all sections, with three more digits from the hash of all heads.
+/// Returns the time of the newest change in any section, extended by three digits from the hash of all heads.
 fn modified_at(
     id: RecordId,
     core: &SectionMeta,
@@ -168,7 +170,7 @@ fn modified_at(
 }
 
 impl MergedStatus {
-    /// Of a record of which nobody has said where it stands.
+    /// Returns the status of a record in which no change has set one.
     pub(crate) fn active() -> MergedStatus {
         MergedStatus { status: AlertStatus::Active, disputed: false, claims: Vec::new() }
     }

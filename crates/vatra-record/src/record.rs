@@ -1,4 +1,4 @@
-//! A record: its identity, its sections, and the verdict on each change that is brought to it.
+//! The record CRDT: authorises changes, buffers them until their dependencies arrive, and applies them in causal order.
 
 use std::collections::BTreeMap;
 
@@ -15,60 +15,64 @@ use crate::graph::Outcome;
 use crate::project;
 use crate::section::{Section, SectionChange};
 
-/// A change with what its verified entry says of it.
+/// A change with the metadata of the verified entry that carries it.
 #[derive(Clone, Copy, Debug)]
 pub struct AuthoredChange<'a> {
-    /// Its id.
+    /// Identifier of the change.
     pub id: ChangeId,
-    /// The member whose node signed it.
+    /// Member whose node signed the change.
     pub author: MemberCode,
-    /// The node that signed it.
+    /// Key of the node that signed the change.
     pub origin: NodeKey,
-    /// The stamp of its entry.
+    /// HLC timestamp of the entry.
     pub hlc: Hlc,
-    /// The change.
+    /// The decoded change.
     pub change: &'a Change,
 }
 
-/// What became of a change. Only `Overflow` depends on the order in which changes came.
+/// Result of [`Record::apply`].
+///
+/// Whether a change eventually takes effect does not depend on arrival order, provided that it is retried after
+/// `Overflow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyOutcome {
-    /// It is part of the record, and so may be others that waited for it.
+    /// The change was applied, along with any buffered changes that it unblocked.
     Applied,
-    /// It was there already.
+    /// The record already has the change.
     Duplicate,
-    /// It is kept until the record's create and all changes it rests on are there.
+    /// The change is buffered until the record's create and all its dependencies have arrived.
     Waiting,
-    /// It was not kept: too many changes wait, or it is sealed and the create is missing.
-    /// Bring it again when [`Record::missing`] has changed.
+    /// The change was not buffered, because the buffer is full or because it is sealed and the create is missing.
+    ///
+    /// Apply it again after [`Record::missing`] has changed.
     Overflow,
-    /// It has no effect and never will have.
+    /// The change is invalid or unauthorised, and will never have an effect.
     Rejected(RejectReason),
-    /// It stands in the record's graph, so that others may rest on it, but has no effect.
+    /// The change has no effect, but is in the causal graph so that other changes can depend on it.
     Quarantined(QuarantineReason),
 }
 
-/// What a change waits for.
+/// A dependency that a change is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MissingDependency {
-    /// The record's create.
+    /// The create of the record.
     Create,
-    /// A change that it rests on.
+    /// A change that it causally depends on.
     Change(ChangeId),
 }
 
-/// Why a change that its author may make has no effect.
+/// Reason why an authorised change has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum QuarantineReason {
-    /// What it rests on has reached the limits of a section.
+    /// The causal history of the change has reached the section limits.
     #[error("the section has reached its limit of changes or bytes")]
     SectionFull,
-    /// Automerge did not take it.
-    #[error("the change could not be derived")]
+    /// Automerge failed to apply the change.
+    #[error("failed to apply the change to the Automerge document")]
     Underivable,
 }
 
-/// A record as the changes of it that came so far make it.
+/// The replicated state of one alert, contact or part, built from the changes received so far.
 #[derive(Clone)]
 pub struct Record {
     pub(crate) id: RecordId,
@@ -77,18 +81,18 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record of which nothing is known yet.
+    /// Creates an empty record.
     #[must_use]
     pub fn new(id: RecordId) -> Record {
         Record { id, identity: None, sections: BTreeMap::new() }
     }
 
-    /// The record that these changes make, in whatever order they come.
+    /// Builds a record from changes in any order.
     #[must_use]
     pub fn from_changes<'a>(id: RecordId, changes: impl IntoIterator<Item = AuthoredChange<'a>>) -> Record {
         let mut record = Record::new(id);
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
-        // Stamps mostly follow causality, so few changes have to wait.
+        // HLC order mostly follows causality, so sorting minimises buffering.
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
             let before = rest.len();
@@ -99,7 +103,9 @@ impl Record {
         }
     }
 
-    /// The record that those of these changes make that lack nothing, and the others with what each lacks first.
+    /// Builds a record from the changes whose dependencies are satisfied.
+    ///
+    /// Also returns the remaining changes, each with its first missing dependency.
     #[must_use]
     pub fn from_applicable<'a>(
         id: RecordId,
@@ -107,7 +113,7 @@ impl Record {
     ) -> (Record, Vec<(AuthoredChange<'a>, MissingDependency)>) {
         let mut record = Record::new(id);
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
-        // Stamps mostly follow causality, so one look is mostly enough.
+        // HLC order mostly follows causality, so one pass is usually enough.
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
             let before = rest.len();
@@ -126,19 +132,19 @@ impl Record {
         }
     }
 
-    /// The record's id.
+    /// Returns the record id.
     #[must_use]
     pub fn id(&self) -> RecordId {
         self.id
     }
 
-    /// Who may read it; `None` for the federation, and while its create is missing.
+    /// Returns the audience, or `None` if the record is federation-wide or its create is missing.
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
         self.identity.as_ref()?.audience.as_ref()
     }
 
-    /// Brings a change to the record.
+    /// Applies a change, or buffers it if its dependencies are missing.
     pub fn apply(&mut self, authored: AuthoredChange<'_>) -> ApplyOutcome {
         let verdict = match authored.change {
             Change::Create(create) => self.apply_create(authored, create),
@@ -171,7 +177,8 @@ impl Record {
         authority::check_edit(self.id, authored.author, edit)?;
         match &self.identity {
             Some(identity) => identity.allows_edit(authored.author, edit)?,
-            // A record without its create is saved in clear, so nothing sealed waits in it.
+            // Until the change that creates it arrives, a record is stored unencrypted, so it must not buffer sealed
+            // changes.
             None if edit.audience.is_some() => return Ok(ApplyOutcome::Overflow),
             None => {}
         }
@@ -196,7 +203,7 @@ impl Record {
         self.sections.entry(id).or_insert_with(|| Section::new(record, id))
     }
 
-    /// The create has come and says who may write: drops what waited for it and has no right to.
+    /// Drops the buffered changes that turn out to be unauthorised once the create has defined the writers.
     fn drop_unauthorised_waiting(&mut self, identity: &Identity) {
         for (id, section) in &mut self.sections {
             section.waiting.retain(|_, body| identity.audience.is_none() && identity.allows(body.author, *id).is_ok());
@@ -204,7 +211,7 @@ impl Record {
         self.sections.retain(|_, section| !section.waiting.is_empty());
     }
 
-    /// Applies what waited for nothing but the create.
+    /// Applies the buffered changes that were waiting only for the create.
     fn apply_waiting(&mut self) {
         let Some(identity) = &self.identity else { return };
         for (id, section) in &mut self.sections {
@@ -212,8 +219,9 @@ impl Record {
         }
     }
 
-    /// What a change has to wait for, of which there may be more. `None` for one that waits for nothing: it takes
-    /// effect, is there already, or is refused.
+    /// Returns the first missing dependency of a change.
+    ///
+    /// Returns `None` if the change would be applied, is a duplicate, or would be rejected.
     #[must_use]
     pub fn missing_dependency(&self, authored: AuthoredChange<'_>) -> Option<MissingDependency> {
         let Change::Edit(edit) = authored.change else { return None };
@@ -227,7 +235,7 @@ impl Record {
         missing.map(|dep| MissingDependency::Change(*dep))
     }
 
-    /// Why a change that is part of a section has no effect; `None` if it has, or is no part of it.
+    /// Returns why a change is quarantined, or `None` if it took effect or is not in the section.
     #[must_use]
     pub fn quarantine_reason(&self, section: SectionId, change: &ChangeId) -> Option<QuarantineReason> {
         match self.sections.get(&section)?.graph.node(change)?.outcome {
@@ -236,25 +244,26 @@ impl Record {
         }
     }
 
-    /// Why an edit made now would have no effect, so that it need not be made; `None` if it has room.
+    /// Returns why a new edit would be quarantined, so that the caller can avoid writing it. Returns `None` if it fits.
     #[must_use]
     pub fn would_quarantine(&self, edit: &Edit) -> Option<QuarantineReason> {
         self.sections.get(&edit.section)?.exceeds_limits(&edit.deps, &edit.ops)
     }
 
-    /// The newest changes of a section, sorted; none when it has no changes.
+    /// Returns the sorted heads of a section: the changes that no other change depends on.
     #[must_use]
     pub fn heads(&self, section: SectionId) -> Vec<ChangeId> {
         self.sections.get(&section).map(|section| section.graph.heads().iter().copied().collect()).unwrap_or_default()
     }
 
-    /// The deps of an edit made now: the section's heads, at most as many as a change may name.
+    /// Returns the dependencies for a new edit: the section's heads, up to the limit per change.
     #[must_use]
     pub fn deps_for_edit(&self, section: SectionId) -> Vec<ChangeId> {
         self.sections.get(&section).map(Section::deps_for_edit).unwrap_or_default()
     }
 
-    /// Changes that others wait for and that have not come, sorted. Empty while only the create is missing.
+    /// Returns the sorted ids of the missing changes that buffered changes depend on. Empty if only the create is
+    /// missing.
     #[must_use]
     pub fn missing(&self) -> Vec<ChangeId> {
         let mut missing: Vec<ChangeId> = self
@@ -271,51 +280,52 @@ impl Record {
         missing
     }
 
-    /// The Automerge hash derived from each applied change. Nodes of one version that derive different ones
-    /// have diverged, whatever their views show.
+    /// Returns the Automerge hash derived from each applied change.
+    ///
+    /// Nodes of the same version that derive different hashes have diverged, even if their views are equal.
     #[must_use]
     pub fn derived_hashes(&self) -> BTreeMap<ChangeId, [u8; 32]> {
         let nodes = self.sections.values().flat_map(|section| section.graph.applied());
         nodes.filter_map(|(id, node)| Some((*id, node.derived()?))).collect()
     }
 
-    /// Whether a change is part of a section: applied, or quarantined in its graph.
+    /// Returns whether a change is in a section's causal graph, either applied or quarantined.
     #[must_use]
     pub fn contains(&self, section: SectionId, change: &ChangeId) -> bool {
         self.sections.get(&section).is_some_and(|section| section.graph.contains(change))
     }
 
-    /// Whether a change is part of any section.
+    /// Returns whether a change is in the causal graph of any section.
     #[must_use]
     pub fn has_change(&self, change: &ChangeId) -> bool {
         self.sections.values().any(|section| section.graph.contains(change))
     }
 
-    /// Whether a change is kept in a section until what it rests on has come.
+    /// Returns whether a change is buffered in a section, waiting for its dependencies.
     #[must_use]
     pub fn is_waiting(&self, section: SectionId, change: &ChangeId) -> bool {
         self.sections.get(&section).is_some_and(|section| section.waiting.contains_key(change))
     }
 
-    /// How many changes wait for others.
+    /// Returns the number of buffered changes.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         self.sections.values().map(|section| section.waiting.len()).sum()
     }
 
-    /// How many changes are part of the record.
+    /// Returns the number of applied and quarantined changes.
     #[must_use]
     pub fn change_count(&self) -> usize {
         self.sections.values().map(|section| section.graph.extent().count).sum()
     }
 
-    /// Bytes of the texts that its changes brought, about: what it takes to keep it.
+    /// Returns the approximate payload size of the record's changes in bytes, as an estimate of its storage cost.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.sections.values().map(|section| section.graph.extent().weight).sum()
     }
 
-    /// The part of an alert that the record is, with what it has taken of its room; `None` for other records.
+    /// Returns the view and section usage of a part, or `None` if the record is not a part.
     #[must_use]
     pub fn stored_part(&self) -> Option<StoredPart> {
         match self.view()? {
@@ -324,7 +334,7 @@ impl Record {
         }
     }
 
-    /// What the record shows; `None` while its create is missing.
+    /// Returns the materialised view, or `None` while the create is missing.
     #[must_use]
     pub fn view(&self) -> Option<View> {
         project::view(self.id, self.identity.as_ref()?, &self.sections)

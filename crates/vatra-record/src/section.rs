@@ -1,4 +1,4 @@
-//! One section: its document, its changes, and those that wait for others they rest on.
+//! State of one section: its document, its causal graph, and a buffer of changes with missing dependencies.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,13 +13,12 @@ use crate::effect::{ChangeKind, Effect, assigned_status, effect_of, only_status,
 use crate::graph::{Graph, Node, Outcome};
 use crate::record::{ApplyOutcome, QuarantineReason};
 
-/// Changes past the limit of a full section that may still say where the alert stands, so that no alert
-/// becomes impossible to cancel.
+/// Number of status-only changes accepted beyond the section's change limit, so that an alert can always be cancelled.
 pub(crate) const SECTION_RESERVE_CHANGES: usize = 64;
-/// Bytes of a change that a section takes although it has reached its limit of bytes.
+/// Maximum size in bytes of a change that is accepted even though the section has reached its size limit.
 pub(crate) const SECTION_RESERVE_CHANGE_BYTES: usize = 1024;
 
-/// A change of a section with what is known of its author.
+/// The content and authorship of a change to a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SectionChange {
     pub(crate) author: MemberCode,
@@ -30,7 +29,7 @@ pub(crate) struct SectionChange {
     pub(crate) kind: ChangeKind,
 }
 
-/// A section of a record.
+/// One section of a record.
 #[derive(Clone)]
 pub(crate) struct Section {
     pub(crate) document: Document,
@@ -48,7 +47,7 @@ impl Section {
         self.graph.contains(id) || self.waiting.contains_key(id)
     }
 
-    /// Keeps a change until it can be applied.
+    /// Buffers a change until it can be applied.
     pub(crate) fn buffer(&mut self, id: ChangeId, change: SectionChange) -> ApplyOutcome {
         if self.waiting.len() >= PENDING_CHANGES_MAX {
             return ApplyOutcome::Overflow;
@@ -57,7 +56,7 @@ impl Section {
         ApplyOutcome::Waiting
     }
 
-    /// Applies a change now, or keeps it until what it rests on is there.
+    /// Applies a change, or buffers it until its dependencies have arrived.
     pub(crate) fn add(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: SectionChange) -> ApplyOutcome {
         if !self.is_ready(&change) {
             return self.buffer(id, change);
@@ -67,7 +66,7 @@ impl Section {
         verdict
     }
 
-    /// Applies the waiting changes that have what they rest on.
+    /// Applies buffered changes until none has all its dependencies.
     pub(crate) fn apply_ready(&mut self, schema: Option<SectionSchema>) {
         loop {
             let ready: Vec<ChangeId> =
@@ -115,8 +114,10 @@ impl Section {
         }
     }
 
-    /// Why the section has no room for a change: by the extent of what the change rests on, so that all
-    /// replicas find the same.
+    /// Returns why a change would exceed the section limits, or `None` if it fits.
+    ///
+    /// The limits apply to the change's causal history instead of the whole section, so that all replicas reach the
+    /// same verdict.
     pub(crate) fn exceeds_limits(&self, deps: &[ChangeId], ops: &[Op]) -> Option<QuarantineReason> {
         let bytes = weight(ops);
         let fits = |count: usize, weight: usize| {
@@ -125,7 +126,7 @@ impl Section {
             let in_weight = weight + bytes <= SECTION_BYTES_MAX || bytes <= SECTION_RESERVE_CHANGE_BYTES;
             in_count && in_weight
         };
-        // The past is a part of the whole, so what fits into the whole needs no closer look.
+        // The causal history is a subset of the section, so skip the traversal if the change fits the whole section.
         let whole = self.graph.extent();
         if fits(whole.count, whole.weight) {
             return None;
@@ -134,8 +135,9 @@ impl Section {
         (!fits(past.count, past.weight)).then_some(QuarantineReason::SectionFull)
     }
 
-    /// Derives and applies the Automerge change. Automerge may panic and leave a document half changed, so it
-    /// works on a copy; `None` leaves the section as it was.
+    /// Derives and applies the Automerge change. Returns `None` on failure, leaving the section unchanged.
+    ///
+    /// The change is applied to a copy, because Automerge may panic and leave a document partly modified.
     fn derive(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: &SectionChange) -> Option<DerivedHash> {
         let deps = self.graph.derived_deps(&change.deps);
         let writes: Vec<Write<'_>> = change
@@ -158,7 +160,7 @@ impl Section {
         Some(hash)
     }
 
-    /// The newest changes that an edit made now rests on: all heads, or the newest [`CHANGE_DEPS_MAX`] of them.
+    /// Returns the dependencies for a new edit: all heads, or the newest [`CHANGE_DEPS_MAX`] of them.
     pub(crate) fn deps_for_edit(&self) -> Vec<ChangeId> {
         let mut heads: Vec<(Hlc, ChangeId)> =
             self.graph.heads().iter().filter_map(|id| Some((self.graph.node(id)?.hlc, *id))).collect();
@@ -170,7 +172,7 @@ impl Section {
     }
 }
 
-/// Lets a test see what happens when Automerge panics.
+/// Simulates an Automerge panic when a change contains a trigger value.
 #[cfg(test)]
 fn provoke_panic(change: &SectionChange) {
     let is_trigger =

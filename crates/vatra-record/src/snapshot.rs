@@ -1,5 +1,7 @@
-//! A record as bytes for this node's own store. Never sent to anybody; a node of another version rebuilds
-//! the record from its changes instead of reading them.
+//! Record snapshots for the node's own store.
+//!
+//! Snapshots are never sent to other nodes. A node of another version rebuilds the record from its changes instead of
+//! loading it.
 
 mod bytes;
 
@@ -21,21 +23,22 @@ use crate::record::{QuarantineReason, Record};
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
-/// Version of the bytes, of the schema that they were derived with, and of Automerge. Raise it when any changes.
+/// Snapshot version. Increment it when the layout, the schema or the Automerge version changes.
 const VERSION: u8 = 1;
 
-/// Saved bytes do not give back a record. The record is whole in its changes: rebuild it with
-/// [`Record::from_changes`] and save it anew.
+/// Failure to load a snapshot.
+///
+/// No data is lost: rebuild the record with [`Record::from_changes`] and save it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum LoadError {
-    /// A node of another version saved it.
+    /// The snapshot was written by another version.
     #[error("unsupported record snapshot version {found} (this node supports version {VERSION})")]
     OtherVersion { found: u8 },
-    /// The bytes are damaged.
+    /// The snapshot is corrupt.
     #[error("the record snapshot is corrupt: {what}")]
     Corrupt {
-        /// The part that cannot be read.
+        /// Description of the invalid item.
         what: &'static str,
     },
 }
@@ -45,7 +48,7 @@ fn corrupt(what: &'static str) -> LoadError {
 }
 
 impl Record {
-    /// The record as bytes for [`Record::load`].
+    /// Serialises the record to a snapshot for [`Record::load`].
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         let mut w = Writer::default();
@@ -70,12 +73,12 @@ impl Record {
         w.into_bytes()
     }
 
-    /// The record that [`Record::save`] made the bytes of.
+    /// Loads a snapshot produced by [`Record::save`].
     ///
     /// # Errors
-    /// Bytes of another version, or damaged ones.
+    /// Returns a [`LoadError`] if the snapshot is corrupt or has another version.
     pub fn load(saved: &[u8]) -> Result<Record, LoadError> {
-        // Automerge panics on some damaged documents.
+        // Automerge panics on some corrupt documents.
         catch_unwind(AssertUnwindSafe(|| load(saved))).unwrap_or(Err(corrupt("invalid document")))
     }
 }
@@ -153,7 +156,7 @@ fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
     r.text()?.parse().map_err(|_| corrupt("invalid member code"))
 }
 
-/// Stands for the hash of a document that is not saved.
+/// Placeholder for the genesis hash of a document that is omitted from the snapshot.
 const NO_DOCUMENT: [u8; 32] = [0; 32];
 
 fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Section) {
@@ -161,7 +164,7 @@ fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Sect
         SectionId::Core => w.text(""),
         SectionId::Response(member) => w.text(member.as_str()),
     }
-    // A document without changes is made again for less than it takes to read it.
+    // Omit an empty document, because recreating it is cheaper than loading it.
     if section.graph.applied().next().is_some() {
         w.raw(&section.document.genesis_hash());
         w.blob(&section.document.save());
@@ -215,7 +218,7 @@ fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Sect
 
 const FLAG_CREATE: u8 = 1;
 const FLAG_NEWER: u8 = 2;
-/// Stands for no status; no word has this number.
+/// Code for a change that sets no status. No `AlertStatus` has this number.
 const NO_STATUS: u8 = u8::MAX;
 
 fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
@@ -276,7 +279,7 @@ fn read_deps(r: &mut Reader<'_>) -> Result<Vec<ChangeId>, LoadError> {
     Ok(deps)
 }
 
-/// A waiting change is kept as the edit it came as. Creates rest on nothing and never wait.
+/// Writes a buffered change as an encoded edit. Creates have no dependencies and are never buffered.
 fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &ChangeId, body: &SectionChange) {
     w.raw(&id.0);
     w.text(body.author.as_str());

@@ -1,5 +1,5 @@
-//! How a record follows its source: what the source changed since it last spoke is taken over, what people changed here
-//! meanwhile stays.
+//! Three-way merge of a re-imported record (ADR 0043). Applies the source's changes since the last import and preserves
+//! local edits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +10,22 @@ use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 use crate::effect::{ChangeKind, Effect, FieldKey, effect_of};
 use crate::record::Record;
 
-/// What a new state of a source comes to.
+/// Result of merging a new version from the source into a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceChanges {
-    /// The ops of an edit that takes the source's changes over.
+    /// Operations of the edit that applies the source's changes.
     pub ops: Vec<Op>,
-    /// Fields that source and people changed differently; they stay as people wrote them.
+    /// Fields that the source and a local edit changed differently. They keep the local value.
     pub kept: BTreeSet<String>,
 }
 
 type State<'a> = BTreeMap<FieldKey<'a>, &'a Value>;
 
 impl Record {
-    /// Compares a new state of the record's source with the one before, place by place.
+    /// Performs a field-by-field three-way merge of the previous source version, the new one and the current record.
     ///
-    /// `before` are the ops of all changes that followed the source so far, oldest first; `now` those of a create of the
-    /// new state. If that is only a part of it, elements that are missing there stay.
+    /// `before` contains the operations of all earlier imports, oldest first. `now` contains the operations of a create
+    /// for the new version. If `is_partial` is set, set elements that are absent from `now` are kept.
     #[must_use]
     pub fn source_changes(&self, before: &[Op], now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
@@ -49,6 +49,7 @@ impl Record {
                 Some(wanted) => !values.is_empty() && values.iter().all(|value| *value == wanted),
                 None => values.iter().all(|value| **value == Value::Null),
             };
+            // Apply the source's value only if no local edit has diverged from it.
             if local_equals(old) || local_equals(new) {
                 changes.ops.push(op(field, new));
             } else {
@@ -59,7 +60,7 @@ impl Record {
     }
 }
 
-/// What ops make of an empty record.
+/// Returns the state that results from applying `ops` to an empty record.
 fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
     let mut state = State::new();
     for op in ops {
@@ -76,7 +77,7 @@ fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
     state
 }
 
-/// Whether a source has a say there: not in what never changes, nor in what is about the changes themselves.
+/// Returns whether imports may update a field. Immutable fields, the status and metadata are excluded.
 fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
     let is_fixed = schema.rule(field.name) == Some(Rule::Register(Join::Immutable));
     !is_fixed && !matches!(field.name, ISSUED_AT | MODIFIED_AT | SERIAL | "status" | "source_states")

@@ -1,4 +1,4 @@
-//! Records with a create and no edit, which most are: shown straight from the create, without Automerge.
+//! Fast path for the common case of a record with one create and no edits. Builds the view without Automerge.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,9 @@ use crate::effect::{ChangeKind, Effect, assigned_status, effect_of};
 use crate::graph::MergedStatus;
 use crate::project::{self, Cell, CoreMeta, SectionMeta};
 
-/// The view of a record of which there is one create and nothing else; the same as [`crate::Record`] shows.
-/// `None` for a create that its author may not make.
+/// Returns the view of a record that consists of a single create, identical to that of [`crate::Record::view`].
+///
+/// Returns `None` if the create is invalid or unauthorised.
 #[must_use]
 pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: Hlc, create: &Create) -> Option<View> {
     let identity = Identity::from_create(record, author, create).ok()?;
@@ -29,7 +30,7 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
             Effect::Newer => is_newer = true,
         }
     }
-    // The last put of a place counts. The sort is stable, so it is the last of its group.
+    // The last put of a field wins. The sort is stable, so that put is the last of its group.
     cells.sort_by_key(|cell| cell.field);
     repeats |= cells.windows(2).any(|pair| pair[0].field == pair[1].field);
     if repeats {

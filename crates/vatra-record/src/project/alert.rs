@@ -1,4 +1,4 @@
-//! The view of an alert from its cells.
+//! Projection of an alert's cells to its view.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, language, 
 use crate::project::response::ProjectedResponse;
 use crate::project::{Cell, ViewHeader};
 
-/// The view of an alert.
+/// Builds the view of an alert from sorted cells.
 pub(super) fn view(
     header: ViewHeader<'_>,
     cells: &[Cell<'_>],
@@ -57,7 +57,7 @@ pub(super) fn view(
     view
 }
 
-/// The view before its cells are read. What must be there and is not shows as what does least harm.
+/// Returns the initial view. Required fields default to their least harmful value in case they are missing.
 fn default_view(header: &ViewHeader<'_>) -> AlertView {
     AlertView {
         id: header.id,
@@ -81,7 +81,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         urgency: None,
         certainty: None,
         confidence: None,
-        // What is unlabelled or cannot be read is AMBER+STRICT.
+        // A missing or unreadable label defaults to TLP:AMBER+STRICT.
         tlp: Tlp::AmberStrict,
         effective: None,
         onset: None,
@@ -138,7 +138,7 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
         "effective" => view.effective = merger.newest(group, time, as_text),
         "onset" => view.onset = merger.newest(group, time, as_text),
         "expires" => view.expires = merger.highest(group, time, as_text, |at| *at),
-        // Where the alert stands is known from the graph; here only whether this version knows the words.
+        // The status is merged in the causal graph. Only check here that this version knows the values.
         "status" => merger.is_newer |= !group.iter().all(|cell| is_status(cell.value)),
         "issued_at" | "modified_at" => {}
         _ => merger.is_newer = true,
@@ -184,8 +184,10 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
     }
 }
 
-/// How many indicators each part of one member holds. Where two wrote at the same time, the higher number counts, so that
-/// no part is left out that one of them uses: numbers of parts are no matter for people to settle.
+/// Merges the indicator counts of one member's parts by element-wise maximum (a join semilattice).
+///
+/// The maximum keeps every part that any concurrent writer uses. No conflict is reported, because users cannot resolve
+/// it.
 fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<u32> {
     let mut joined: Vec<u32> = Vec::new();
     for cell in group {

@@ -1,4 +1,4 @@
-//! The view of a contact from its cells.
+//! Projection of a contact's cells to its view.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use vatra_model::view::{ContactView, Scalar};
 use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, time, url};
 use crate::project::{Cell, ViewHeader};
 
-/// The view of a contact.
+/// Builds the view of a contact from sorted cells.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
     let mut view = default_view(&header);
     let mut merger = Merger::default();
@@ -54,7 +54,7 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
         tz: None,
         holidays: None,
         shifts: Vec::new(),
-        // Rosters are for the community.
+        // Rosters are shared with the community by default.
         tlp: Tlp::Green,
         tlp_clearance: None,
         groups: Vec::new(),
@@ -94,7 +94,7 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
         "holidays" => view.holidays = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "tlp" => {
             let found = merger.highest(group, &tlp, as_text, |tlp| *tlp);
-            // A label that cannot be read is AMBER+STRICT.
+            // An unreadable label defaults to TLP:AMBER+STRICT.
             let unreadable = group.iter().all(|cell| *cell.value != Value::Null);
             view.tlp = found.unwrap_or(if unreadable { Tlp::AmberStrict } else { view.tlp });
         }

@@ -1,4 +1,7 @@
-//! Joins the concurrent values of one place after another and notes conflicts and what is not understood.
+//! Merge rules for the concurrent values of a field: last-writer-wins, maximum, and add-wins or remove-wins sets.
+//!
+//! Each field is a multi-value register. The merger selects the value to display, and records conflicts and
+//! unrecognised data.
 
 use std::fmt::Display;
 
@@ -12,7 +15,7 @@ use vatra_model::view::{Conflicts, Scalar};
 use crate::effect::FieldKey;
 use crate::project::Cell;
 
-/// What has been found out while reading a section.
+/// Merges the fields of one section, collecting conflicts and noting data from newer versions.
 #[derive(Default)]
 pub(super) struct Merger {
     pub(super) conflicts: Conflicts,
@@ -20,7 +23,7 @@ pub(super) struct Merger {
 }
 
 impl Merger {
-    /// The newest of concurrent values.
+    /// Returns the newest concurrent value (last-writer-wins).
     pub(super) fn newest<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
@@ -30,7 +33,7 @@ impl Merger {
         self.candidates(group, parse, show).into_iter().next().flatten()
     }
 
-    /// The oldest of concurrent values.
+    /// Returns the oldest concurrent value (first-writer-wins).
     pub(super) fn oldest<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
@@ -40,7 +43,7 @@ impl Merger {
         self.candidates(group, parse, show).into_iter().next_back().flatten()
     }
 
-    /// The highest of concurrent values by a key; clearing counts least.
+    /// Returns the maximum concurrent value by `key`. Any value wins over a concurrent clear.
     pub(super) fn highest<T: PartialEq, K: Ord>(
         &mut self,
         group: &[Cell<'_>],
@@ -51,8 +54,9 @@ impl Merger {
         self.candidates(group, parse, show).into_iter().flatten().max_by_key(key)
     }
 
-    /// The newest content of a set's element; `None` when it is not in the set. Where any concurrent change
-    /// removed an element of a remove-wins set, a null stands beside the others.
+    /// Returns the newest payload of a set element, or `None` if the element is absent.
+    ///
+    /// In a remove-wins set, a concurrent removal appears as a null tombstone among the values.
     pub(super) fn element<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
@@ -67,8 +71,9 @@ impl Merger {
         candidates.into_iter().next().flatten()
     }
 
-    /// The different acceptable values of a group, newest first; `None` for cleared or removed.
-    /// More than one of them are a conflict.
+    /// Returns the distinct valid values of a field, newest first, with `None` for a clear or removal.
+    ///
+    /// Records a conflict if there is more than one.
     fn candidates<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
@@ -103,7 +108,7 @@ impl Merger {
         self.conflicts.insert(field.to_key(), values);
     }
 
-    /// The key of a key-only element, if its check accepts it.
+    /// Returns the key of a key-only element if it is present and passes `check`.
     pub(super) fn key<'a>(&mut self, group: &[Cell<'a>], check: impl Fn(&str) -> bool) -> Option<&'a str> {
         let key = group.first()?.field.element?;
         let present = self.element(group, RemoveWins::No, |_, _| Some(()), |()| Scalar::Bool(true)).is_some();
@@ -114,13 +119,13 @@ impl Merger {
         present.then_some(key)
     }
 
-    /// A key-only element that is a word.
+    /// Parses the key of a key-only element with `find`.
     pub(super) fn parsed_key<T>(&mut self, group: &[Cell<'_>], find: impl Fn(&str) -> Option<T>) -> Option<T> {
         let key = self.key(group, |key| find(key).is_some())?;
         find(key)
     }
 
-    /// An element that carries its key in itself.
+    /// Returns a structured element. Values whose own key differs from the key they are stored under are ignored.
     pub(super) fn keyed<T: Keyed + PartialEq>(&mut self, group: &[Cell<'_>], remove_wins: RemoveWins) -> Option<T> {
         let key = group.first()?.field.element?;
         let parse =
@@ -129,16 +134,16 @@ impl Merger {
     }
 }
 
-/// Whether an element that was removed by somebody is gone although others put it there.
+/// Whether a set is remove-wins, so that a removal overrides a concurrent add.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemoveWins {
-    /// It is gone.
+    /// The removal wins.
     Yes,
-    /// It stays.
+    /// The add wins.
     No,
 }
 
-/// A value as a text scalar.
+/// Converts a value to a text scalar.
 pub(super) fn as_text<T: Display>(value: &T) -> Scalar {
     Scalar::Text(value.to_string())
 }
@@ -150,27 +155,27 @@ fn text(value: &Value, check: impl Fn(&str) -> CheckResult) -> Option<String> {
     }
 }
 
-/// One line of text.
+/// Parses a single line of text.
 pub(super) fn line(_: &mut Merger, value: &Value) -> Option<String> {
     text(value, |text| check::line("", text))
 }
 
-/// A text of at most `MAX` bytes.
+/// Parses multi-line text of at most `MAX` bytes.
 pub(super) fn long_text<const MAX: usize>(_: &mut Merger, value: &Value) -> Option<String> {
     text(value, |found| check::text("", found, MAX))
 }
 
-/// A language tag.
+/// Parses a language tag.
 pub(super) fn language(_: &mut Merger, value: &Value) -> Option<String> {
     text(value, |text| check::language("", text))
 }
 
-/// A URL.
+/// Parses a URL.
 pub(super) fn url(_: &mut Merger, value: &Value) -> Option<String> {
     text(value, |text| check::url("", text))
 }
 
-/// A word of a vocabulary.
+/// Returns a parser for the values of an enum.
 pub(super) fn enum_value<T>(find: impl Fn(&str) -> Option<T>) -> impl Fn(&mut Merger, &Value) -> Option<T> {
     move |_, value| match value {
         Value::Text(text) => find(text),
@@ -178,7 +183,7 @@ pub(super) fn enum_value<T>(find: impl Fn(&str) -> Option<T>) -> impl Fn(&mut Me
     }
 }
 
-/// A time.
+/// Parses a wall-clock time.
 pub(super) fn time(_: &mut Merger, value: &Value) -> Option<WallMs> {
     match value {
         Value::Int(ms) => u64::try_from(*ms).ok().filter(|ms| *ms <= WALL_MS_MAX).map(WallMs),
@@ -186,7 +191,7 @@ pub(super) fn time(_: &mut Merger, value: &Value) -> Option<WallMs> {
     }
 }
 
-/// A structured value.
+/// Parses a structured value from JSON text, and flags fields from a newer version.
 pub(super) fn structured<T: Element>(merger: &mut Merger, value: &Value) -> Option<T> {
     let Value::Text(json) = value else { return None };
     let (element, newer) = read_element::<T>(json)?;

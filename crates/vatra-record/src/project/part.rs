@@ -1,4 +1,4 @@
-//! The view of a part of an alert from its cells.
+//! Projection of a part's cells to its view.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use vatra_model::view::PartView;
 use crate::project::merger::{Merger, RemoveWins};
 use crate::project::{Cell, ViewHeader};
 
-/// The view of a part; `None` if its create does not say of which alert, which nobody takes.
+/// Builds the view of a part. Returns `None` if its create does not identify an alert, which authorisation rejects.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartView> {
     let name = PartName::from_id_source(&header.identity.id_source)?;
     let mut view = PartView {
@@ -31,7 +31,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
             Some(field) if field.name == "indicators" && field.element.is_some() => {
                 view.indicators.extend(merger.keyed(group, RemoveWins::No));
             }
-            // What is about the changes themselves.
+            // These fields are metadata and do not appear in the view.
             Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}
             _ => merger.is_newer = true,
         }

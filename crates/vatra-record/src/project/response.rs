@@ -1,4 +1,4 @@
-//! The view of a member's answer from its cells.
+//! Projection of a response's cells to its view.
 
 use vatra_model::Hlc;
 use vatra_model::schema::NOTE_BYTES_MAX;
@@ -10,14 +10,14 @@ use vatra_model::view::{ResponseView, Scalar};
 use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, structured, time};
 use crate::project::{Cell, SectionMeta};
 
-/// An answer with what the alert's view needs to know of it.
+/// The view of a response, with the metadata that the alert's view needs.
 pub(crate) struct ProjectedResponse {
     pub(crate) view: ResponseView,
     pub(crate) newest: Hlc,
     pub(crate) is_newer: bool,
 }
 
-/// The view of an answer.
+/// Builds the view of a response from sorted cells.
 pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
     let mut view = ResponseView::default();
     let mut merger = Merger::default();
@@ -33,7 +33,8 @@ pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
 fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match (cell.field.name, cell.field.element) {
-        // That two nodes of a site say so is nothing for people to settle.
+        // Several nodes of a site may record the arrival. Use a temporary merger so that this is not reported as a
+        // conflict.
         ("received_at", None) => {
             view.received_at = Merger::default().highest(group, time, as_text, |at| std::cmp::Reverse(*at))
         }
@@ -45,7 +46,7 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
         }
         ("answered", None) => {
             let show = |value: &Answered| Scalar::Text(write_element(value));
-            // Of two desks that answered while cut apart, the one that saw the graver alert counts.
+            // Of two concurrent responses by one member, keep the one that was given to the higher alert severity.
             let key = |value: &Answered| value.severity;
             view.answered = merger.highest(group, structured::<Answered>, show, key);
         }

@@ -31,7 +31,7 @@ fn titles(section: &Section) -> Vec<Value> {
 fn panic_quarantines_only_offending_change() {
     let mut section = Section::new(RecordId([0; 16]), SectionId::Core);
     assert_eq!(section.add(ALERT, id(1), title("one", &[])), ApplyOutcome::Applied);
-    // What rests on the bad change waits for it, and rests on what was before it once it is there.
+    // A dependant waits for the failing change, and is then derived on top of that change's predecessor.
     assert_eq!(section.add(ALERT, id(3), title("three", &[2])), ApplyOutcome::Waiting);
     let verdict = section.add(ALERT, id(2), title("panic, please", &[1]));
     assert_eq!(verdict, ApplyOutcome::Quarantined(QuarantineReason::Underivable));

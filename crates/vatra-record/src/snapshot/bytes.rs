@@ -1,4 +1,4 @@
-//! Little-endian numbers, counted texts and blobs.
+//! Snapshot primitives: little-endian integers, and length-prefixed strings and blobs.
 
 use crate::snapshot::{LoadError, corrupt};
 

@@ -1,4 +1,4 @@
-//! Who may write what, and what waits for what.
+//! Tests of write authorisation and dependency buffering.
 
 use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
@@ -34,7 +34,7 @@ fn create_by_other_author_is_rejected() {
     stolen.author = member("PL");
     let mut record = Record::new(joint_record());
     assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
-    // LT is a writer, but the id commits to the owner too.
+    // LT is a writer, but the record id also commits to the owner.
     stolen.author = member("LT");
     assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
     let unwritable = Create { writers: vec![member("LT")], ..joint_create(alert_ops()) };
@@ -97,7 +97,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
     assert_eq!(record.apply(edit(2, "UA", 1, &[1], vec![]).authored()), ApplyOutcome::Applied);
     assert_eq!(record.apply(last.authored()), ApplyOutcome::Applied);
     assert_eq!((record.heads(SectionId::Core), record.waiting_count()), (vec![last.id], 0));
-    // From changes in the worst order, all are found.
+    // Rebuilding from the changes in the worst order still applies all of them.
     let mut all: Vec<TestChange> = chain.into_iter().rev().collect();
     all.push(edit(2, "UA", 1, &[1], vec![]));
     all.push(create(1, 0, alert_ops()));

@@ -1,6 +1,6 @@
-//! Rules about the source itself.
+//! Architectural rules, checked against the crate's source text.
 
-/// Every source file of this crate but `document.rs`.
+/// The source files that must not use Automerge directly.
 const SOURCES: &[(&str, &str)] = &[
     ("authority", include_str!("../../src/authority.rs")),
     ("graph", include_str!("../../src/graph.rs")),
@@ -13,8 +13,8 @@ const SOURCES: &[(&str, &str)] = &[
     ("unedited", include_str!("../../src/unedited.rs")),
 ];
 
-/// Automerge parses nothing but what this node saved: its name stands in one file, that file parses in one
-/// function, and only the reader of saved records calls it.
+/// Automerge must parse only data that this node saved. It is used in one file, that file has one parsing call, and
+/// only the snapshot loader reaches it.
 #[test]
 fn automerge_parses_only_local_snapshots() {
     let document = include_str!("../../src/document.rs");

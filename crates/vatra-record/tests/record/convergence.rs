@@ -1,4 +1,4 @@
-//! The same changes make the same record, in whatever order, however often and with whatever pauses they come.
+//! Convergence: the same changes yield the same record despite reordering, duplication and snapshot reloads.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use vatra_record::{ApplyOutcome, Record, RejectReason};
 
 use crate::support::*;
 
-/// One of the ops that matter: every join, every kind of set, wrong types, unknown names and ops.
+/// Generates operations that cover the merge rules, the set types, wrong value types, and unknown fields and
+/// operations.
 fn op() -> impl Strategy<Value = Op> {
     let enum_values = prop_oneof![
         prop_oneof![Just("minor"), Just("extreme"), Just("loud")].prop_map(|value| set("severity", value)),
@@ -57,7 +58,8 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![4 => enum_values, 2 => numbers, 4 => sets, 1 => strange, 3 => response_ops]
 }
 
-/// A step of somebody: section, deps by place among the earlier changes of that section, stamp, ops.
+/// One generated edit: author and section, dependencies as indices into the section's earlier changes, time, and
+/// operations.
 type Step = (u8, Vec<Index>, u64, Vec<Op>);
 
 fn step() -> impl Strategy<Value = Step> {
@@ -65,8 +67,10 @@ fn step() -> impl Strategy<Value = Step> {
     (0_u8..9, deps, 0_u64..6, proptest::collection::vec(op(), 0..5))
 }
 
-/// Changes by two desks of UA, one of LT, and answers of PL and UA. Two creates; deps always exist, but
-/// anybody may rest on anything, so there are forks of every shape. PL also tries to edit what is not its own.
+/// Builds two creates, edits by UA and LT, and responses by PL and UA.
+///
+/// Dependencies always exist but are otherwise arbitrary, so the causal graph can have any shape. PL also attempts
+/// unauthorised edits of the core.
 fn changes(steps: Vec<Step>) -> Vec<TestChange> {
     let mut ops = alert_ops();
     ops.push(add("sectors", "water"));
@@ -84,12 +88,12 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
         let earlier = sections.entry(section).or_default();
         let mut deps: Vec<ChangeId> = Vec::new();
         if !earlier.is_empty() {
-            // Mostly near the end of what is known, as people edit.
+            // Prefer recent changes as dependencies, as real edits do.
             deps.extend(picks.iter().map(|pick| earlier[earlier.len() - 1 - pick.index(earlier.len().min(4))]));
         }
         deps.sort_unstable();
         deps.dedup();
-        // Nobody rests on what has no effect.
+        // No change depends on a rejected one.
         if choice < 8 {
             earlier.push(id(number));
         }
@@ -102,7 +106,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
 
 const REJECTED: ApplyOutcome = ApplyOutcome::Rejected(RejectReason::NotWriter);
 
-/// All that must not depend on the order.
+/// The state that must be independent of arrival order.
 #[derive(Debug, PartialEq)]
 struct Outcome {
     view: Vec<u8>,

@@ -1,6 +1,6 @@
-//! Bytes that must never change: views are compared between nodes, changes are signed.
+//! Golden-file tests. These bytes must never change, because nodes compare views and sign changes.
 //!
-//! A golden file is never edited. When the format must change, a new version gets a new file.
+//! Never edit a golden file. If the format must change, add a file for the new version.
 
 use vatra_model::change::Change;
 use vatra_model::draft::AlertDraft;
@@ -10,7 +10,7 @@ use vatra_record::{Record, view_of_create};
 
 use crate::support::*;
 
-/// Compares with a kept file; a difference is printed as text and as hexadecimal.
+/// Compares bytes with a golden file, and prints both as text and hexadecimal if they differ.
 fn check(expected: &[u8], actual: &[u8]) {
     let dump = |bytes: &[u8]| format!("{}\n{}", String::from_utf8_lossy(bytes), hex::encode(bytes));
     assert!(expected == actual, "expected:\n{}\nactual:\n{}", dump(expected), dump(actual));

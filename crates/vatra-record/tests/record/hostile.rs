@@ -1,4 +1,4 @@
-//! Changes that no honest node makes: nothing panics, nothing grows without bound, nothing is impossible to end.
+//! Malicious changes must not cause a panic, grow a record without bound, or make an alert impossible to end.
 
 use proptest::prelude::*;
 use vatra_model::change::{Change, Edit, Op, Value};
@@ -10,7 +10,7 @@ use vatra_record::{ApplyOutcome, LoadError, QuarantineReason, Record};
 use crate::support::*;
 use crate::unedited::any_op;
 
-/// The id of the nth change of a long chain.
+/// Returns the id of the nth change in a long chain.
 fn link(n: usize) -> ChangeId {
     let mut bytes = [0xcc; 16];
     bytes[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -41,7 +41,7 @@ fn section_at_size_limit_can_still_be_cancelled() {
     let cancel = chained(100, vec![tip], vec![set("status", "cancelled")]);
     assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
     assert_eq!(alert(&record).status, AlertStatus::Cancelled);
-    // The verdict comes from the past alone: a replica that gets it backwards finds the same.
+    // The verdict depends only on the causal history, so a replica that receives the changes in reverse order agrees.
     let quarantined: Vec<bool> = record.history().iter().map(|item| item.quarantined.is_some()).collect();
     assert_eq!(quarantined.iter().filter(|is_quarantined| **is_quarantined).count(), 2);
 }
@@ -63,7 +63,7 @@ fn section_at_change_limit_can_still_be_cancelled() {
     let view = alert(&record);
     assert_eq!((view.status, view.title.as_str()), (AlertStatus::Cancelled, "Grid control down"));
     assert_eq!(view.version, [cancel.id]);
-    // A change that did not rest on all of them has room: its past is small.
+    // A concurrent change still fits, because its causal history is small.
     let aside = chained(SECTION_CHANGES_MAX + 2, vec![id(1)], vec![set("title", "Aside")]);
     assert_eq!(record.apply(aside.authored()), ApplyOutcome::Applied);
     let loaded = Record::load(&record.save()).expect("valid snapshot");

@@ -1,4 +1,4 @@
-//! What records must do, seen from outside the crate.
+//! Integration tests of the record CRDT through its public API.
 
 mod support;
 

@@ -1,11 +1,11 @@
-//! What concurrent values of each kind of field become.
+//! Tests of the merge rule for each type of field.
 
 use crate::support::*;
 use vatra_model::schema::enums::{AlertStatus, ContactStatus, Sector, Severity, Tlp};
 use vatra_model::view::{Scalar, View};
 use vatra_model::{Class, Op, WallMs};
 
-/// An alert that two desks edit without having seen each other.
+/// Returns the view of an alert after two concurrent edits.
 fn concurrent(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_model::view::AlertView {
     alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 10, &[1], mine), edit(3, "LT", 20, &[1], theirs)])
 }
@@ -94,7 +94,7 @@ fn phone_removal_wins_over_concurrent_add() {
 }
 
 #[test]
-fn left_status_wins_over_concurrent_active() {
+fn contact_status_left_wins_over_concurrent_status_active() {
     let (record, first) = contact_create(1, vec![set("name", "Duty")]);
     let left = edit_of(record, 2, "UA", 1, &[1], vec![set("status", "left")]);
     let busy = edit_of(record, 3, "UA", 2, &[1], vec![set("status", "active"), set("role", "head")]);
@@ -159,10 +159,10 @@ fn cancel_concurrent_with_update_is_disputed_until_resolved() {
     ];
     assert_eq!(status_of(&disputed), (AlertStatus::Active, true));
     let with = |more: TestChange| [disputed.clone(), vec![more]].concat();
-    // An edit of something else settles nothing.
+    // A later edit of another field does not resolve the dispute.
     let other = with(edit(4, "LT", 3, &[2, 3], vec![set("title", "Both seen")]));
     assert_eq!(status_of(&other), (AlertStatus::Active, true));
-    // Saying the same word again, having seen both, does.
+    // A status change that causally follows both does.
     let cancelled = with(edit(4, "UA", 3, &[2, 3], vec![set("status", "cancelled")]));
     assert_eq!(status_of(&cancelled), (AlertStatus::Cancelled, false));
     let active = with(edit(4, "UA", 3, &[2, 3], vec![set("status", "active")]));

@@ -1,5 +1,4 @@
-//! An alert with more indicators than its core holds, and its parts, are one alert: whatever people add, change and take
-//! out is there, or gone, at every node, in whatever order it comes.
+//! Tests of alerts with parts: additions, edits and removals of indicators converge on all nodes in any arrival order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +13,7 @@ use vatra_record::{ApplyOutcome, Record};
 
 use crate::support::*;
 
-/// What one node holds.
+/// The records stored on one node.
 #[derive(Clone, Default)]
 struct TestNode {
     records: BTreeMap<RecordId, Record>,
@@ -38,7 +37,7 @@ impl TestNode {
         alert(&self.records[&id])
     }
 
-    /// All indicators of an alert as a reader sees them: those of the core, then those of its parts.
+    /// Returns all indicators of an alert: first those in the alert record, then those in its overflow records (parts).
     fn indicators(&self, id: RecordId) -> Vec<Indicator> {
         let alert = self.alert(id);
         let parts = alert.active_parts().into_iter().filter_map(|part| self.records.get(&part.id)?.stored_part());
@@ -47,7 +46,7 @@ impl TestNode {
         all.filter(|indicator| seen.insert(indicator.iid.clone())).collect()
     }
 
-    /// What a node of a member writes for a patch; numbers and stamps of the changes begin at `from`.
+    /// Returns the changes that `author` writes for a patch. Their ids and timestamps start at `from`.
     fn patch(&self, author: &str, id: RecordId, patch: SetPatch<Indicator>, from: u64) -> Vec<TestChange> {
         let alert = self.alert(id);
         let named = alert.active_parts().into_iter();
@@ -93,7 +92,7 @@ fn draft(count: usize) -> AlertDraft {
     draft
 }
 
-/// The changes of a new alert of UA with so many indicators, and its id.
+/// Publishes an alert of UA with `count` indicators, and returns its id and changes.
 fn published(count: usize) -> (RecordId, Vec<TestChange>) {
     let creates = draft(count).into_creates(member("UA"), [7; 16]).expect("valid draft");
     let id = record_id(member("UA"), &creates.alert);
@@ -105,7 +104,7 @@ fn published(count: usize) -> (RecordId, Vec<TestChange>) {
 fn large_indicator_list_arrives_complete_and_in_order() {
     let (id, mut changes) = published(5000);
     let mut node = TestNode::default();
-    // The parts come first, the last of them before the others.
+    // Deliver in reverse order, so that the parts arrive before the alert.
     changes.reverse();
     changes.iter().for_each(|change| node.apply(change));
     let alert = node.alert(id);
@@ -135,7 +134,7 @@ fn small_patch_of_large_list_produces_small_edits() {
 }
 
 #[test]
-fn daily_replacement_retires_full_parts() {
+fn replacing_all_indicators_repeatedly_retires_full_overflow_records() {
     let (id, changes) = published(400);
     let mut node = TestNode::default();
     changes.iter().for_each(|change| node.apply(change));
@@ -182,7 +181,7 @@ fn total_indicator_limit_is_enforced() {
     assert!(patch.into_changes(member("UA"), &node.alert(id), &stored).is_err_and(|error| error.field == "indicators"));
 }
 
-/// Two desks of UA and one of LT, which may write the alert too, work on it without hearing of each other.
+/// Members of three partitioned nodes that may all edit the alert: two nodes of UA and one of LT.
 const NODES: [&str; 3] = ["UA", "UA", "LT"];
 
 proptest! {
@@ -198,7 +197,7 @@ proptest! {
         nodes.iter_mut().for_each(|node| first.iter().for_each(|signed| node.apply(signed)));
         let (mut changes, mut added, mut removed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         for (number, (node, gone, changed, more)) in (1..).zip(steps) {
-            // Nobody changes or adds again what another takes out: what would come of that is told in `joins`.
+            // Avoid concurrent adds and removals of the same indicator, which `merge_rules` covers.
             let (gone, changed) = (gone / 2 * 2, changed / 2 * 2 + 1);
             let new = (0..more).map(|offset| indicator(number * 1000 + offset, 0));
             let add: Vec<Indicator> = new.chain([indicator(changed, number)]).collect();

@@ -1,4 +1,4 @@
-//! A record that follows its source: what the source changed comes along, what people changed stays.
+//! Tests of the three-way merge on re-import, outdated acknowledgements, and explicit change times.
 
 use vatra_model::change::{Change, Op};
 use vatra_model::schema::enums::Severity;
@@ -6,7 +6,7 @@ use vatra_model::{Hlc, WallMs};
 
 use crate::support::{add, alert, alert_ops, built, clear, create, edit, member, remove, respond, set};
 
-/// The first state of the source, with these values in place of others.
+/// Returns the source's initial operations, overridden by `more`.
 fn source_ops(more: Vec<Op>) -> Vec<Op> {
     let mut ops = alert_ops();
     ops.extend(more);
@@ -14,7 +14,7 @@ fn source_ops(more: Vec<Op>) -> Vec<Op> {
 }
 
 #[test]
-fn source_changes_apply_without_local_edits() {
+fn reimport_applies_all_upstream_changes_if_record_has_no_local_edits() {
     let before = source_ops(vec![set("body", "Patch."), add("countries", "UA"), add("countries", "LT")]);
     let record = built(&[create(1, 0, before.clone())]);
     let now =
@@ -37,7 +37,7 @@ fn conflicting_local_edits_are_kept_and_reported() {
     let before = source_ops(vec![set("body", "Patch."), add("countries", "LT")]);
     let by_hand = vec![set("title", "Our words"), set("severity", "extreme"), remove("countries", "LT")];
     let record = built(&[create(1, 0, before.clone()), edit(2, "UA", 1, &[1], by_hand)]);
-    // The source does not know of it and changes the title as well, and the body.
+    // The source, unaware of the local edit, changes the title and the body.
     let now = source_ops(vec![set("title", "Their words"), set("body", "Disconnect."), add("countries", "LT")]);
     let changes = record.source_changes(&before, &now, false);
     assert_eq!(changes.ops, [set("body", "Disconnect.")]);

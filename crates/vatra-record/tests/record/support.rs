@@ -1,4 +1,4 @@
-//! What the tests of this crate share: changes with authors, and short ways to write them.
+//! Fixtures: authored changes, and shorthand constructors for changes and operations.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use vatra_model::view::{AlertView, View};
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 
-/// A change that somebody made.
+/// A change with its author, id and timestamp.
 #[derive(Clone, Debug)]
 pub(crate) struct TestChange {
     pub(crate) id: ChangeId,
@@ -59,7 +59,7 @@ pub(crate) fn remove(set: &str, key: &str) -> Op {
     Op::Remove { set: set.into(), key: key.into() }
 }
 
-/// An alert of UA that UA and LT may write.
+/// Returns the create of an alert that UA owns and that both UA and LT may edit.
 pub(crate) fn joint_create(ops: Vec<Op>) -> Create {
     Create {
         kind: RecordKind::Alert,
@@ -88,7 +88,7 @@ pub(crate) fn create(number: u8, at: u64, ops: Vec<Op>) -> TestChange {
     TestChange { id: id(number), author: member("UA"), hlc: hlc(at), change: Change::Create(joint_create(ops)) }
 }
 
-/// A contact of UA.
+/// Returns the id and create of a contact owned by UA.
 pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, TestChange) {
     let create = Create {
         kind: RecordKind::Contact,
@@ -128,7 +128,7 @@ pub(crate) fn edit_in(
     TestChange { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
 }
 
-/// The joint record with these changes, all of which must be applied.
+/// Builds the joint record from `changes`, asserting that each is applied.
 pub(crate) fn built(changes: &[TestChange]) -> Record {
     built_of(joint_record(), changes)
 }
@@ -148,7 +148,7 @@ pub(crate) fn alert(record: &Record) -> AlertView {
     }
 }
 
-/// The view of changes in the order given and in the opposite one, which must be equal.
+/// Returns the alert's view, asserting that it is the same when the changes are applied in reverse order.
 pub(crate) fn alert_of(changes: &[TestChange]) -> AlertView {
     let mut backwards = Record::new(joint_record());
     for change in changes.iter().rev() {

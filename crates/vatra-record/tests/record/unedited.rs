@@ -1,4 +1,4 @@
-//! The short way for records with one create shows what the long way shows.
+//! Equivalence of the fast path for unedited records and the full Automerge path.
 
 use proptest::prelude::*;
 use vatra_model::change::{Change, Create, IdSource, Op, RecordKind, Value, record_id};
