@@ -1,5 +1,8 @@
-//! ChaCha20-Poly1305 (RFC 8439) with a nonce that follows from the text. A store that was put back, or a cloned machine,
-//! would use a counted nonce twice; this way two texts under one key only betray whether they are equal.
+//! Deterministic authenticated encryption: ChaCha20-Poly1305 (RFC 8439) with a synthetic nonce derived from the
+//! plaintext.
+//!
+//! A counter nonce would be reused after a store is restored or a host is cloned. With a synthetic nonce, two
+//! ciphertexts under one key reveal only whether their plaintexts are equal.
 
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
@@ -13,32 +16,34 @@ use zeroize::Zeroizing;
 
 const FORMAT_VERSION: u8 = 1;
 const NONCE_BYTES: usize = 12;
-/// Form, nonce and tag.
+/// Size of the version byte, nonce and authentication tag.
 const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + 16;
-/// The least that a padded text takes when sealed.
+/// Minimum size of a padded ciphertext in bytes.
 const PADDED_BYTES_MIN: usize = 256;
-/// Longest change that can be sealed, however badly it packs: its length and the tag of its packing come on top.
+/// Maximum size of a change that can be sealed, in bytes.
+///
+/// It leaves space for the length prefix and the compression tag, so that even an incompressible change fits.
 pub const PLAIN_BYTES_MAX: usize = CHANGE_BYTES_MAX - OVERHEAD_BYTES - 3;
 
-/// Sealed bytes do not open.
+/// Failure to decrypt sealed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OpenError {
-    /// A later version sealed them.
+    /// The ciphertext has an unknown format version, presumably a newer one.
     #[error("the data is sealed in a newer, unsupported format")]
     Newer,
-    /// They are junk, changed, or sealed under another key.
+    /// The ciphertext is malformed, has been modified, or was sealed under another key.
     #[error("the data cannot be decrypted with its log's key")]
     Unreadable,
 }
 
-/// A nonce key and a cipher key.
+/// An HMAC key for deriving nonces and an AEAD key for encryption.
 pub(crate) struct Cipher {
     nonces: hmac::Key,
     aead: ChaCha20Poly1305,
 }
 
 impl Cipher {
-    /// Both keys by HKDF-SHA-256 (RFC 5869).
+    /// Derives both keys with HKDF-SHA-256 (RFC 5869).
     pub(crate) fn derive(salt: &[u8], secret: &[u8; 32], info: &str) -> Cipher {
         let mut keys = Zeroizing::new([0; 64]);
         Hkdf::<Sha256>::new(Some(salt), secret)
@@ -69,11 +74,14 @@ impl Cipher {
             .aead
             .decrypt(&(*nonce).into(), Payload { msg, aad: &[FORMAT_VERSION] })
             .map_err(|_| OpenError::Unreadable)?;
+        // Accept only the synthetic nonce, so that each plaintext has exactly one valid ciphertext.
         let nonce_matches = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
         if nonce_matches.into() { Ok(plain) } else { Err(OpenError::Unreadable) }
     }
 
-    /// Seals a text of less than 64 KiB so that the whole takes a power of two, as if the text had at least `room` bytes.
+    /// Seals less than 64 KiB of plaintext, padded so that the ciphertext size is a power of two.
+    ///
+    /// The plaintext is treated as being at least `min_len` bytes long.
     pub(crate) fn seal_padded(&self, text: &[u8], min_len: usize) -> Vec<u8> {
         let length = u16::try_from(text.len()).expect("the plaintext is shorter than 64 KiB");
         let sealed_len = (OVERHEAD_BYTES + 2 + text.len().max(min_len)).next_power_of_two().max(PADDED_BYTES_MIN);
@@ -93,7 +101,7 @@ impl Cipher {
     }
 }
 
-/// HMAC-SHA-256 of a label and what follows it.
+/// Returns the HMAC-SHA-256 of `label` followed by `parts`.
 pub(crate) fn mac(key: &[u8; 32], label: &str, parts: &[&[u8]]) -> [u8; 32] {
     let mut context = hmac::Context::with_key(&keyed(key));
     context.update(label.as_bytes());

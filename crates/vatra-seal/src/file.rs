@@ -1,17 +1,20 @@
-//! A whole file sealed to one member: pieces of one size in the order of one HPKE context, the last one marked.
+//! Streaming encryption of a file for one member.
+//!
+//! The file is split into fixed-size chunks that are sealed in order with one HPKE context. The last chunk is marked in
+//! the associated data, so that truncation is detected.
 
 use std::io::{self, Read, Write};
 
 use crate::keys::{self, Receiver, SealingKeys, Sender};
 
-/// What a sealed file begins with.
+/// Magic number at the start of a sealed file.
 pub const SEALED_MAGIC: [u8; 8] = *b"\x89VTS\r\n\x1a\n";
 const VERSION: u8 = 1;
-/// Bytes of the file in one piece; their number stands before them.
+/// Maximum payload of one chunk in bytes. A 4-byte length precedes it.
 const DATA_BYTES: usize = 65_536 - 4;
 const CHUNK_BYTES: usize = 65_536 + 16;
 
-/// Seals what is written to it. The file is whole only after [`SealedWriter::finish`].
+/// A writer that encrypts its input. The file is complete only after [`SealedWriter::finish`].
 pub struct SealedWriter<W> {
     sink: W,
     context: Sender,
@@ -19,10 +22,12 @@ pub struct SealedWriter<W> {
 }
 
 impl<W: Write> SealedWriter<W> {
-    /// Begins a file for the holder of a sealing key in the federation with this founding hash; `random` must be secret.
+    /// Starts a file for the sealing key `recipient`, bound to the federation with the founding hash `founding`.
+    ///
+    /// `random` seeds the ephemeral key, and must be secret and freshly generated.
     ///
     /// # Errors
-    /// The key is unusable, or the sink fails.
+    /// Returns an error if the recipient's key is invalid or writing the header fails.
     pub fn new(
         mut sink: W,
         recipient: &[u8; 32],
@@ -35,10 +40,10 @@ impl<W: Write> SealedWriter<W> {
         Ok(SealedWriter { sink, context, buffer: Vec::new() })
     }
 
-    /// Writes the last piece.
+    /// Writes the last chunk and returns the sink.
     ///
     /// # Errors
-    /// The sink fails.
+    /// Returns an error if writing fails.
     pub fn finish(mut self) -> io::Result<W> {
         self.write_chunk(true)?;
         Ok(self.sink)
@@ -68,21 +73,23 @@ impl<W: Write> Write for SealedWriter<W> {
     }
 }
 
-/// Opens a sealed file. One that is changed, cut short or made longer ends in [`io::ErrorKind::InvalidData`].
+/// A reader that decrypts a sealed file.
+///
+/// Reading a modified, truncated or extended file fails with [`io::ErrorKind::InvalidData`].
 pub struct SealedReader<R> {
     source: R,
-    /// One for each key until a piece has opened, then the right one.
+    /// Candidate HPKE contexts: one per key until the first chunk is decrypted, and then only the matching one.
     contexts: Vec<Receiver>,
-    /// The piece after the opened one; empty at the end.
+    /// The next encrypted chunk, or empty at the end of the file.
     ahead: Vec<u8>,
     opened: io::Cursor<Vec<u8>>,
 }
 
 impl<R: Read> SealedReader<R> {
-    /// Opens the first piece.
+    /// Reads the header and decrypts the first chunk.
     ///
     /// # Errors
-    /// It is no sealed file, not for these keys, or damaged.
+    /// Returns an error if the input is not a sealed file, is not sealed for any of `keys`, or is corrupt.
     pub fn new(mut source: R, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<SealedReader<R>> {
         let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + 32)?;
         let enc = head.strip_prefix(&SEALED_MAGIC).and_then(|rest| rest.strip_prefix(&[VERSION]));
@@ -95,6 +102,7 @@ impl<R: Read> SealedReader<R> {
     }
 
     fn open_chunk(&mut self) -> io::Result<()> {
+        // Read one chunk ahead, because the associated data depends on whether this chunk is the last.
         let next = read_up_to(&mut self.source, CHUNK_BYTES)?;
         let open = |mut context: Receiver| {
             let plain = context.open(&self.ahead, &[u8::from(next.is_empty())]).ok()?;

@@ -1,4 +1,4 @@
-//! Sealing keys of members, and the HPKE suite: X25519, HKDF-SHA-256, ChaCha20-Poly1305 in base mode (RFC 9180).
+//! Members' sealing keys and the HPKE suite: X25519, HKDF-SHA-256 and ChaCha20-Poly1305 in base mode (RFC 9180).
 
 use std::convert::Infallible;
 use std::fmt;
@@ -9,19 +9,19 @@ use hpke::kem::X25519HkdfSha256 as X25519;
 use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
 
-/// Sealing keys that a node holds, old ones included: each is tried on every wrap of a new log.
+/// Maximum number of sealing keys per node, including old ones. Each key is tried on every wrap of a new log.
 pub const SEALING_KEYS_MAX: usize = 16;
 
 pub(crate) type Sender = AeadCtxS<ChaCha20Poly1305, HkdfSha256, X25519>;
 pub(crate) type Receiver = AeadCtxR<ChaCha20Poly1305, HkdfSha256, X25519>;
 type PrivateKey = <X25519 as Kem>::PrivateKey;
 
-/// The secret sealing keys that a node holds; a relay has none.
+/// The secret sealing keys of a node. A node that only relays has none.
 #[derive(Clone, Default)]
 pub struct SealingKeys(Vec<([u8; 32], PrivateKey)>);
 
 impl SealingKeys {
-    /// The keys with these X25519 secrets, each once.
+    /// Creates a key set from X25519 secrets, ignoring duplicates.
     pub fn new<'s>(secrets: impl IntoIterator<Item = &'s [u8; 32]>) -> SealingKeys {
         let mut keys: Vec<_> = secrets.into_iter().map(|secret| (public_key(secret), private_key(secret))).collect();
         keys.sort_by_key(|(public, _)| *public);
@@ -29,24 +29,24 @@ impl SealingKeys {
         SealingKeys(keys)
     }
 
-    /// Their public halves, sorted.
+    /// Returns the public keys in sorted order.
     pub fn public(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.0.iter().map(|(public, _)| public)
     }
 
-    /// Whether the secret of a public key is among them.
+    /// Returns whether the set contains the secret for the public key `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8; 32]) -> bool {
         self.public().any(|public| public == key)
     }
 
-    /// Whether there is none.
+    /// Returns whether the set has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A context for each key; only opening something tells which is the right one.
+    /// Returns a receiver context for each key. Only trial decryption reveals which one is correct.
     pub(crate) fn receivers(&self, enc: &[u8], info: &[u8]) -> impl Iterator<Item = Receiver> {
         let enc = <X25519 as Kem>::EncappedKey::from_bytes(enc).ok();
         self.0.iter().filter_map(move |(_, key)| hpke::setup_receiver(&OpModeR::Base, key, enc.as_ref()?, info).ok())
@@ -65,7 +65,7 @@ impl fmt::Debug for SealingKeys {
     }
 }
 
-/// The public half of a sealing key.
+/// Returns the public key for a secret sealing key.
 #[must_use]
 pub fn public_key(secret: &[u8; 32]) -> [u8; 32] {
     X25519::sk_to_pk(&private_key(secret)).to_bytes().into()
@@ -75,12 +75,14 @@ fn private_key(secret: &[u8; 32]) -> PrivateKey {
     PrivateKey::from_bytes(secret).expect("any 32 bytes are a valid X25519 secret")
 }
 
-/// The public half of `DeriveKeyPair(ikm)`.
+/// Returns the public key of `DeriveKeyPair(ikm)`.
 pub(crate) fn derived_key(ikm: &[u8; 32]) -> [u8; 32] {
     X25519::derive_keypair(ikm).1.to_bytes().into()
 }
 
-/// `enc` and the context for a recipient, with `DeriveKeyPair(ikm)` as the ephemeral key. `None` for a key of small order.
+/// Returns `enc` and the sender context for a recipient, using `DeriveKeyPair(ikm)` as the ephemeral key.
+///
+/// Returns `None` if the recipient's key has small order.
 pub(crate) fn sender(recipient: &[u8; 32], info: &[u8], ikm: &[u8; 32]) -> Option<([u8; 32], Sender)> {
     let recipient = <X25519 as Kem>::PublicKey::from_bytes(recipient).ok()?;
     let (enc, context): (_, Sender) =
@@ -88,7 +90,9 @@ pub(crate) fn sender(recipient: &[u8; 32], info: &[u8], ikm: &[u8; 32]) -> Optio
     Some((enc.to_bytes().into(), context))
 }
 
-/// Gives `hpke` the 32 bytes from which it derives its ephemeral key. The RFC's vector in the tests pins that it does so.
+/// A fake RNG that gives `hpke` the 32 bytes from which it derives its ephemeral key.
+///
+/// The RFC 9180 test vector in the tests confirms that `hpke` uses them this way.
 struct Ikm<'a>(&'a [u8]);
 
 impl TryRng for Ikm<'_> {

@@ -1,4 +1,4 @@
-//! A sealed log: its key, the wraps of entry 0, its changes, and the rows that a reader derives from them.
+//! Sealed logs: the log key, its wraps in entry 0, and the encryption of changes and of store rows derived from them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,21 +15,23 @@ use crate::keys::{self, SealingKeys};
 use crate::readers::{READER_BYTES, Readers};
 
 const SUITE: u8 = 1;
-/// `enc`, the log key and its tag.
+/// Size of one wrap: the HPKE `enc`, the encrypted log key and the authentication tag.
 const WRAP_BYTES: usize = 32 + 32 + 16;
 
-/// The secret of one log; wiped from memory when dropped.
+/// The symmetric key of one log, zeroised on drop.
 pub struct LogKey(Zeroizing<[u8; 32]>);
 
 impl LogKey {
-    /// The nth key that follows from a secret random seed.
+    /// Derives key number `number` from a secret random seed.
     #[must_use]
     pub fn derive(seed: &[u8; 32], number: u64) -> LogKey {
         LogKey(Zeroizing::new(mac(seed, "vatra log key v1", &[&number.to_le_bytes()])))
     }
 
-    /// The audience id of the log with this key. It looks random to relays. It binds the log's id to key and readers, so that
-    /// an origin cannot show readers different things by signing entry 0 twice.
+    /// Returns the audience id of the log with this key and these readers.
+    ///
+    /// The id looks random to relays. It commits the log id to the key and the readers, so that an origin cannot show
+    /// different content to different readers by signing entry 0 twice.
     #[must_use]
     pub fn audience_id(&self, readers: &Readers) -> AudienceId {
         AudienceId(
@@ -40,18 +42,18 @@ impl LogKey {
     }
 }
 
-/// A log stays closed.
+/// Failure to obtain the key of a sealed log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnwrapError {
-    /// No wrap is for these keys; another key may open it.
+    /// None of the wraps is addressed to the given keys. Another key may open the log.
     #[error("the log is not sealed for any key of this node")]
     NoMatchingKey,
-    /// Its origin did not seal it as it says. No reader accepts it.
+    /// The wraps, readers and audience id are inconsistent with each other. No reader accepts such a log.
     #[error("the key wraps do not match the readers that the log declares")]
     Inconsistent,
 }
 
-/// A sealed log for whoever has its key.
+/// The keys and reader list of a sealed log, used to encrypt and decrypt its content.
 pub struct SealedLog {
     key: LogKey,
     realm: Realm,
@@ -63,7 +65,7 @@ pub struct SealedLog {
 }
 
 impl SealedLog {
-    /// A log to be written. Its id must be derived from [`LogKey::audience_id`].
+    /// Creates a log for writing. `id` must be derived from [`LogKey::audience_id`].
     #[must_use]
     pub fn new(key: LogKey, realm: Realm, id: LogId, readers: Readers) -> SealedLog {
         let derive = |info| Cipher::derive(&salt(realm, id), &key.0, info);
@@ -71,11 +73,13 @@ impl SealedLog {
         SealedLog { key, realm, id, readers, changes, rows, masks }
     }
 
-    /// Opens the log of a writer by its entry 0, and checks that every reader with a wrap gets the same key. Takes about
-    /// 0.1 ms for each wrap and key.
+    /// Recovers the log key from entry 0, and verifies that every reader with a wrap receives the same key.
+    ///
+    /// Takes about 0.1 ms per wrap and key.
     ///
     /// # Errors
-    /// See [`UnwrapError`].
+    /// Returns [`UnwrapError::NoMatchingKey`] if no wrap is addressed to `keys`, or [`UnwrapError::Inconsistent`] if
+    /// the origin sealed the log incorrectly.
     pub fn unwrap(
         keys: &SealingKeys,
         (realm, id, audience): (Realm, LogId, AudienceId),
@@ -84,6 +88,7 @@ impl SealedLog {
     ) -> Result<SealedLog, UnwrapError> {
         let wraps = sealing.wraps.strip_prefix(&[SUITE]).ok_or(UnwrapError::NoMatchingKey)?;
         let log = SealedLog::find(keys, realm, id, wraps, &sealing.head)?;
+        // Wraps are deterministic, so recomputing them verifies the wraps of all other readers too.
         let is_honest = log.audience_id() == audience
             && log.readers.key_of(writer).is_some()
             && log.try_sealing().as_ref() == Some(sealing);
@@ -107,27 +112,31 @@ impl SealedLog {
         Ok(SealedLog::new(key, realm, id, readers))
     }
 
-    /// What a reader stores to open the log quickly after a start: its own wrap and the head, both as entry 0 has them.
+    /// Returns this reader's wrap and the head, as in entry 0. Storing them lets the log be reopened quickly after a
+    /// restart.
+    ///
+    /// Returns `None` if `keys` contains no reader's key.
     #[must_use]
     pub fn save(&self, keys: &SealingKeys) -> Option<Vec<u8>> {
         Some([self.wrap(self.readers.keys().find(|key| keys.contains(key))?)?, self.head()].concat())
     }
 
-    /// Opens a log by what [`SealedLog::save`] gave; `None` without the sealing key.
+    /// Reopens a log from the output of [`SealedLog::save`]. Returns `None` if the sealing key is not in `keys`.
     #[must_use]
     pub fn load(keys: &SealingKeys, realm: Realm, id: LogId, saved: &[u8]) -> Option<SealedLog> {
         let (wrap, head) = saved.split_at_checked(WRAP_BYTES)?;
         SealedLog::find(keys, realm, id, wrap, head).ok()
     }
 
-    /// Wraps and head for entry 0. They follow from the log key, so that every reader can make them again.
+    /// Returns the key wraps and the encrypted reader list (`head`) for entry 0. Both are deterministic given the log
+    /// key, so that every reader can recompute them.
     #[must_use]
     pub fn sealing(&self) -> LogSealing {
         self.try_sealing().expect("reader keys were validated when they were selected")
     }
 
     fn try_sealing(&self) -> Option<LogSealing> {
-        // Members may name one key, and two equal wraps would tell relays that they are readers.
+        // Deduplicate: members may share a key, and two identical wraps would reveal to relays that they are readers.
         let keys: BTreeSet<[u8; 32]> = self.readers.keys().copied().collect();
         let decoys = (0..=u8::MAX).map(|index| keys::derived_key(&mac(&self.key.0, "vatra nobody v1", &[&[index]])));
         let recipients = keys.into_iter().chain(decoys).take(self.readers.wrap_count());
@@ -145,56 +154,56 @@ impl SealedLog {
         self.changes.seal_padded(&self.readers.encode(), self.readers.wrap_count() * READER_BYTES)
     }
 
-    /// Its id.
+    /// Returns the log id.
     #[must_use]
     pub fn id(&self) -> LogId {
         self.id
     }
 
-    /// What its descriptor names as its audience.
+    /// Returns the audience id that appears in the log's descriptor.
     #[must_use]
     pub fn audience_id(&self) -> AudienceId {
         self.key.audience_id(&self.readers)
     }
 
-    /// Who may read it.
+    /// Returns the readers of the log.
     #[must_use]
     pub fn readers(&self) -> &Readers {
         &self.readers
     }
 
-    /// Packs a change and seals it into 256, 512, ... or 65,536 bytes.
+    /// Compresses and encrypts a change. The result is padded to a power of two from 256 to 65,536 bytes.
     ///
     /// # Panics
-    /// If it has more than [`PLAIN_BYTES_MAX`] bytes.
+    /// Panics if `change` is longer than [`PLAIN_BYTES_MAX`].
     pub fn seal(&self, packer: &mut Packer, change: &[u8]) -> Vec<u8> {
         assert!(change.len() <= PLAIN_BYTES_MAX, "oversized changes must be rejected before sealing");
         self.changes.seal_padded(&packer.pack(change), 0)
     }
 
-    /// The change that was sealed.
+    /// Decrypts and decompresses a change.
     ///
     /// # Errors
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the input is not a valid ciphertext for this log.
     pub fn open(&self, packer: &mut Packer, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
         packer.unpack(&self.changes.open_padded(sealed)?, CHANGE_BYTES_MAX).map_err(|_| OpenError::Unreadable)
     }
 
-    /// Seals a row of a reader's store.
+    /// Encrypts a row of a reader's local store.
     #[must_use]
     pub fn seal_row(&self, row: &[u8]) -> Vec<u8> {
         self.rows.seal(row)
     }
 
-    /// The row that was sealed.
+    /// Decrypts a row.
     ///
     /// # Errors
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the input is not a valid ciphertext for this log.
     pub fn open_row(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
         self.rows.open(sealed)
     }
 
-    /// A one-time pad for a field of fixed size; `place` must name no other field.
+    /// Returns a one-time pad for a fixed-size field. `label` must be unique to that field.
     #[must_use]
     pub fn mask(&self, label: &[u8]) -> [u8; 32] {
         self.masks.mac(label)

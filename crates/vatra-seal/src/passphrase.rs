@@ -1,16 +1,17 @@
-//! A key under a passphrase: scrypt (RFC 7914) with N = 2^17, r = 8, p = 1, which takes 128 MiB for each guess.
+//! Passphrase encryption of keys, using scrypt (RFC 7914) with N = 2^17, r = 8 and p = 1. Each guess costs 128 MiB of
+//! memory.
 
 use zeroize::Zeroizing;
 
 use crate::cipher::Cipher;
 
-/// The salt, which must be random, and the secret sealed under the passphrase.
+/// Encrypts `secret` under a passphrase, and returns the salt followed by the ciphertext. `salt` must be random.
 #[must_use]
 pub fn encrypt(secret: &[u8; 32], passphrase: &str, salt: &[u8; 16]) -> Vec<u8> {
     [&salt[..], &cipher(passphrase, salt).seal(secret)].concat()
 }
 
-/// The secret; `None` if the passphrase is wrong or the bytes are damaged.
+/// Decrypts the output of [`encrypt`]. Returns `None` if the passphrase is wrong or the data is corrupt.
 #[must_use]
 pub fn decrypt(encrypted: &[u8], passphrase: &str) -> Option<[u8; 32]> {
     let (salt, sealed) = encrypted.split_first_chunk()?;

@@ -1,4 +1,4 @@
-//! The readers of a sealed log: an audience, with the key to which each member's wrap goes.
+//! Reader list of a sealed log: an audience and the public key for each member's wrap.
 
 use vatra_model::charter::Charter;
 use vatra_model::exercise::Exercise;
@@ -6,12 +6,12 @@ use vatra_model::{Audience, MemberCode};
 
 use crate::keys;
 
-/// Bytes of one reader in the head of a log: code and key.
+/// Size of one reader in the head of a log: the member code and the key.
 pub(crate) const READER_BYTES: usize = 8 + 32;
-/// Stands for the key of a member without a wrap; it is of small order, so nobody can use it.
+/// Placeholder key for a member without a wrap. It has small order, so it cannot be a real key.
 const NO_KEY: [u8; 32] = [0; 32];
 
-/// An audience with its members' sealing keys. Other keys make another log.
+/// An audience with its members' sealing keys. A change of any key requires a new log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Readers {
     audience: Audience,
@@ -19,33 +19,35 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// The members of an audience under a charter. No wrap goes to one that has left, is held back or has an unusable key.
-    /// Takes about 0.1 ms for each member.
+    /// Looks up the sealing keys of an audience in the charter.
+    ///
+    /// A member gets no wrap if it has left, is listed in `withheld`, or has an invalid key. Takes about 0.1 ms per
+    /// member.
     #[must_use]
     pub fn from_charter(audience: &Audience, charter: &Charter, withheld: &[MemberCode]) -> Readers {
         Readers::with_keys(audience, |member| charter.sealing_key(member).filter(|_| !withheld.contains(&member)))
     }
 
-    /// The same with keys of the caller's choice.
+    /// Builds the reader list with the keys that `key_of` returns. Members with no valid key get no wrap.
     pub fn with_keys(audience: &Audience, key_of: impl Fn(MemberCode) -> Option<[u8; 32]>) -> Readers {
         let is_usable = |key: &[u8; 32]| keys::sender(key, &[], &[0; 32]).is_some();
         let keys = audience.members().iter().map(|member| key_of(*member).filter(is_usable).unwrap_or(NO_KEY));
         Readers { audience: audience.clone(), keys: keys.collect() }
     }
 
-    /// All members, with a wrap or without.
+    /// Returns the audience, including members without a wrap.
     #[must_use]
     pub fn audience(&self) -> &Audience {
         &self.audience
     }
 
-    /// The key to which a member's wrap goes, if it gets one.
+    /// Returns the key that a member's wrap is addressed to, or `None` if it has no wrap.
     #[must_use]
     pub fn key_of(&self, member: MemberCode) -> Option<&[u8; 32]> {
         self.audience.members().binary_search(&member).ok().map(|index| &self.keys[index]).filter(|key| **key != NO_KEY)
     }
 
-    /// Members that are named and can open nothing: they have no wrap, or one to a key that was never theirs.
+    /// Returns the audience members that cannot read the log, because they have no wrap or its key was never theirs.
     #[must_use]
     pub fn without_key(&self, charter: &Charter) -> Vec<MemberCode> {
         let can_open =
@@ -57,7 +59,8 @@ impl Readers {
         self.keys.iter().filter(|key| **key != NO_KEY)
     }
 
-    /// Wraps in entry 0: 4, 8, 16, 32 or 64, so that relays cannot count the readers.
+    /// Returns the number of wraps in entry 0. It is padded to 4, 8, 16, 32 or 64, so that relays cannot count the
+    /// readers.
     pub(crate) fn wrap_count(&self) -> usize {
         self.keys.len().next_power_of_two().max(4)
     }
@@ -77,11 +80,11 @@ impl Readers {
             let (code, key) = bytes.split_last_chunk::<32>()?;
             Some((std::str::from_utf8(code).ok()?.trim_end_matches('\0').parse::<MemberCode>().ok()?, *key))
         };
-        // The name of an exercise follows the readers, and is shorter than one of them.
+        // An exercise name follows the readers, and is shorter than one reader record.
         let readers = bytes.chunks_exact(READER_BYTES);
         let exercise = std::str::from_utf8(readers.remainder()).ok().and_then(|name| Exercise::from_name(name).ok());
         let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
-        // Only what is sorted and whole is written the same again.
+        // Accept only the canonical encoding: sorted, with no leftover bytes.
         Some(Readers { audience: Audience::try_from(members).ok()?.with_exercise(exercise), keys })
             .filter(|readers| readers.encode() == bytes)
     }

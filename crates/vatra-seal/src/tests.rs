@@ -1,4 +1,4 @@
-//! Who opens what, and what a dishonest origin or a relay achieves.
+//! Tests of access to sealed logs and files, including attacks by a dishonest origin or relay.
 
 use std::io::{Read, Write};
 
