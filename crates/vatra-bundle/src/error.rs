@@ -1,4 +1,4 @@
-//! Why a bundle or a receipt is refused.
+//! Errors from reading bundles and receipts.
 
 use std::io;
 
@@ -7,96 +7,98 @@ use vatra_model::charter::{AdmitError, CharterError};
 use vatra_model::fork::ForkError;
 use vatra_model::{EntryError, LogId, VerifyError};
 
-/// A bundle is refused. Nothing of it was believed after the place that the error names; a caller that applies
-/// nothing before the whole bundle was read has changed nothing.
+/// Reason for rejecting a bundle.
+///
+/// The reader returns no data from beyond the location of the error. To import atomically, read the whole bundle before
+/// applying any of it.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ReadError {
-    /// The stream could not be read. Trying again may help.
+    /// Reading the underlying stream failed. A retry may succeed.
     #[error("failed to read the bundle: {0}")]
     Io(#[source] io::Error),
-    /// It is another kind of file, or one that was sent in text mode.
+    /// The magic number is wrong: the file has another type or was transferred in text mode.
     #[error("the file is not a bundle")]
     NotABundle,
-    /// It was written by a newer version.
+    /// The bundle has an unsupported format version, probably a newer one.
     #[error("unsupported bundle format version {found} (this release supports version 1)")]
     Version { found: u8 },
-    /// It ends too early: it was cut off while it was written or carried.
+    /// The stream ends before the trailer, because writing or copying was interrupted.
     #[error("the bundle is truncated after {offset} bytes")]
     Truncated {
-        /// Where it ends.
+        /// Length of the stream in bytes.
         offset: u64,
     },
-    /// A section is longer than allowed.
+    /// A section exceeds the size limit for its kind.
     #[error("section {kind} at byte {offset} declares {found} bytes, but the maximum is {limit}")]
     TooLong { offset: u64, kind: u8, found: u32, limit: usize },
-    /// A section that a reader must know, of a newer version.
+    /// A mandatory section has a kind that this version does not support.
     #[error("section {kind} at byte {offset} is not supported by this release")]
     UnknownSection { offset: u64, kind: u8 },
-    /// A section where it must not be, such as a second manifest.
+    /// A section appears in the wrong position, such as a second manifest.
     #[error("unexpected section {kind} at byte {offset}")]
     Misplaced { offset: u64, kind: u8 },
-    /// The bytes are not those that were written.
+    /// A section does not match its chain hash.
     #[error("the bundle is corrupt: hash mismatch in the section at byte {offset}")]
     Corrupt { offset: u64 },
-    /// A section cannot be read although its bytes are those that were written.
+    /// A section matches its chain hash but cannot be decoded.
     #[error("the section at byte {offset} is malformed: {what}")]
     Malformed { offset: u64, what: String },
-    /// Unpacked, it is larger than the reader's bound.
+    /// The decompressed size exceeds the limit set by the caller.
     #[error("the bundle decompresses to more than {limit} bytes")]
     DecompressedTooLarge { limit: u64 },
-    /// Bytes follow the end.
+    /// The stream continues after the trailer.
     #[error("unexpected data after the end of the bundle at byte {offset}")]
     Trailing {
-        /// Where the bundle ends.
+        /// Byte offset of the end of the trailer.
         offset: u64,
     },
-    /// The manifest or the end was not signed by the node that they name.
+    /// The manifest or the trailer was not signed by the node named in the manifest.
     #[error("invalid signature on the {what}: {source}")]
     Signature {
         what: &'static str,
         #[source]
         source: VerifyError,
     },
-    /// The end does not speak of what was read.
+    /// The content differs from the hashes or counts in the signed manifest or trailer.
     #[error("the bundle does not match its signed manifest or trailer (mismatched {what})")]
     ContentMismatch {
-        /// What differs.
+        /// Name of the mismatched item: `charter`, `bundle`, `sections` or `entries`.
         what: &'static str,
     },
-    /// It was made in another federation.
+    /// The bundle was exported in another federation.
     #[error("the bundle belongs to another federation (founding hash {found})")]
     OtherFederation {
-        /// First characters of its founding hash.
+        /// First 4 bytes of that federation's founding hash, in hexadecimal.
         found: String,
     },
-    /// Its charter and the reader's have grown apart.
+    /// The bundle's charter and the local charter have different epochs with the same number.
     #[error("the bundle's charter has diverged from this node's charter")]
     CharterDiverged,
-    /// Its charter does not verify.
+    /// The bundle's charter fails verification.
     #[error("the bundle's charter is invalid: {0}")]
     Charter(#[source] CharterError),
-    /// The charter does not admit the node that made the bundle.
+    /// The charter does not admit the node that exported the bundle.
     #[error("the node that exported the bundle is not admitted: {0}")]
     Exporter(#[source] AdmitError),
-    /// The charter admits no such origin.
+    /// No epoch of the charter admits the origin of a log.
     #[error("the origin of log {log} is not admitted: {source}")]
     Origin {
         log: LogId,
         #[source]
         source: AdmitError,
     },
-    /// Entries of a log that was not described before.
+    /// A chunk contains entries of a log whose descriptor has not appeared yet.
     #[error("the section at byte {offset} contains entries of log {log}, which has no descriptor")]
     UndescribedLog { offset: u64, log: LogId },
-    /// A proof of a fork proves nothing.
+    /// A fork proof fails verification.
     #[error("invalid fork proof for log {log}: {source}")]
     Fork {
         log: LogId,
         #[source]
         source: ForkError,
     },
-    /// An entry does not hold.
+    /// An entry fails verification.
     #[error("invalid entry {seq} of log {log}: {source}")]
     Entry {
         log: LogId,
@@ -107,7 +109,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// What its reader can do.
+    /// Returns advice for the operator on how to resolve this error.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
@@ -142,10 +144,10 @@ impl ReadError {
     }
 }
 
-/// What to do where a charter does not know somebody.
+/// Advice for a member or certificate that the local charter does not recognise.
 const UNKNOWN_MEMBER_REMEDY: &str = "if the member joined recently, install the newer charter first";
 
-/// What to do about a bundle or receipt whose maker is not admitted.
+/// Returns advice for the operator when the node that signed a bundle or receipt is not admitted.
 #[must_use]
 pub fn signer_remedy(error: &AdmitError) -> &'static str {
     match error {
@@ -157,20 +159,20 @@ pub fn signer_remedy(error: &AdmitError) -> &'static str {
     }
 }
 
-/// A receipt or frontier file is refused.
+/// Reason for rejecting a receipt or frontier file.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ReceiptError {
-    /// It is another kind of file.
+    /// The magic number is wrong or the header is incomplete.
     #[error("the file is not a receipt or frontier file")]
     NotAReceipt,
-    /// It was written by a newer version.
+    /// The file has an unsupported format version, probably a newer one.
     #[error("unsupported receipt format version {found} (this release supports version 1)")]
     Version { found: u8 },
-    /// It is damaged or too long.
+    /// The file is corrupt or exceeds the size limit.
     #[error("the receipt is malformed: {what}")]
     Malformed { what: &'static str },
-    /// It was not signed by the node that it names.
+    /// The file was not signed by the node named in it.
     #[error("invalid signature on the receipt: {0}")]
     Signature(#[source] VerifyError),
 }

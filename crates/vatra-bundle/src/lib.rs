@@ -1,13 +1,51 @@
-//! Entries as a file, to be carried where no link leads.
+//! Bundles: signed files that carry log entries between nodes that have no network path.
 //!
-//! A bundle is one stream of framed, chained sections: a signed manifest, the charter, the entries in packed
-//! chunks, a signed end. [`BundleWriter`] writes one as it goes, holding one chunk at a time; [`BundleReader`]
-//! believes nothing before it was checked, and tells a bundle that was cut off, damaged, forged or made in another
-//! federation. A [`Receipt`] is the way back: a signed frontier of the node that took a bundle in.
+//! A bundle is a stream of hash-chained sections: a signed manifest, the charter, compressed chunks of entries, and a
+//! signed trailer. Section 12 of `docs/reference/protocol.md` specifies the format.
 //!
-//! There is no clock, disk, socket, thread or randomness in here: bytes come and go through `std::io::Read` and
-//! `std::io::Write`, and time comes in as an argument. What is then done with entries, the caller decides. Every
-//! byte is described in docs/protocol.md.
+//! This crate accesses data only through [`std::io::Read`] and [`std::io::Write`], and uses no clock, threads or
+//! randomness. The caller decides which entries to export and what to do with imported ones.
+//!
+//! # Main types
+//!
+//! - [`Manifest`] describes a bundle and its exporter.
+//! - [`BundleWriter`] streams a bundle, buffering one chunk at a time.
+//! - [`BundleReader`] returns only verified data. Its [`ReadError`] distinguishes truncated, corrupt, forged and
+//!   foreign bundles.
+//! - [`Receipt`] is the importing node's signed frontier, which is carried back to the exporter.
+//!
+//! # Call sequence
+//!
+//! To export, call [`BundleWriter::begin`], [`BundleWriter::add`] for each entry, and [`BundleWriter::finish`]. To
+//! import, call [`BundleReader::open`], and then [`BundleReader::next_item`] until it returns `None`, which confirms
+//! that the bundle is complete.
+//!
+//! # Example
+//!
+//! Verify a bundle against the local charter and count its entries:
+//!
+//! ```
+//! use vatra_bundle::{BundleItem, BundleReader, ReadError, ReadLimits};
+//! use vatra_model::charter::Charter;
+//!
+//! fn count_entries(file: &[u8], charter: Option<&Charter>) -> Result<usize, ReadError> {
+//!     let limits = ReadLimits { inflated_bytes_max: 64 << 20 };
+//!     let mut reader = BundleReader::open(file, charter, limits)?;
+//!     let mut count = 0;
+//!     while let Some(item) = reader.next_item()? {
+//!         if let BundleItem::Entries(chunk) = item {
+//!             count += chunk.entries.len();
+//!         }
+//!     }
+//!     Ok(count)
+//! }
+//!
+//! # let file = hex::decode(include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/bundle-v1.hex")).trim())?;
+//! // Without a local charter, the bundle is only checked for self-consistency.
+//! assert_eq!(count_entries(&file, None)?, 3);
+//! assert!(matches!(count_entries(&file[..file.len() - 1], None), Err(ReadError::Truncated { .. })));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod reader;
 mod writer;

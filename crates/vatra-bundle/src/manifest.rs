@@ -1,4 +1,7 @@
-//! The manifest: who made a bundle, of what, and relative to what. And the end: that it is whole.
+//! The two signed statements of a bundle.
+//!
+//! The manifest identifies the exporter, the charter and the exported log ranges. The trailer signs the hash chain over
+//! all preceding sections, which proves that the bundle is complete.
 
 use std::fmt;
 
@@ -11,15 +14,15 @@ use vatra_model::{EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, 
 
 use crate::cbor::{self, Malformed};
 
-/// Longest name of the software in bytes.
+/// Maximum length of [`Manifest::software`] in bytes.
 pub const SOFTWARE_BYTES_MAX: usize = 64;
 
-/// First item of a signed manifest; no end can pass for one.
+/// Type tag of a signed manifest. Both statements use the same signature label, so the tag keeps them distinct.
 const KIND_MANIFEST: u64 = 1;
-/// First item of a signed end.
+/// Type tag of a signed trailer.
 const KIND_TRAILER: u64 = 2;
 
-/// Names a bundle: SHA-256 of its manifest's signed bytes.
+/// Identifier of a bundle: the SHA-256 hash of the signed bytes of its manifest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BundleId(pub [u8; 32]);
 
@@ -35,41 +38,41 @@ impl fmt::Debug for BundleId {
     }
 }
 
-/// What a bundle was made to hold of one log.
+/// The range of one log that a bundle was exported to cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRange {
-    /// The log.
+    /// Identifier of the log.
     pub log: LogId,
-    /// Contiguous entries that the receiver was taken to hold: the bundle has none of them.
+    /// Number of leading entries that the receiver is assumed to have. The bundle omits them.
     pub from: u64,
-    /// Contiguous entries that the maker held.
+    /// Number of contiguous entries that the exporter had.
     pub height: u64,
-    /// Head hash at that height.
+    /// Hash of the last entry at that height.
     pub head: EntryHash,
 }
 
-/// What the maker says of a bundle before its first entry.
+/// The exporter's signed description of a bundle, stored in the first section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Hash of the charter's first epoch.
+    /// Hash of the charter's first epoch, which identifies the federation.
     pub founding: [u8; 32],
-    /// The maker's signed certificate.
+    /// Encoded certificate of the exporting node.
     pub certificate: Vec<u8>,
-    /// When it was made, by the maker's clock; informative.
+    /// Export time according to the exporter's clock. Informational only.
     pub created: WallMs,
-    /// Epoch of the charter that comes with it.
+    /// Current epoch number of the enclosed charter.
     pub charter_epoch: u64,
-    /// SHA-256 of that charter's bytes.
+    /// SHA-256 hash of the encoded charter.
     pub charter_hash: [u8; 32],
-    /// What made it, for people.
+    /// Human-readable name of the exporting software.
     pub software: String,
-    /// The member for which it was made, if for one.
+    /// Member that the bundle was exported for, if any.
     pub receiver: Option<MemberCode>,
-    /// All logs that the maker knew, by id.
+    /// All logs known to the exporter, sorted by id.
     pub logs: Vec<LogRange>,
 }
 
-/// A manifest with the bytes that were signed.
+/// A manifest whose signature has been verified, with the exporter's certificate and key.
 #[derive(Clone, Debug)]
 pub(crate) struct SignedManifest {
     pub(crate) manifest: Manifest,
@@ -78,7 +81,7 @@ pub(crate) struct SignedManifest {
     pub(crate) id: BundleId,
 }
 
-/// A part of a signed statement that does not hold.
+/// Failure to decode or verify a signed statement.
 #[derive(Debug)]
 pub(crate) enum StatementError {
     Malformed(&'static str),
@@ -92,7 +95,7 @@ impl From<Malformed> for StatementError {
 }
 
 impl Manifest {
-    /// The manifest and its signature as CBOR, and the bundle's name.
+    /// Signs the manifest and returns the CBOR-encoded statement and the bundle id.
     pub(crate) fn sign(&self, secret: &Secret) -> (Vec<u8>, BundleId) {
         let body = self.encode();
         let id = BundleId(Sha256::digest(&body).into());
@@ -151,8 +154,9 @@ impl Manifest {
 }
 
 impl SignedManifest {
-    /// Reads a manifest and checks that the node that it names has signed it. Whether that node is admitted, a
-    /// charter says.
+    /// Decodes a manifest and verifies its signature against the enclosed certificate.
+    ///
+    /// The caller must still check that the charter admits the certificate.
     pub(crate) fn open(bytes: &[u8]) -> Result<SignedManifest, StatementError> {
         let (body, signature) = split_statement(bytes)?;
         let manifest = Manifest::decode(body)?;
@@ -163,15 +167,15 @@ impl SignedManifest {
     }
 }
 
-/// What the maker says after the last entry: the bundle is whole.
+/// The exporter's signed statement after the last entry, which proves that the bundle is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub(crate) id: BundleId,
-    /// Hash over all sections before this one.
+    /// Chain hash over all preceding sections.
     pub(crate) chain: [u8; 32],
-    /// Number of sections before this one.
+    /// Number of preceding sections.
     pub(crate) sections: u64,
-    /// Number of entries.
+    /// Number of entries in the bundle.
     pub(crate) entries: u64,
 }
 
@@ -206,7 +210,7 @@ impl Trailer {
     }
 }
 
-/// A statement and its signature: `[body bytes, signature]`.
+/// Signs `body` under `label` and encodes the statement as `[body bytes, signature]`.
 pub(crate) fn sign_statement(body: &[u8], label: &str, secret: &Secret) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(body.len() + 80);
     let mut e = Encoder::new(&mut bytes);
@@ -217,7 +221,7 @@ pub(crate) fn sign_statement(body: &[u8], label: &str, secret: &Secret) -> Vec<u
     bytes
 }
 
-/// The body and the signature of a statement, which nobody has checked yet.
+/// Splits an encoded statement into its body and signature, without verifying the signature.
 pub(crate) fn split_statement(bytes: &[u8]) -> Result<(&[u8], SignatureBytes), Malformed> {
     let mut d = Decoder::new(bytes);
     cbor::array(&mut d, "statement", 2)?;

@@ -1,4 +1,4 @@
-//! Reading a bundle: nothing is given out that was not checked, down to each entry's signature.
+//! Streaming bundle reader. Verifies each section, including every entry signature, before returning its content.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,49 +20,51 @@ use crate::section::{
     SECTION_TRAILER, Section, SectionReader,
 };
 
-/// Bounds on one reading.
+/// Resource limits for reading one bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
-    /// Unpacked bytes of all chunks. Too low refuses honest bundles, too high lets a member of the federation keep a
-    /// processor busy.
+    /// Maximum total size of all chunks after decompression, in bytes.
+    ///
+    /// A low limit rejects legitimate bundles. A high limit lets a federation member consume CPU time with a
+    /// decompression bomb.
     pub inflated_bytes_max: u64,
 }
 
-/// A log that a bundle has entries of.
+/// A log that is described in a bundle, with the certificate of its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribedLog {
-    /// Its id.
+    /// Identifier of the log.
     pub id: LogId,
-    /// What the bundle says of it.
+    /// Descriptor of the log as it appears in the bundle.
     pub descriptor: LogDescriptor,
-    /// Whose it is; an epoch of the charter admits it.
+    /// Certificate of the log's origin, admitted by at least one epoch of the charter.
     pub certificate: NodeCertificate,
 }
 
-/// Some entries, each checked against its origin's key.
+/// A batch of entries, each verified against its origin's key.
 #[derive(Clone, Debug, Default)]
 pub struct Chunk {
-    /// Logs that are named here for the first time.
+    /// Logs that this chunk describes for the first time.
     pub logs: Vec<DescribedLog>,
-    /// The entries, in the order of the bundle.
+    /// Entries in bundle order.
     pub entries: Vec<Arc<CheckedEntry>>,
-    /// Bytes of the chunk, unpacked.
+    /// Size of the chunk after decompression, in bytes.
     pub inflated_bytes: usize,
 }
 
-/// What follows the charter.
+/// The content of one section between the charter and the trailer.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum BundleItem {
-    /// Entries.
+    /// A chunk of verified entries.
     Entries(Chunk),
-    /// Proofs of forks, each checked against its log's origin.
+    /// Fork proofs, each verified against the key of its log's origin.
     Forks(Vec<ForkProof>),
-    /// A section that readers may skip.
+    /// An optional section of an unknown kind, which the caller may skip.
     Optional { kind: u8, payload: Vec<u8> },
 }
 
-/// Reads one bundle.
+/// Streaming reader that verifies one bundle.
 #[derive(Debug)]
 pub struct BundleReader<R> {
     sections: SectionReader<R>,
@@ -79,14 +81,15 @@ pub struct BundleReader<R> {
 }
 
 impl<R: Read> BundleReader<R> {
-    /// Reads a bundle up to its charter and checks who made it.
+    /// Reads the manifest and the charter, and verifies that the exporter is admitted.
     ///
-    /// `ours` is the charter of the reader: the bundle must be of the same federation, and what the two
-    /// charters say together counts. Without one, the bundle is checked against the charter that it brings, which shows that it
-    /// agrees with itself and no more.
+    /// `local` is the reader's charter. The bundle must belong to the same federation, and is verified against the
+    /// merge of both charters. If `local` is `None`, the bundle is verified against its own charter, which proves only
+    /// that it is self-consistent.
     ///
     /// # Errors
-    /// [`ReadError`].
+    /// Returns a [`ReadError`] if the stream is not a valid bundle, belongs to another federation, has a diverged
+    /// charter, or was exported by a node that is not admitted.
     pub fn open(input: R, local: Option<&Charter>, limits: ReadLimits) -> Result<BundleReader<R>, ReadError> {
         let mut sections = SectionReader::open(input)?;
         let first = expect_section(&mut sections, SECTION_MANIFEST)?;
@@ -94,7 +97,7 @@ impl<R: Read> BundleReader<R> {
             SignedManifest::open(&first.payload).map_err(|error| statement_error(error, "manifest", &first))?;
         let founding = manifest.manifest.founding;
         let other = |founding: [u8; 32]| ReadError::OtherFederation { found: hex::encode(&founding[..4]) };
-        // A foreign bundle is told before its charter is read.
+        // Reject a bundle from another federation before reading its charter.
         if local.is_some_and(|local| local.founding_hash() != founding) {
             return Err(other(founding));
         }
@@ -133,52 +136,54 @@ impl<R: Read> BundleReader<R> {
         })
     }
 
-    /// The bundle's name.
+    /// Returns the bundle id.
     #[must_use]
     pub fn id(&self) -> BundleId {
         self.manifest.id
     }
 
-    /// What its maker says of it.
+    /// Returns the verified manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.manifest.manifest
     }
 
-    /// The maker, whom the charter in force admits.
+    /// Returns the certificate of the exporting node, which the charter admits.
     #[must_use]
     pub fn exporter(&self) -> &NodeCertificate {
         self.manifest.certificate.certificate()
     }
 
-    /// The charter that the bundle is checked against.
+    /// Returns the charter that the bundle is verified against.
     #[must_use]
     pub fn charter(&self) -> &Charter {
         &self.charter
     }
 
-    /// The bundle's charter as it came, if it is newer than the reader's.
+    /// Returns the bundle's encoded charter if it adds to the local charter, or if no local charter was given.
     #[must_use]
     pub fn newer_charter(&self) -> Option<&[u8]> {
         self.has_newer_charter.then_some(self.charter_bytes.as_slice())
     }
 
-    /// Entries given out so far; after the end, all of them.
+    /// Returns the number of entries read so far.
     #[must_use]
     pub fn entry_count(&self) -> u64 {
         self.entries
     }
 
-    /// Bytes read so far; after the end, all of them.
+    /// Returns the number of bytes read so far.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.sections.offset
     }
 
-    /// The next part; `None` once the signed end was read, which says that the bundle is whole.
+    /// Reads and verifies the next item.
+    ///
+    /// Returns `None` once the signed trailer has been verified. Only then is the bundle known to be complete.
     ///
     /// # Errors
-    /// [`ReadError`] at the first thing that does not hold. Nothing more can be read then.
+    /// Returns a [`ReadError`] at the first check that fails. The reader must not be used after an error.
     pub fn next_item(&mut self) -> Result<Option<BundleItem>, ReadError> {
         if self.is_finished {
             return Ok(None);
@@ -204,6 +209,7 @@ impl<R: Read> BundleReader<R> {
         if end.id != self.manifest.id {
             return mismatch("bundle");
         }
+        // The trailer has already been read as a section, but it signs only the sections before it.
         if end.chain != self.sections.chain_before || end.sections != self.sections.count - 1 {
             return mismatch("sections");
         }
@@ -264,7 +270,7 @@ impl<R: Read> BundleReader<R> {
         Ok(Some(log))
     }
 
-    /// Whose log it is, if an epoch of the charter admits that.
+    /// Returns the described log and its origin's key, if any epoch of the charter admits the origin.
     fn admit_log(&self, offset: u64, descriptor: &LogDescriptor) -> Result<(DescribedLog, Public), ReadError> {
         let malformed = |what: String| ReadError::Malformed { offset, what };
         let signed =

@@ -1,5 +1,7 @@
-//! Receipts: a node's signed word on how far it holds the logs, to be carried back. The word that a node gives after
-//! an import also names the bundle and what became of it; without that part it is a frontier file.
+//! Receipts and frontier files: a node's signed frontier (version vector), carried back to an exporter.
+//!
+//! A receipt is issued after an import and also records the bundle id and the outcome. A frontier file has the same
+//! format without that information. See `docs/reference/protocol.md`, section 12.1.
 
 use minicbor::{Decoder, Encoder};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
@@ -12,40 +14,42 @@ use crate::error::ReceiptError;
 use crate::manifest::{BundleId, StatementError, sign_statement, split_statement};
 use crate::section::FORMAT_VERSION;
 
-/// What a receipt begins with.
+/// Magic number at the start of a receipt or frontier file.
 pub const RECEIPT_MAGIC: [u8; 8] = *b"\x89VTR\r\n\x1a\n";
-/// Longest receipt in bytes.
+/// Maximum size of a receipt in bytes.
 pub const RECEIPT_BYTES_MAX: usize = 512 * 1024;
 
-/// What became of the entries of a bundle.
+/// Outcome of importing the entries of a bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImportCounts {
-    /// The bundle.
+    /// Identifier of the imported bundle.
     pub bundle: BundleId,
-    /// Entries that were new.
+    /// Number of new entries.
     pub new: u64,
-    /// Entries that were held already.
+    /// Number of entries that were already stored.
     pub duplicate: u64,
-    /// Entries that were refused.
+    /// Number of rejected entries.
     pub rejected: u64,
 }
 
-/// How far a node holds the logs.
+/// A node's statement of how much of each log it stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// Hash of the charter's first epoch.
+    /// Hash of the charter's first epoch, which identifies the federation.
     pub founding: [u8; 32],
-    /// The node's signed certificate.
+    /// Encoded certificate of the issuing node.
     pub certificate: Vec<u8>,
-    /// When it was given, by the node's clock; informative.
+    /// Time of issue according to the node's clock. Informational only.
     pub issued: WallMs,
-    /// What the node held then, durably and without gaps.
+    /// Durable, gap-free prefix of each log at the time of issue.
     pub frontier: Frontier,
-    /// The import that it was given for; `None` in a frontier file.
+    /// Outcome of the acknowledged import, or `None` in a frontier file.
     pub import: Option<ImportCounts>,
 }
 
-/// A receipt that the node that it names has signed. Whether that node is admitted, a charter says.
+/// A receipt with a valid signature from the node named in it.
+///
+/// The caller must still check that the charter admits that node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedReceipt {
     receipt: Receipt,
@@ -53,13 +57,13 @@ pub struct SignedReceipt {
 }
 
 impl Receipt {
-    /// What people call the file: without an intake it only says how far its giver holds the logs.
+    /// Returns the user-facing name of the file type: `receipt`, or `frontier file` if there is no import outcome.
     #[must_use]
     pub fn name(&self) -> &'static str {
         if self.import.is_some() { "receipt" } else { "frontier file" }
     }
 
-    /// The file of this receipt.
+    /// Signs the receipt and returns the contents of the file.
     #[must_use]
     pub fn sign(&self, secret: &Secret) -> Vec<u8> {
         let mut bytes = RECEIPT_MAGIC.to_vec();
@@ -124,10 +128,11 @@ fn decode_import_counts(d: &mut Decoder<'_>) -> Result<ImportCounts, Malformed> 
 }
 
 impl SignedReceipt {
-    /// Reads a receipt file and checks its signature.
+    /// Decodes a receipt file and verifies its signature.
     ///
     /// # Errors
-    /// [`ReceiptError`]; nothing of it is believed then.
+    /// Returns a [`ReceiptError`] if the file is not a receipt, has an unsupported version, is malformed, or has an
+    /// invalid signature.
     pub fn open(bytes: &[u8]) -> Result<SignedReceipt, ReceiptError> {
         let rest = bytes.strip_prefix(&RECEIPT_MAGIC).ok_or(ReceiptError::NotAReceipt)?;
         let (&version, rest) = rest.split_first().ok_or(ReceiptError::NotAReceipt)?;
@@ -152,13 +157,13 @@ impl SignedReceipt {
         Ok(SignedReceipt { receipt, certificate })
     }
 
-    /// What it says.
+    /// Returns the content of the receipt.
     #[must_use]
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }
 
-    /// The certificate of the node that gave it; not checked against any charter.
+    /// Returns the certificate of the issuing node. It has not been checked against a charter.
     #[must_use]
     pub fn certificate(&self) -> &SignedCertificate {
         &self.certificate

@@ -1,7 +1,7 @@
-//! Framing: sections of a known kind and length, each followed by a hash over all that came before it.
+//! Hash-chained framing. Each section consists of a kind, a length, a payload and a hash over the stream so far.
 //!
-//! The hashes find damage where it is, before anything is made of the bytes. They prove nothing against a forger;
-//! the signed end does, by naming the last of them.
+//! The hashes locate corruption before a payload is parsed. They do not prevent forgery by themselves: the signed
+//! trailer does that by covering the last hash.
 
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -12,41 +12,41 @@ use vatra_model::limits::{FRAME_BYTES_MAX, FRAME_INFLATED_BYTES_MAX};
 
 use crate::error::ReadError;
 
-/// What a bundle begins with. Bytes that text modes change are among them.
+/// Magic number at the start of a bundle. It includes bytes that a text-mode transfer would alter.
 pub const BUNDLE_MAGIC: [u8; 8] = *b"\x89VTB\r\n\x1a\n";
-/// Version of the format that this code writes and reads.
+/// Format version that this crate reads and writes.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The signed manifest, first.
+/// Kind of the first section, the signed manifest.
 pub(crate) const SECTION_MANIFEST: u8 = 1;
-/// The charter, second.
+/// Kind of the second section, the charter.
 pub(crate) const SECTION_CHARTER: u8 = 2;
-/// A packed chunk of entries.
+/// Kind of a section that contains a compressed chunk of entries.
 pub(crate) const SECTION_ENTRIES: u8 = 3;
-/// The signed end, last.
+/// Kind of the last section, the signed trailer.
 pub(crate) const SECTION_TRAILER: u8 = 4;
-/// Kinds with this bit may be skipped by a reader that does not know them.
+/// Flag that marks a section kind as optional. A reader may skip optional kinds that it does not know.
 pub(crate) const OPTIONAL_BIT: u8 = 0x80;
-/// Proofs of forks.
+/// Kind of the optional section that contains fork proofs.
 pub const SECTION_FORK_PROOFS: u8 = OPTIONAL_BIT | 1;
 
-/// Longest signed manifest in bytes: a range of each log that a node may know fits.
+/// Maximum size of a signed manifest in bytes. Large enough for one range per log at the maximum number of logs.
 pub const MANIFEST_BYTES_MAX: usize = 512 * 1024;
-/// Longest charter in bytes.
+/// Maximum size of the charter section in bytes.
 pub const CHARTER_SECTION_BYTES_MAX: usize = CHARTER_BYTES_MAX;
-/// Longest chunk of entries in bytes, packed.
+/// Maximum compressed size of a chunk of entries in bytes.
 pub const CHUNK_BYTES_MAX: usize = FRAME_BYTES_MAX;
-/// Longest chunk of entries in bytes, unpacked.
+/// Maximum decompressed size of a chunk of entries in bytes.
 pub const CHUNK_INFLATED_BYTES_MAX: usize = FRAME_INFLATED_BYTES_MAX;
-/// Longest optional section in bytes.
+/// Maximum size of an optional section in bytes.
 pub const OPTIONAL_SECTION_BYTES_MAX: usize = 1024 * 1024;
-/// Longest end in bytes.
+/// Maximum size of the trailer in bytes.
 const TRAILER_BYTES_MAX: usize = 512;
 
-/// A hash over all sections up to one.
+/// Running SHA-256 hash over a prefix of the sections.
 type Chain = [u8; 32];
 
-/// What every chain begins with.
+/// Returns the initial value of the hash chain.
 fn initial_hash() -> Chain {
     let mut hash = Sha256::new();
     hash.update(LABEL_BUNDLE.as_bytes());
@@ -63,7 +63,7 @@ fn next_hash(chain: &Chain, head: &[u8; 5], payload: &[u8]) -> Chain {
     hash.finalize().into()
 }
 
-/// Most bytes of a section of this kind; `None` for one that must be known and is not.
+/// Returns the maximum payload size for a section kind, or `None` for an unknown mandatory kind.
 fn bytes_max(kind: u8) -> Option<usize> {
     match kind {
         SECTION_MANIFEST => Some(MANIFEST_BYTES_MAX),
@@ -75,7 +75,7 @@ fn bytes_max(kind: u8) -> Option<usize> {
     }
 }
 
-/// Writes sections.
+/// Writer that frames sections and maintains the hash chain.
 #[derive(Debug)]
 pub(crate) struct SectionWriter<W> {
     out: W,
@@ -91,7 +91,7 @@ impl<W: Write> SectionWriter<W> {
         Ok(SectionWriter { out, chain: initial_hash(), count: 0, bytes: BUNDLE_MAGIC.len() as u64 + 1 })
     }
 
-    /// Writes a section. The caller keeps to the bound of its kind.
+    /// Writes a section. Panics if `payload` exceeds the size limit for `kind`.
     pub(crate) fn write(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         assert!(bytes_max(kind).is_some_and(|max| payload.len() <= max), "section {kind} exceeds its size limit");
         let len = u32::try_from(payload.len()).expect("section size limits are below 4 GiB");
@@ -111,20 +111,20 @@ impl<W: Write> SectionWriter<W> {
     }
 }
 
-/// A section whose bytes are those that were written.
+/// A section whose chain hash has been verified.
 #[derive(Debug)]
 pub(crate) struct Section {
     pub(crate) kind: u8,
-    /// Where it begins.
+    /// Byte offset of the section in the stream.
     pub(crate) offset: u64,
     pub(crate) payload: Vec<u8>,
 }
 
-/// Reads sections.
+/// Reader that splits a stream into sections and verifies the hash chain.
 #[derive(Debug)]
 pub(crate) struct SectionReader<R> {
     input: R,
-    /// Over all sections before the last one that was read.
+    /// Chain hash before the most recently read section.
     pub(crate) chain_before: Chain,
     pub(crate) chain: Chain,
     pub(crate) count: u64,
@@ -157,6 +157,7 @@ impl<R: Read> SectionReader<R> {
         let [kind, length @ ..] = head;
         let found = u32::from_le_bytes(length);
         let limit = bytes_max(kind).ok_or(ReadError::UnknownSection { offset, kind })?;
+        // The length is untrusted, so check it before allocating.
         let len = usize::try_from(found).unwrap_or(usize::MAX);
         if len > limit {
             return Err(ReadError::TooLong { offset, kind, found, limit });
@@ -174,7 +175,7 @@ impl<R: Read> SectionReader<R> {
         Ok(Section { kind, offset, payload })
     }
 
-    /// Refuses anything after the last section.
+    /// Checks that the stream ends after the last section.
     pub(crate) fn finish(&mut self) -> Result<(), ReadError> {
         let offset = self.offset;
         match self.fill(&mut [0]) {

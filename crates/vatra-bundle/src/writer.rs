@@ -1,4 +1,4 @@
-//! Writing a bundle as its entries come, one chunk in memory at a time.
+//! Streaming bundle writer. Buffers at most one chunk of entries in memory.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -18,44 +18,45 @@ use crate::section::{
     SECTION_TRAILER, SectionWriter,
 };
 
-/// Unpacked bytes of entries that one chunk takes before it is closed.
+/// Uncompressed size in bytes at which a chunk is written out.
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Proofs of forks in one section: each has two headers, two signatures and a certificate.
+/// Maximum number of fork proofs per section. Each proof has two headers, two signatures and a certificate.
 const PROOFS_PER_SECTION: usize = 512;
-/// What an entry takes in a chunk beside its changes, at most: run, stamp, signature, descriptor of its log.
+/// Upper bound on the bytes that an entry adds to a chunk besides its changes: run header, HLC timestamp, signature and
+/// log descriptor.
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
 
-// The largest chunk fits its bound even when nothing of it can be packed.
+// The largest chunk must fit the size limit even if it is incompressible.
 const _: () = assert!(CHUNK_BYTES + ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36 + ENTRY_OVERHEAD_BYTES < CHUNK_BYTES_MAX);
 const _: () = assert!(CHUNK_BYTES_MAX <= CHUNK_INFLATED_BYTES_MAX);
 const _: () = assert!(PROOFS_PER_SECTION * (ENTRY_OVERHEAD_BYTES + 2 * SIGNED_HEADER_LEN) < OPTIONAL_SECTION_BYTES_MAX);
 
-/// A bundle could not be written. What was written is no bundle; begin again.
+/// Failure to write a bundle. The partial output is not a valid bundle and must be discarded.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum WriteError {
-    /// The stream took no more.
+    /// Writing to the underlying stream failed.
     #[error("failed to write the bundle: {0}")]
     Io(#[from] io::Error),
-    /// A part is larger than a bundle can hold.
+    /// A section exceeds its size limit.
     #[error("the {what} is {found} bytes long, but a bundle allows at most {limit}")]
     TooLong { what: &'static str, found: usize, limit: usize },
 }
 
-/// What was written.
+/// Statistics of a completed bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteSummary {
-    /// The bundle's name.
+    /// Identifier of the bundle.
     pub id: BundleId,
-    /// Entries in it.
+    /// Number of entries.
     pub entries: u64,
-    /// Sections before the end.
+    /// Number of sections, excluding the trailer.
     pub sections: u64,
-    /// Bytes of all.
+    /// Total size in bytes.
     pub bytes: u64,
 }
 
-/// Writes one bundle.
+/// Streaming writer for one bundle.
 #[derive(Debug)]
 pub struct BundleWriter<'s, W> {
     sections: SectionWriter<W>,
@@ -70,10 +71,10 @@ pub struct BundleWriter<'s, W> {
 }
 
 impl<'s, W: Write> BundleWriter<'s, W> {
-    /// Begins a bundle: its manifest, signed with the maker's key, and the whole charter.
+    /// Starts a bundle by writing the manifest, signed with `secret`, and the encoded charter.
     ///
     /// # Errors
-    /// [`WriteError`].
+    /// Returns a [`WriteError`] if the manifest or charter is too large, or if writing fails.
     pub fn begin(
         out: W,
         secret: &'s Secret,
@@ -99,10 +100,10 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         })
     }
 
-    /// Adds an entry. `descriptor` is that of its log; it is written once.
+    /// Adds an entry. The `descriptor` of its log is written only with the first entry of that log.
     ///
     /// # Errors
-    /// [`WriteError`].
+    /// Returns [`WriteError::Io`] if writing a full chunk fails.
     pub fn add(&mut self, entry: Entry, descriptor: &LogDescriptor) -> Result<(), WriteError> {
         if self.described.insert(entry.header.log) {
             self.pending_bytes += descriptor.certificate.len();
@@ -114,23 +115,23 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         if self.pending_bytes >= CHUNK_BYTES { self.flush_chunk() } else { Ok(()) }
     }
 
-    /// Adds proofs of forks; best before the entries that they are about.
+    /// Adds fork proofs. Prefer to add them before the entries of the forked logs.
     ///
     /// # Errors
-    /// [`WriteError`].
+    /// Returns a [`WriteError`] if a section is too large or writing fails.
     pub fn add_fork_proofs(&mut self, proofs: &[ForkProof]) -> Result<(), WriteError> {
         proofs
             .chunks(PROOFS_PER_SECTION)
             .try_for_each(|batch| self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec())))
     }
 
-    /// Adds a section that readers may skip.
+    /// Adds an optional section, which readers may skip.
     ///
     /// # Errors
-    /// [`WriteError`].
+    /// Returns a [`WriteError`] if `payload` is too large or writing fails.
     ///
     /// # Panics
-    /// If the kind is not optional.
+    /// Panics if `kind` does not have the optional flag (`0x80`) set.
     pub fn add_optional(&mut self, kind: u8, payload: &[u8]) -> Result<(), WriteError> {
         assert!(kind & OPTIONAL_BIT != 0, "section {kind} is not optional");
         check_size("optional section", payload, OPTIONAL_SECTION_BYTES_MAX)?;
@@ -138,10 +139,10 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         Ok(self.sections.write(kind, payload)?)
     }
 
-    /// Ends the bundle and gives the stream back, flushed.
+    /// Writes the signed trailer, then flushes and returns the stream.
     ///
     /// # Errors
-    /// [`WriteError`].
+    /// Returns [`WriteError::Io`] if writing or flushing fails.
     pub fn finish(mut self) -> Result<(W, WriteSummary), WriteError> {
         self.flush_chunk()?;
         let (id, sections, entries) = (self.id, self.sections.count, self.entries);
@@ -166,7 +167,7 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     }
 }
 
-/// Entries of one log that follow each other become one run.
+/// Groups consecutive, hash-linked entries of the same log into runs.
 fn runs_of(entries: &[Entry]) -> Vec<Run> {
     let follows = |a: &Entry, b: &Entry| {
         a.header.log == b.header.log && a.header.seq.next() == Some(b.header.seq) && a.header.hash() == b.header.prev

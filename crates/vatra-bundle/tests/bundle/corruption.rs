@@ -1,4 +1,4 @@
-//! Whatever happens to a file on its way is noticed, and told for what it is.
+//! Detection and classification of corrupt, truncated, forged and foreign bundles.
 
 use proptest::prelude::*;
 use vatra_bundle::ReadError;
@@ -44,11 +44,11 @@ fn charter_not_matching_manifest_is_rejected() {
 fn unknown_exporter_and_stolen_certificate_are_rejected() {
     let entries = log(1, &texts(2));
     let mut manifest = manifest(&charter(), &entries);
-    // PL is no member of this charter.
+    // PL is not a member in this charter.
     manifest.certificate = certificate(2).encode();
     let error = read(&bundle_signed_by(&node(2), &manifest, &entries), Some(&charter())).unwrap_err();
     assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
-    // LT's certificate, but UA's signature.
+    // The certificate is LT's, but the signature is UA's.
     manifest.certificate = certificate(1).encode();
     let error = read(&bundle_signed_by(&node(0), &manifest, &entries), Some(&charter())).unwrap_err();
     let bad = VerifyError::BadSignature;
@@ -85,7 +85,7 @@ fn wrong_magic_and_version_are_reported() {
     for other in [&b""[..], b"PK\x03\x04", b"\x89VTR\r\n\x1a\n\x01", &[0; 300]] {
         assert!(matches!(read_error(other), ReadError::NotABundle));
     }
-    // What text mode does to it.
+    // Simulate a transfer in text mode.
     let text: Vec<u8> = sample().into_iter().filter(|byte| *byte != b'\r').collect();
     assert!(matches!(read_error(&text), ReadError::NotABundle));
     let mut newer = sample();

@@ -1,4 +1,4 @@
-//! The formats as they are: what was once written stays readable, byte by byte.
+//! Golden-file tests that keep existing bundles and receipts readable.
 
 use vatra_bundle::{BundleId, ImportCounts, SignedReceipt};
 
@@ -11,7 +11,8 @@ fn bundle_matches_golden_file() {
     entries.extend(log(1, &[b"third".to_vec()]));
     let golden = include_str!("../golden/bundle-v1.hex").trim();
     let (bytes, _) = bundle(&charter(), &entries);
-    // The chunks after manifest and charter are packed: what zstd makes of them may change, what it reads may not.
+    // Compare only the uncompressed manifest and charter. The output of zstd may change between versions, but old
+    // chunks must remain readable.
     let head = head_len(&bytes);
     assert_eq!(
         hex::encode(&bytes[..head]),
@@ -23,7 +24,7 @@ fn bundle_matches_golden_file() {
     assert_eq!(read.into_iter().map(|entry| entry.entry().clone()).collect::<Vec<_>>(), entries);
 }
 
-/// Bytes up to the end of the second section.
+/// Returns the offset of the end of the second section.
 fn head_len(bytes: &[u8]) -> usize {
     (0..2).fold(9, |at, _| {
         let len = u32::from_le_bytes(bytes[at + 1..at + 5].try_into().unwrap());

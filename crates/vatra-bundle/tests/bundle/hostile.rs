@@ -1,4 +1,4 @@
-//! Bundles that were made to harm: lengths, bombs, repeated and missing sections.
+//! Malicious bundles: oversized lengths, decompression bombs, and repeated or missing sections.
 
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
@@ -8,7 +8,7 @@ use vatra_model::pack::Packer;
 
 use crate::support::*;
 
-/// Frames of a bundle as anybody can write them, with hashes that hold.
+/// Builder for arbitrary sections with a valid hash chain, which requires no key.
 struct Forger {
     bytes: Vec<u8>,
     chain: [u8; 32],
@@ -24,7 +24,7 @@ impl Forger {
         Forger { chain: hash.finalize().into(), bytes }
     }
 
-    /// The first two sections of an honest bundle.
+    /// Starts with the manifest and charter sections of a valid bundle.
     fn with_valid_head() -> Forger {
         let (honest, _) = bundle(&charter(), &[]);
         let mut forger = Forger::new();
@@ -95,7 +95,7 @@ fn total_decompressed_size_is_limited() {
 #[test]
 fn oversized_counts_and_empty_chunks_are_rejected() {
     let mut packer = Packer::new();
-    // No request, no descriptors, 2^40 runs; and one run of 2^40 entries.
+    // The frames have no request and no descriptors. They declare 2^40 runs, one run of 2^40 entries, and no runs.
     let mut one_run = vec![0, 0, 1];
     one_run.extend([3; 16]);
     one_run.push(0);
@@ -142,7 +142,7 @@ fn trailer_is_bound_to_its_bundle() {
             at += 5 + len + 32;
         }
     };
-    // The entries are dropped and the honest end is kept: its signature holds, what it names does not.
+    // Drop the entries but keep the original trailer. Its signature is valid, but its chain hash no longer matches.
     let end = &whole[whole.len() - end_len + 5..whole.len() - 32];
     let manifest_len = u32::from_le_bytes(whole[10..14].try_into().unwrap()) as usize;
     let mut forger = Forger::new();
@@ -150,7 +150,7 @@ fn trailer_is_bound_to_its_bundle() {
     forger.section(2, &charter().encode());
     forger.section(4, end);
     assert!(matches!(forger.read(), ReadError::ContentMismatch { what: "sections" }));
-    // A manifest's signature is no end's.
+    // A signed manifest is not accepted as a trailer.
     let mut forger = Forger::with_valid_head();
     forger.section(4, &whole[14..14 + 400.min(manifest_len)]);
     assert!(matches!(forger.read(), ReadError::Malformed { .. }));

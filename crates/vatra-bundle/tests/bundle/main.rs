@@ -1,4 +1,4 @@
-//! Bundles written, carried, damaged and read.
+//! Integration tests for the bundle and receipt formats.
 
 #![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
 

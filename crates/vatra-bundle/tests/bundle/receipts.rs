@@ -1,4 +1,4 @@
-//! Receipts and frontier files.
+//! Tests for receipts and frontier files.
 
 use proptest::prelude::*;
 use vatra_bundle::{BundleId, ImportCounts, Receipt, ReceiptError, SignedReceipt};

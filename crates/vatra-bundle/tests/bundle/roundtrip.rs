@@ -1,4 +1,4 @@
-//! What goes in comes out, in order and believed.
+//! Round-trip tests: the reader verifies and returns the writer's input in order.
 
 use proptest::prelude::*;
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, ReadError};
@@ -90,7 +90,7 @@ fn fork_proofs_round_trip_and_are_verified() {
         }
     }
     assert_eq!(found, good);
-    // Two entries that follow each other prove nothing, and neither does a signature of somebody else.
+    // Neither two consecutive entries nor a header with an invalid signature prove a fork.
     let mut forged = good[0].clone();
     forged.second.signature = forged.first.signature;
     for bad in [proof(&one[0], &one[1]), forged] {
@@ -128,7 +128,7 @@ proptest! {
     ) {
         let mut entries = log(0, &ours);
         entries.extend(log(1, &theirs));
-        // Any order is a good one: an exporter puts urgent entries first.
+        // The format allows any order, so that an exporter can put urgent entries first.
         entries.sort_by_key(|entry| entry.header.changes_root[0].wrapping_mul(order as u8 | 1));
         let (bytes, written) = bundle(&charter(), &entries);
         prop_assert_eq!(written.entries, entries.len() as u64);

@@ -1,4 +1,4 @@
-//! A small federation, its logs, and bundles of them.
+//! Fixtures: a small federation, its logs, and bundles exported from them.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use vatra_model::{
     AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,
 };
 
-/// Reads anything that these tests write.
+/// Limits that no test bundle exceeds.
 pub(crate) const GENEROUS_LIMITS: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 30 };
 
-/// The root of a member, by number.
+/// Returns the root key of the member with this index.
 pub(crate) fn root(member: u8) -> Secret {
     Secret::from_seed(&[100 + member; 32])
 }
 
-/// The key of the node of a member.
+/// Returns the node key of the member with this index.
 pub(crate) fn node(member: u8) -> Secret {
     Secret::from_seed(&[member; 32])
 }
@@ -63,12 +63,12 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
     }
 }
 
-/// The charter of UA and LT.
+/// Returns a charter with the members UA and LT.
 pub(crate) fn charter() -> Charter {
     founded(epoch(1, [0; 32], 2))
 }
 
-/// The same members under another name: another federation.
+/// Returns the charter of another federation that has the same members.
 pub(crate) fn foreign_charter() -> Charter {
     founded(CharterEpoch { federation: "elsewhere".into(), ..epoch(1, [0; 32], 2) })
 }
@@ -80,7 +80,7 @@ fn founded(epoch: CharterEpoch) -> Charter {
     Charter::from_first_epoch(first).unwrap()
 }
 
-/// The charter continued: PL joins, and whatever the test changes.
+/// Returns the charter extended by an epoch that adds PL and is then modified by `change`.
 pub(crate) fn next_charter(change: impl FnOnce(&mut CharterEpoch)) -> Charter {
     let mut charter = charter();
     let mut next = epoch(2, charter.hash(), 3);
@@ -105,7 +105,7 @@ pub(crate) fn log_of(member: u8) -> LogId {
     LogId::derive(code(member), &node(member).node_key(), Incarnation(7), &AudienceId::FEDERATION)
 }
 
-/// A log of a member with these changes, one entry each.
+/// Builds a member's log with one entry per element of `texts`.
 pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
     let mut prev = EntryHash::ZERO;
     let mut entries = Vec::new();
@@ -126,7 +126,7 @@ pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
     entries
 }
 
-/// A manifest of UA's node over these entries.
+/// Builds the manifest of UA's node for `entries`.
 pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
     let mut logs: Vec<LogRange> = Vec::new();
     for entry in entries {
@@ -151,12 +151,12 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
     }
 }
 
-/// A bundle by UA's node.
+/// Exports a bundle from UA's node.
 pub(crate) fn bundle(charter: &Charter, entries: &[Entry]) -> (Vec<u8>, WriteSummary) {
     bundle_of(charter, &manifest(charter, entries), entries)
 }
 
-/// A bundle by UA's node under a manifest of the test's choice.
+/// Exports a bundle from UA's node with a custom manifest.
 pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry]) -> (Vec<u8>, WriteSummary) {
     let secret = node(0);
     let mut writer = BundleWriter::begin(Vec::new(), &secret, manifest, &charter.encode()).unwrap();
@@ -167,7 +167,7 @@ pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry
     writer.finish().unwrap()
 }
 
-/// Reads all of a bundle.
+/// Reads a whole bundle and returns its entries.
 pub(crate) fn read(bytes: &[u8], ours: Option<&Charter>) -> Result<Vec<Arc<CheckedEntry>>, ReadError> {
     read_with_limits(bytes, ours, GENEROUS_LIMITS)
 }
