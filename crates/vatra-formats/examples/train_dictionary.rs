@@ -1,18 +1,18 @@
-//! Trains the zstd dictionary for alert changes, and measures what it saves.
+//! Trains the zstd dictionary for alert changes and measures the resulting compression.
 //!
 //! ```text
 //! cargo run -p vatra-formats --example train_dictionary -- crates/vatra-model/dict/alert-1.zdict \
 //!     crates/vatra-formats/data known_exploited_vulnerabilities.json malware-ioc/*/misp-*.json ...
 //! ```
 //!
-//! The samples are the `Create` changes that the importers make of the files named last. `alert-1` was trained
-//! on the whole catalogue of CISA and 19 events of ESET, at the commits that `data/NOTICE.md` names. Whatever
-//! is in the extracts under the folder named second is not trained on but measured with, so that neither this
-//! nor the benchmarks, which are made from the extracts, measure what the dictionary has by heart.
+//! The arguments are the output file, the directory of the extracts, and the input files. The training samples are the
+//! `Create` changes imported from the input files. `alert-1` was trained on the complete CISA catalogue and 19 ESET
+//! events, at the commits listed in `data/NOTICE.md`. The extracts are held out from training and used for measurement,
+//! so that neither this tool nor the benchmarks, which are built from the extracts, measure memorised content.
 //!
-//! Output is byte for byte the same for the same inputs in the same order and the same zstd. A published
-//! dictionary is never changed, because stored entries need it: a new one gets a new name. With `-` as output
-//! nothing is written, only measured. Files after `--` are measured and not trained on.
+//! The output is reproducible given the same inputs, input order and zstd version. Never modify a published dictionary,
+//! because stored entries depend on it; give a new dictionary a new name. If the output is `-`, the tool only measures.
+//! Files after `--` are measured but not used for training.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,9 +22,9 @@ use vatra_formats::{ImportDefaults, ImportedItem, detect, import};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Change, MemberCode};
 
-/// Bytes of the dictionary.
+/// Size of the dictionary, in bytes.
 const DICTIONARY_BYTES: usize = 16 * 1024;
-/// What the benchmarks and tests use, and so is not trained on.
+/// Files used by the benchmarks and tests, which are held out from training.
 const EXTRACTS: &[&str] = &[
     "kev/kev-extract.json",
     "misp/alderaan.json",
@@ -34,7 +34,8 @@ const EXTRACTS: &[&str] = &[
     "stix/indicators-for-C2-with-COA.json",
     "stix/poisonivy.json",
 ];
-/// Samples longer than this teach their own content rather than the form.
+/// Maximum size of a training sample, in bytes. Longer samples would bias the dictionary towards their content instead
+/// of the common structure.
 const SAMPLE_BYTES_MAX: usize = 8 * 1024;
 
 #[expect(clippy::disallowed_methods, reason = "developer tool, not part of the library")]
@@ -74,13 +75,13 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// The changes that the alerts of a file make, by external id.
+/// Imports a file and adds the encoded `Create` change of each alert to `changes`, keyed by external ID.
 fn collect_changes(bytes: &[u8], name: &str, changes: &mut BTreeMap<String, Vec<u8>>) -> Result<()> {
     let format = detect(bytes, name).with_context(|| format!("failed to detect the format of {name}"))?;
     let defaults = ImportDefaults { unlabelled_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
     for imported in import(bytes, format, &defaults) {
         let Ok(ImportedItem::Alert(mut draft)) = imported.result else { continue };
-        // Some as imports make them, some as people and programs send them.
+        // Make every third sample resemble an alert published directly, which has no external ID or explicit class.
         if changes.len().is_multiple_of(3) {
             (draft.external_id, draft.class) = (None, None);
         }
@@ -95,7 +96,8 @@ fn member(number: usize) -> MemberCode {
     ["UA", "LT", "PL", "EE", "LV", "MD", "RO", "EU"][number % 8].parse().expect("a member code")
 }
 
-/// Alerts with every field and word, so that the dictionary knows the form as well as the texts.
+/// Returns synthetic alerts that cover the common fields and enum values, so that the dictionary learns the structure
+/// as well as the text.
 fn synthetic_changes() -> Vec<Vec<u8>> {
     let mut changes = Vec::new();
     let kinds = ["incident", "outage", "threat", "vulnerability", "campaign", "advisory", "request"];
@@ -131,7 +133,8 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
     changes
 }
 
-/// Prints what the changes take one by one, with the dictionary, and in batches.
+/// Prints the mean size of `changes`: raw, compressed individually and compressed in batches, with and without the
+/// dictionary.
 fn measure(name: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Result<()> {
     if changes.is_empty() {
         return Ok(());

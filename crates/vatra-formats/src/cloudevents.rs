@@ -1,7 +1,7 @@
-//! The envelope of stream events: CloudEvents 1.0.2, JSON format, structured mode.
+//! CloudEvents 1.0.2 envelope in the JSON format (structured mode).
 //!
-//! Only what the stream uses: `data` is JSON, so `data_base64` is refused. Extension attributes stand beside
-//! the core ones, as the JSON format demands.
+//! Implements the subset that the event stream uses: `data` is always JSON, so `data_base64` is rejected. Extension
+//! attributes are top-level members next to the core attributes, as the JSON format requires.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,16 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use vatra_model::WallMs;
 
-/// Media type of one event.
+/// Media type of a single event.
 pub const CONTENT_TYPE: &str = "application/cloudevents+json";
 /// Media type of a JSON array of events.
 pub const BATCH_CONTENT_TYPE: &str = "application/cloudevents-batch+json";
-/// Bytes of one attribute's text; the specification asks intermediaries to forward 64 KiB in all.
+/// Maximum size of a string attribute, in bytes. The specification requires intermediaries to forward events of up to
+/// 64 KiB.
 pub const ATTRIBUTE_BYTES_MAX: usize = 2048;
-/// Extension attributes of one event.
+/// Maximum number of extension attributes per event.
 pub const EXTENSIONS_MAX: usize = 32;
-/// Characters of an extension attribute's name (the specification's SHOULD).
+/// Maximum length of an extension attribute's name, in characters (a SHOULD in the specification).
 pub const NAME_CHARS_MAX: usize = 20;
 
 const SPEC_VERSION: &str = "1.0";
@@ -25,34 +26,34 @@ const JSON: &str = "application/json";
 const CORE: &[&str] =
     &["data", "data_base64", "datacontenttype", "dataschema", "id", "source", "specversion", "subject", "time", "type"];
 
-/// One event. `D` is its data: any serialisable type to write, any deserialisable one to read.
+/// A CloudEvent with a payload of type `D`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CloudEvent<D> {
-    /// `1.0`.
+    /// Specification version; always `1.0`.
     specversion: String,
-    /// Id of the event; with `source` it is unique and stays the same when the event is sent again.
+    /// Event ID. Unique in combination with `source`, and unchanged on redelivery.
     pub id: String,
-    /// Where it comes from, a URI reference.
+    /// URI reference that identifies the producer.
     pub source: String,
-    /// What it tells, such as `vatra.alert.created`.
+    /// Event type, such as `vatra.alert.created`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// What it is about, such as a record id.
+    /// Subject of the event, such as a record ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// When it happened.
+    /// Time at which the event occurred.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<WallMs>,
-    /// Media type of the data.
+    /// Media type of `data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub datacontenttype: Option<String>,
-    /// Schema of the data, a URI.
+    /// URI of the schema of `data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataschema: Option<String>,
-    /// The data.
+    /// Event payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<D>,
-    /// Extension attributes: lower-case letters and digits.
+    /// Extension attributes by name. Names consist of lower-case letters and digits.
     #[serde(flatten)]
     pub extensions: BTreeMap<String, Attribute>,
 }
@@ -61,11 +62,11 @@ pub struct CloudEvent<D> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Attribute {
-    /// Boolean.
+    /// A boolean.
     Bool(bool),
-    /// Integer of 32 bits, as the specification has no larger ones.
+    /// A 32-bit signed integer, the only integer type in the specification.
     Integer(i32),
-    /// String, URI, URI reference or timestamp.
+    /// A string, URI, URI reference or timestamp.
     Text(String),
 }
 
@@ -75,48 +76,48 @@ impl From<&str> for Attribute {
     }
 }
 
-/// An event breaks the specification. Its sender corrects it; nothing was read or written.
+/// Error returned for an event that violates the specification or a limit. The producer must correct the event.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum EventError {
-    /// An attribute that must be there is empty, or one that may be absent is there and empty.
+    /// A required or optional attribute is an empty string.
     #[error("{attribute} is empty")]
     Empty { attribute: String },
-    /// An attribute exceeds its bound.
+    /// An attribute exceeds [`ATTRIBUTE_BYTES_MAX`].
     #[error("{attribute} has {found} bytes, the limit is {ATTRIBUTE_BYTES_MAX}")]
     TooLong {
-        /// Its name, cut to the limit of names.
+        /// Name of the attribute, at most [`NAME_CHARS_MAX`] characters.
         attribute: String,
         found: usize,
     },
     /// An attribute contains a control character.
     #[error("{attribute} contains a control character")]
     Control { attribute: String },
-    /// An attribute that must be a URI is none.
+    /// A URI attribute is not a valid URI.
     #[error("{attribute} is not a URI")]
     NotUri { attribute: String },
-    /// An extension's name is not made of 1 to 20 lower-case letters and digits, or is one of the core names.
+    /// An extension name is not 1 to 20 lower-case letters and digits, or collides with a core attribute.
     #[error("invalid extension name {name:?}: use 1 to {NAME_CHARS_MAX} of a-z and 0-9, and avoid core names")]
     Name {
-        /// The name, cut to 40 characters.
+        /// The invalid name, truncated to 40 characters.
         name: String,
     },
-    /// Too many extensions.
+    /// The event has more than [`EXTENSIONS_MAX`] extensions.
     #[error("the event has {found} extensions, the limit is {EXTENSIONS_MAX}")]
     TooMany { found: usize },
-    /// Another version of the specification.
+    /// The event uses an unsupported version of the specification.
     #[error("unsupported specversion {found:?}: expected {SPEC_VERSION:?}")]
     Version {
-        /// The version, cut to 40 characters.
+        /// The event's version, truncated to 40 characters.
         found: String,
     },
-    /// Not JSON of this shape.
+    /// The input is not a JSON object with the structure of an event.
     #[error("invalid CloudEvent JSON: {reason}")]
     Json { reason: String },
 }
 
 impl<D> CloudEvent<D> {
-    /// An event with JSON data and no optional attributes.
+    /// Creates an event with a JSON payload and no subject, time, schema or extensions.
     #[must_use]
     pub fn new(id: impl Into<String>, source: impl Into<String>, kind: impl Into<String>, data: D) -> CloudEvent<D> {
         CloudEvent {
@@ -133,31 +134,31 @@ impl<D> CloudEvent<D> {
         }
     }
 
-    /// The event about this subject.
+    /// Sets the subject.
     #[must_use]
     pub fn about(mut self, subject: impl Into<String>) -> CloudEvent<D> {
         self.subject = Some(subject.into());
         self
     }
 
-    /// The event at this time.
+    /// Sets the time of the event.
     #[must_use]
     pub fn at(mut self, time: WallMs) -> CloudEvent<D> {
         self.time = Some(time);
         self
     }
 
-    /// The event with one more extension attribute.
+    /// Adds an extension attribute, replacing any attribute of the same name.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<Attribute>) -> CloudEvent<D> {
         self.extensions.insert(name.to_owned(), value.into());
         self
     }
 
-    /// Checks names, lengths and what must not be empty.
+    /// Validates the names, lengths and characters of all attributes.
     ///
     /// # Errors
-    /// [`EventError`] names the first attribute that breaks the specification or a bound.
+    /// Returns an [`EventError`] for the first attribute that violates the specification or a limit.
     pub fn check(&self) -> Result<(), EventError> {
         if self.specversion != SPEC_VERSION {
             return Err(EventError::Version { found: truncate_chars(&self.specversion, 40) });
@@ -185,10 +186,10 @@ impl<D> CloudEvent<D> {
 }
 
 impl<D: for<'de> Deserialize<'de>> CloudEvent<D> {
-    /// Reads and checks one event.
+    /// Parses and validates one event.
     ///
     /// # Errors
-    /// [`EventError`] if it is not JSON of this shape, or breaks the specification.
+    /// Returns an [`EventError`] if `bytes` is not a JSON event or fails [`CloudEvent::check`].
     pub fn from_json(bytes: &[u8]) -> Result<CloudEvent<D>, EventError> {
         let event: CloudEvent<D> = serde_json::from_slice(bytes)
             .map_err(|error| EventError::Json { reason: truncate_chars(&error.to_string(), 200) })?;
@@ -210,7 +211,7 @@ fn check_text(attribute: &str, text: &str) -> Result<(), EventError> {
     }
 }
 
-/// The characters of RFC 3986; its grammar beyond them is the sender's business.
+/// Checks that `text` uses only the characters of RFC 3986. The URI grammar is not validated.
 fn check_uri(attribute: &str, text: &str) -> Result<(), EventError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/?#[]@!$&'()*+,;=%".contains(&byte);
     if text.bytes().all(allowed) { Ok(()) } else { Err(EventError::NotUri { attribute: attribute.to_owned() }) }

@@ -1,5 +1,7 @@
-//! Records in the formats of other programs. A document is derived from the view each time it is asked for; none is stored.
-//! docs/outputs.md says what each format carries of each field.
+//! Export of records as STIX, MISP, CSAF, CAP and vCard documents.
+//!
+//! Documents are derived from the record's view on every request and are never stored. See
+//! `docs/integrations/taxii-and-feeds.md` for the field mapping of each format.
 
 pub mod cap;
 pub mod csaf;
@@ -17,15 +19,17 @@ use vatra_model::schema::enums::{AlertStatus, Handling, Sector, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
 
-/// Bytes of a record's id with which the UUIDs of all its objects begin. A node finds the record by them.
+/// Number of leading bytes of a record ID that prefix the UUIDs of the record's objects. A node uses the prefix to look
+/// up the record of a UUID.
 pub const RECORD_PREFIX_BYTES: usize = 6;
 
-/// Who serves documents.
+/// Identity of the node that serves exported documents.
 #[derive(Clone, Debug, Default)]
 pub struct Publisher {
-    /// A name of the node's store, of letters, digits, dots and hyphens: revisions are counted in it.
+    /// Name of the node's store, consisting of letters, digits, dots and hyphens. Revision numbers are scoped to this
+    /// name.
     pub sender: String,
-    /// The names of the federation's members.
+    /// Display names of the federation's members.
     pub members: BTreeMap<MemberCode, String>,
 }
 
@@ -35,36 +39,39 @@ impl Publisher {
     }
 }
 
-/// What a node knows of a record's past. The times are its own: they grow with every change, whatever the writers' clocks
-/// say and in whatever order changes arrive, and consumers ignore what is not newer.
+/// Revision history of a record on this node.
+///
+/// Consumers ignore a document that is not newer than their copy. The timestamps are therefore local to the node and
+/// increase with every change, regardless of the writers' clocks and the order in which changes arrive.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// When the record was issued; never after its arrival.
+    /// Time at which the record was issued, capped at the time of its arrival.
     pub created: WallMs,
-    /// When anything of it changed last.
+    /// Time of the most recent change of any kind.
     pub modified: WallMs,
-    /// When it arrived and was changed, answers apart: whole seconds, each later than the one before.
+    /// Times of the record's arrival and of each later change, excluding responses. Whole seconds, strictly increasing.
     pub revisions: Vec<WallMs>,
-    /// Set and key of the elements, such as indicators, that the reader may have got and that are gone.
+    /// Set name and key of each removed element (such as an indicator) that the consumer may have received.
     pub removed: BTreeSet<(String, String)>,
-    /// Whether its time has passed.
+    /// Whether the record has expired.
     pub is_expired: bool,
 }
 
 impl History {
+    /// Returns the time of the latest revision.
     fn last_revision(&self) -> WallMs {
         self.revisions.last().copied().unwrap_or(self.created)
     }
 }
 
-/// An alert on its way out.
+/// An alert together with the context needed to export it.
 #[derive(Clone, Copy, Debug)]
 pub struct Publication<'a> {
-    /// The view, with all its indicators.
+    /// View of the alert, including all of its indicators.
     pub alert: &'a AlertView,
-    /// Its past.
+    /// Revision history of the alert.
     pub history: &'a History,
-    /// Who serves it.
+    /// Node that serves the document.
     pub publisher: &'a Publisher,
 }
 
@@ -81,7 +88,8 @@ impl Publication<'_> {
         self.alert.status == AlertStatus::Cancelled
     }
 
-    /// The title says an ending too: it is the one field that every consumer shows.
+    /// Returns the title, prefixed with the status if the alert has ended. The title is the only field that every
+    /// consumer displays.
     fn title(&self) -> String {
         if self.has_ended() {
             format!("{}: {}", self.status().to_uppercase(), self.alert.title)
@@ -90,7 +98,7 @@ impl Publication<'_> {
         }
     }
 
-    /// Whether sensors and block lists may act on an indicator; `None` where nobody has said.
+    /// Returns whether sensors and block lists may act on `indicator`, or `None` if the alert does not specify it.
     fn is_for_detection(&self, indicator: &Indicator) -> Option<bool> {
         if self.has_ended()
             || self.alert.exercise.is_some()
@@ -107,19 +115,21 @@ impl Publication<'_> {
     }
 }
 
-/// The UUID of a record itself: that of its STIX report and of its MISP event.
+/// Returns the UUID of a record, which identifies its STIX report and its MISP event.
 pub fn record_uuid(record: RecordId) -> Uuid {
     element_uuid(record, "", "")
 }
 
-/// The UUID of an element of a record; the same at every node.
+/// Returns the UUID of an element of a record. Every node derives the same UUID.
 fn element_uuid(record: RecordId, set: &str, key: &str) -> Uuid {
     let mut bytes = named_uuid(&[&record.0, set.as_bytes(), key.as_bytes()]).into_bytes();
     bytes[..RECORD_PREFIX_BYTES].copy_from_slice(&record.0[..RECORD_PREFIX_BYTES]);
     Uuid::from_bytes(bytes)
 }
 
-/// A UUID that follows from a name. It has the form of version 4, the only one that TAXII allows and all tools keep.
+/// Derives a UUID from the parts of `name` with SHA-256.
+///
+/// The result is formatted as version 4, the only version that TAXII allows and that all tools preserve.
 pub fn named_uuid(name: &[&[u8]]) -> Uuid {
     let hash = name
         .iter()
@@ -128,8 +138,9 @@ pub fn named_uuid(name: &[&[u8]]) -> Uuid {
     Builder::from_random_bytes(std::array::from_fn(|index| hash[index])).into_uuid()
 }
 
-/// STIX and CSAF allow no nulls and nothing empty.
+/// Recursively removes nulls and empty strings, arrays and objects, which STIX and CSAF do not allow.
 fn strip_empty(mut value: Value) -> Value {
+    /// Strips the children of `value` and returns whether `value` itself should be kept.
     fn strip_in_place(value: &mut Value) -> bool {
         match value {
             Value::Null => false,
@@ -153,7 +164,7 @@ fn tlp_label(tlp: Tlp) -> String {
     format!("TLP:{}", tlp.as_str().to_uppercase())
 }
 
-/// The first characters of a time in RFC 3339: 10 for the day, 19 for the second.
+/// Returns the first `chars` characters of an RFC 3339 timestamp: 10 for the date, 19 for whole seconds.
 fn timestamp_prefix(chars: usize, at: WallMs) -> String {
     at.to_string().chars().take(chars).collect()
 }
@@ -164,7 +175,7 @@ fn is_cve(id: &str) -> bool {
     parts.is_some_and(|(year, number)| year.len() == 4 && is_number(year) && is_number(number))
 }
 
-/// An address with only the characters that RFC 3986 allows, and without commas, at which some readers of vCards cut it.
+/// Percent-encodes the characters that RFC 3986 does not allow, and commas, at which some vCard parsers truncate a URI.
 fn encode_uri(address: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>\\^`{|},".contains(&byte);
     address
@@ -173,7 +184,7 @@ fn encode_uri(address: &str) -> String {
         .collect()
 }
 
-/// A sector in STIX (section 10.11), in the MISP taxonomy `nis2`, and as a category of CAP.
+/// Returns the sector's name in STIX (section 10.11), its name in the MISP taxonomy `nis2`, and its CAP category.
 fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, &'static str) {
     match sector {
         Sector::Energy => (Some("energy"), Some("energy"), "Infra"),
@@ -201,7 +212,9 @@ fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, 
     }
 }
 
-/// The classification of an alert without codes that would contradict its own fields, as those of an imported one may.
+/// Returns the alert's classification codes, plus a code for its exercise.
+///
+/// Omits codes that could contradict the alert's own fields. An imported alert may carry such codes.
 fn classification(alert: &AlertView) -> impl Iterator<Item = String> {
     let is_own = |code: &str| {
         ["tlp:", "pap:", "vatra:", "severity:"].iter().any(|prefix| code.to_lowercase().starts_with(prefix))

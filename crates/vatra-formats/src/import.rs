@@ -1,28 +1,29 @@
-//! Foreign files turned into drafts of alerts.
+//! Import of third-party files as alert drafts.
 //!
-//! An import reads bytes that are already in memory and yields one [`Imported`] per item, good or bad, so
-//! that a half-broken file gives its good part and a list of problems by number. It never panics, holds a
-//! bounded amount of memory beside the input, and yields no draft that fails `AlertDraft::check`. A draft may
-//! name more indicators than one change holds.
+//! An import reads bytes that are already in memory and yields one [`Imported`] per item, valid or not. A partly
+//! invalid file therefore produces its valid items and a problem, with its location, for each invalid one. An import
+//! never panics, uses a bounded amount of memory in addition to the input, and yields only drafts that pass
+//! `AlertDraft::check`. A draft may have more indicators than fit into one change.
 //!
 //! Rules common to all formats:
-//! - **External id.** Every draft carries one that depends on the item only: `kev:<CVE>`, `misp:<uuid>`, the
-//!   STIX id, `csaf:<namespace>:<id>`, and for lines of our own alerts the `external_id` given or else `line:` and
-//!   a hash of the line's text. A newer state of an item has the same id; updating the alert made from it is the
-//!   caller's business.
-//! - **Sameness.** The same item gives the same draft, in whatever order its parts stand and whatever else is in
-//!   the file, so that the caller finds out by comparing what the source changed.
-//! - **Label.** What is unlabelled, labelled amber or stricter, kept to a sharing group at its source, or marked
-//!   with something that is not known here needs an explicit audience and is a problem, unless
-//!   [`ImportDefaults`] says otherwise.
-//! - **Odd values** cost themselves, not the item around them.
-//! - **Class.** Foreign items travel as `bulk`, whatever their severity: a catalogue of a thousand entries
-//!   must not fill the lane of the one alert that is urgent now. [`ImportDefaults::class`] changes it.
-//! - **Sectors.** As tagged at the source; else [`ImportDefaults::sectors`]; else `digital-infrastructure`,
-//!   because such catalogues and events are about software and networks.
-//! - **Length.** Titles are cut with an ellipsis (the body then begins with the whole), bodies with a
-//!   `[cut]` mark; whatever else is left out is counted in the body's last lines or in [`Importer::left_out`].
-//! - **Exercises** are refused: an import makes real alerts.
+//! - **External ID.** Every draft has an ID that depends only on the item: `kev:<CVE>`, `misp:<uuid>`, the STIX ID or
+//!   `csaf:<namespace>:<id>`. An NDJSON line uses its `external_id`, or else `line:` and a hash of the line. A newer
+//!   version of an item has the same ID; the caller is responsible for updating the existing alert.
+//! - **Determinism.** An item produces the same draft regardless of the order of its parts and of the rest of the file,
+//!   so the caller can detect changes at the source by comparing drafts. For the same reason, rewording any text that
+//!   an importer writes into a draft changes the digest of every affected item.
+//! - **TLP.** An item requires an explicit audience if it is unlabelled, is labelled TLP:AMBER or stricter, is
+//!   restricted to a sharing group, or has an unrecognised marking. Such an item is rejected unless [`ImportDefaults`]
+//!   says how to handle it.
+//! - **Malformed values** are dropped individually and do not invalidate the item.
+//! - **Class.** Third-party items are replicated as `bulk` regardless of severity, so that a catalogue of a thousand
+//!   entries cannot fill the lane that an urgent alert needs. [`ImportDefaults::class`] overrides this.
+//! - **Sectors.** The source's sector tags apply, then [`ImportDefaults::sectors`]. The fallback is
+//!   `digital-infrastructure`, because such catalogues and events concern software and networks.
+//! - **Length.** A long title is truncated with an ellipsis and repeated in full at the start of the body. A long body
+//!   is truncated with a `[cut]` marker. All other omissions are counted at the end of the body or in
+//!   [`Importer::skipped`].
+//! - **Exercises** are rejected, because an import creates real alerts.
 
 mod builder;
 mod csaf;
@@ -51,29 +52,29 @@ pub use detect::{DETECT_HEAD_BYTES, detect};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
 
-/// Bytes that one file may have.
+/// Maximum size of an input file, in bytes.
 pub const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// A format that can be imported.
+/// A supported import format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
-    /// Our own alerts, one JSON object per line.
+    /// Vatra alert drafts, one JSON object per line.
     Ndjson,
-    /// Catalogue of known exploited vulnerabilities of CISA.
+    /// CISA's Known Exploited Vulnerabilities catalogue.
     Kev,
-    /// MISP core format: an event, a list of events, or the answer of a search.
+    /// MISP core format: an event, a list of events, or a search response.
     Misp,
-    /// STIX 2.1 or 2.0: a bundle, or an answer of a TAXII server.
+    /// STIX 2.1 or 2.0: a bundle or a TAXII envelope.
     Stix,
-    /// CSAF 2.0: a security advisory.
+    /// A CSAF 2.0 security advisory.
     Csaf,
 }
 
 impl Format {
-    /// All formats.
+    /// All supported formats.
     pub const ALL: [Format; 5] = [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf];
 
-    /// The format's name on a command line.
+    /// Returns the name of the format, as used on the command line.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -92,7 +93,7 @@ impl fmt::Display for Format {
     }
 }
 
-/// A text names no format.
+/// Error returned when a string is not the name of a [`Format`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("unknown format: expected ndjson, kev, misp, stix or csaf")]
 pub struct ParseFormatError;
@@ -105,66 +106,71 @@ impl std::str::FromStr for Format {
     }
 }
 
-/// What an import does where the source says nothing, or too much.
+/// Defaults and overrides that apply to every item of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportDefaults {
-    /// Label of what carries none. `None`: the unlabelled is a problem.
+    /// TLP label for unlabelled items. If this and `audience` are `None`, such items are rejected.
     pub unlabelled_tlp: Option<Tlp>,
-    /// Label in place of one that is stricter, noted in the body. It discloses more than the source allowed,
-    /// so the caller needs the source's consent (TLP 2.0 section 1). `None`: the stricter is a problem.
+    /// TLP label that replaces a more restrictive label; the replacement is recorded in the body.
+    ///
+    /// Relabelling discloses more than the source allowed, so the caller needs the source's consent (TLP 2.0 section
+    /// 1). If this and `audience` are `None`, restricted items are rejected.
     pub relabel_tlp: Option<Tlp>,
-    /// Sectors of what names none. Empty: `digital-infrastructure`.
+    /// Sectors for items that specify none. Empty means `digital-infrastructure`.
     pub sectors: Vec<Sector>,
-    /// Class of what names none. `None`: `bulk` for foreign formats, by severity for our own alerts.
+    /// Class for items that specify none. `None` means `bulk` for third-party formats, and the class implied by the
+    /// severity for NDJSON.
     pub class: Option<Class>,
-    /// Writers of the alerts. Empty: their owner alone.
+    /// Members that may edit the alerts. Empty means the owner only.
     pub writers: Vec<MemberCode>,
-    /// Who alone may read the alerts, as a draft names them. With it, what is AMBER, RED or unlabelled is taken too.
+    /// Audience of the alerts, in the notation of a draft. If set, TLP:AMBER, TLP:RED and unlabelled items are accepted
+    /// too.
     pub audience: Option<Vec<String>>,
 }
 
-/// One item of a file.
+/// The result of importing one item of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {
-    /// Where it stands in the file.
+    /// Location of the item in the file.
     pub location: ItemLocation,
-    /// Its external id; empty where a problem hides it.
+    /// External ID of the item. Empty if a problem prevented it from being determined.
     pub external_id: String,
-    /// When the source last changed the item, as it says itself. `None` where it says nothing.
+    /// Modification time reported by the source, if any.
     pub source_modified: Option<WallMs>,
-    /// What the source says, or why it cannot be taken.
+    /// The imported content, or the reason why the item was rejected.
     pub result: Result<ImportedItem, ImportProblem>,
 }
 
-/// What the source says of an item.
+/// The content of a successfully imported item.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ImportedItem {
-    /// It holds; the draft carries the external id.
+    /// An active item, as a draft with its external ID set.
     Alert(Box<AlertDraft>),
-    /// The source withdrew it: cancel the alert made from it, if there is one.
+    /// The source withdrew the item. The caller should cancel the corresponding alert, if one exists.
     Withdrawn {
-        /// The source's words for it.
+        /// Reason given by the source.
         reason: Option<String>,
     },
 }
 
-/// A file that is always the whole of its source: what it no longer names has left the source.
+/// Metadata of a file that is a complete snapshot of its source. Any item missing from the file has been removed at the
+/// source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Catalogue {
-    /// With what the external ids of its items begin.
+    /// Common prefix of the external IDs of the catalogue's items.
     pub prefix: &'static str,
-    /// When this state of it was released.
+    /// Release time of this version of the catalogue.
     pub released: Option<WallMs>,
 }
 
-/// Where an item stands in its file, counted from 1.
+/// Location of an item in its file. Numbers start at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ItemLocation {
     /// The file as a whole.
     File,
-    /// A line.
+    /// A line number.
     Line(usize),
-    /// An element of the file's list of entries, events or objects.
+    /// An index into the file's list of entries, events or objects.
     Item(usize),
 }
 
@@ -178,39 +184,39 @@ impl fmt::Display for ItemLocation {
     }
 }
 
-/// An item cannot become an alert. Nothing was made of it; correct the item or the settings and import again.
+/// The reason why an item was rejected. No draft was produced; correct the item or the options and import again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{}{}{detail}", .field, if .field.is_empty() { "" } else { ": " })]
 pub struct ImportProblem {
-    /// The field, by the source's name or by ours; empty for the item as a whole.
+    /// Name of the invalid field in the source format or in the draft. Empty if the problem concerns the whole item.
     pub field: String,
-    /// What is wrong, on one line.
+    /// Single-line description of the problem.
     pub detail: String,
-    /// Which kind of problem it is.
+    /// Category of the problem.
     pub cause: ProblemCause,
-    /// What its importer can do about it, with the option of `vatra alert import` that does it.
+    /// Suggested fix, naming the relevant option of `vatra alert import` if there is one.
     pub remedy: Option<String>,
 }
 
-/// Why an item cannot become an alert.
+/// Category of an [`ImportProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemCause {
-    /// It has no TLP label, and the settings name none for such items.
+    /// The item has no TLP label, and [`ImportDefaults`] provides none.
     Unlabelled,
-    /// Its label or distribution is stricter than what can be shared with the whole federation.
+    /// The item's label or distribution does not allow sharing with the whole federation.
     TooStrict,
-    /// It has a marking whose meaning is not known here; the meaning may be stricter than its TLP label.
+    /// The item has an unrecognised marking, which may be more restrictive than its TLP label.
     UnknownMarking,
-    /// It belongs to an exercise.
+    /// The item belongs to an exercise.
     Exercise,
-    /// Its external id stood in the file before.
+    /// An earlier item in the file has the same external ID.
     Duplicate,
-    /// It cannot be read, lacks what an alert needs, or breaks a limit.
+    /// The item is malformed, lacks a required field, or exceeds a limit.
     Invalid,
 }
 
 impl ImportProblem {
-    /// A problem of a field that only the source's author can mend.
+    /// Creates a [`ProblemCause::Invalid`] problem, which only the author of the source can fix.
     pub(crate) fn new(field: impl Into<String>, detail: impl Into<String>) -> ImportProblem {
         ImportProblem { field: field.into(), detail: detail.into(), cause: ProblemCause::Invalid, remedy: None }
     }
@@ -224,9 +230,9 @@ impl ImportProblem {
     }
 }
 
-/// Reads a file of a known format, item by item.
+/// Returns an iterator over the items of a file in the given format.
 ///
-/// `bytes` past [`INPUT_BYTES_MAX`] are refused as a whole.
+/// A leading UTF-8 byte order mark is ignored. Input larger than [`INPUT_BYTES_MAX`] is rejected as a whole.
 #[must_use]
 pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults) -> Importer<'a> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
@@ -245,17 +251,17 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
     Importer { source, skipped: BTreeMap::new(), seen: BTreeMap::new() }
 }
 
-/// The items of a file, in order. See [`import`].
+/// Iterator over the items of a file, in order. Created by [`import`].
 pub struct Importer<'a> {
     source: Box<dyn FormatReader + 'a>,
     skipped: BTreeMap<String, usize>,
-    /// Hash of each external id met, with where it stood.
+    /// Location of the first occurrence of each external ID, keyed by the ID's truncated SHA-256 hash.
     seen: BTreeMap<[u8; 16], ItemLocation>,
 }
 
-/// A format's reader.
+/// Parser for one import format.
 pub(crate) trait FormatReader {
-    /// The next item. Counts by type what the source has beside its items and no alert holds.
+    /// Returns the next item. Source objects that no alert includes are counted in `skipped`, by type.
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported>;
 
     /// See [`Importer::catalogue`].
@@ -294,21 +300,25 @@ impl Iterator for Importer<'_> {
 }
 
 impl Importer<'_> {
-    /// Objects and attributes of the items read so far that no alert holds, by the source's type. Nothing is
-    /// dropped without being counted here or in the body of an alert.
+    /// Returns the number of source objects and attributes read so far that no alert includes, by source type.
+    ///
+    /// Everything that the import drops is counted either here or in the body of an alert.
     #[must_use]
     pub fn skipped(&self) -> &BTreeMap<String, usize> {
         &self.skipped
     }
 
-    /// For a format whose file is always the whole catalogue: what the external ids of its items begin with
-    /// and when it was released, so that the caller can name what left it.
+    /// Returns the catalogue's metadata if the file is a complete snapshot of its source, so that the caller can
+    /// identify removed items.
+    ///
+    /// Call this after the last item, because an unreadable item makes the snapshot incomplete.
     #[must_use]
     pub fn catalogue(&self) -> Option<Catalogue> {
         self.source.catalogue()
     }
 
-    /// Where the external id stood before, if it did.
+    /// Records an occurrence of `external_id`, and returns the location of its first occurrence if this one is a
+    /// duplicate.
     fn record_external_id(&mut self, external_id: &str, location: ItemLocation) -> Option<ItemLocation> {
         let mut hash = [0; 16];
         hash.copy_from_slice(&Sha256::digest(external_id)[..16]);
@@ -329,7 +339,7 @@ impl Imported {
         Imported { location, external_id: String::new(), source_modified: None, result: Err(problem) }
     }
 
-    /// An item that became an alert, or did not.
+    /// Creates the result for an item that produced a draft or a problem.
     pub(crate) fn new(
         location: ItemLocation,
         external_id: String,

@@ -1,4 +1,4 @@
-//! Common Alerting Protocol 1.2 (OASIS Standard), and the Atom feed (RFC 4287) that lists its messages.
+//! Export as Common Alerting Protocol 1.2 (OASIS Standard) messages, and the Atom feed (RFC 4287) that lists them.
 
 use std::collections::BTreeSet;
 
@@ -10,21 +10,22 @@ use super::{
 };
 
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
-/// Earlier messages that an update names.
+/// Maximum number of earlier messages that an update lists in `<references>`.
 const REFERENCES_MAX: usize = 100;
 
 fn escape_xml(text: &str) -> String {
-    // XML 1.0 cannot hold these at all.
+    // XML 1.0 cannot represent these characters, even as character references.
     let text =
         text.replace(|c: char| matches!(c, '\u{fffe}' | '\u{ffff}') || (c < ' ' && !"\t\n\r".contains(c)), "\u{fffd}");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// An element for each text.
+/// Writes one `<name>` element for each of `texts`.
 fn elements<T: AsRef<str>>(name: &str, texts: impl IntoIterator<Item = T>) -> String {
     texts.into_iter().map(|text| format!("<{name}>{}</{name}>\n", escape_xml(text.as_ref()))).collect()
 }
 
+/// Writes one `<valueName>`/`<value>` pair, wrapped in `element`, for each of `values`.
 fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Item = T>) -> String {
     let pair = |value: T| {
         format!("<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n", escape_xml(value.as_ref()))
@@ -32,7 +33,7 @@ fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Ite
     values.into_iter().map(pair).collect()
 }
 
-/// Section 3.3.2: whole seconds, and UTC as `-00:00`.
+/// Formats a timestamp as CAP 1.2 section 3.3.2 requires: whole seconds, with UTC written as `-00:00`.
 fn time(at: WallMs) -> String {
     timestamp_prefix(19, at) + "-00:00"
 }
@@ -42,12 +43,12 @@ fn capitalize(word: Option<&str>) -> [String; 1] {
     [first.to_uppercase() + rest]
 }
 
-/// `<record>.<revision>`.
+/// Returns the message identifier, `<record>.<revision>`.
 fn identifier(publication: Publication<'_>) -> String {
     format!("{}.{}", publication.alert.id, publication.history.revisions.len())
 }
 
-/// The newest message of an alert.
+/// Returns the CAP message for the latest revision of an alert.
 pub fn message(publication: Publication<'_>) -> String {
     let Publication { alert, history, publisher } = publication;
     let earlier = history.revisions.iter().enumerate().rev().skip(1).take(REFERENCES_MAX);
@@ -84,6 +85,7 @@ pub fn message(publication: Publication<'_>) -> String {
     format!("{DECLARATION}<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\">\n{}</alert>\n", parts.concat())
 }
 
+/// Writes the `<info>` block for one language.
 fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Option<&str>) -> String {
     let Publication { alert, history, publisher } = publication;
     let mut categories = BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_names(*sector).2));
@@ -127,8 +129,9 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
     format!("<info>\n{}</info>\n", parts.concat())
 }
 
-/// An entry of the feed; the message is `<folder>/<identifier>.xml`. Each revision has an id of its own, because readers of
-/// feeds pass over ids that they know.
+/// Returns the Atom entry for an alert, which links to `<directory>/<identifier>.xml`.
+///
+/// Each revision has its own entry ID, because feed readers skip IDs that they have already seen.
 pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let (name, publisher) = (identifier(publication), publication.publisher);
     let parts = [
@@ -144,7 +147,7 @@ pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     )
 }
 
-/// A page of the feed, with the address of the next (RFC 5005 section 3).
+/// Returns one page of the Atom feed. `next` is the URL of the following page (RFC 5005 section 3).
 pub fn feed(publisher: &Publisher, updated: WallMs, next: Option<&str>, entries: &str) -> String {
     let parts = [
         elements("id", [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()]),

@@ -1,25 +1,27 @@
-//! CSAF 2.0 (OASIS Standard) in its base profile: an alert has no tree of products, which the others need.
+//! Export as CSAF 2.0 (OASIS Standard) documents.
+//!
+//! Uses the base profile, because an alert has no product tree, which the other profiles require.
 
 use serde_json::{Value, json};
 use vatra_model::schema::enums::Tlp;
 
 use super::{Publication, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label};
 
-/// Where a document lies in a directory of them (section 7.1.11).
+/// Returns the document's path in a directory-based distribution, `<year>/<id>.json` (section 7.1.11).
 pub fn path(publication: Publication<'_>) -> String {
     let first = publication.history.revisions.first().unwrap_or(&publication.history.created);
     format!("{}/{}.json", timestamp_prefix(4, *first), publication.alert.id)
 }
 
-/// Its line of `changes.csv` (section 7.1.13).
+/// Returns the document's line in `changes.csv` (section 7.1.13).
 pub fn changes_csv_line(publication: Publication<'_>) -> String {
     format!("\"{}\",\"{}\"\n", path(publication), publication.history.last_revision())
 }
 
-/// The document of an alert.
+/// Returns the CSAF document for an alert.
 pub fn document(publication: Publication<'_>) -> Value {
     let Publication { alert, history, publisher } = publication;
-    // CSAF 2.0 knows TLP 1 alone; the text beside it has the exact label.
+    // CSAF 2.0 supports only TLP 1 labels. The exact label goes into `distribution.text`.
     let tlp = match alert.tlp {
         Tlp::Clear => "WHITE",
         Tlp::Green => "GREEN",

@@ -1,4 +1,4 @@
-//! Events of a MISP feed (MISP core format, draft 20).
+//! Export as MISP feed events (MISP core format, draft 20).
 
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use vatra_model::schema::enums::{Handling, Severity};
 use super::{Publication, classification, named_uuid, record_uuid, sector_names, strip_empty, timestamp_prefix};
 use crate::import::patterns::{is_indicator, parse_simple_pattern};
 
-/// What `manifest.json` says of an event.
+/// Returns the event's entry in the feed's `manifest.json`.
 pub fn manifest_entry(publication: Publication<'_>) -> Value {
     let Publication { alert, history, publisher } = publication;
     let level = match alert.severity {
@@ -51,7 +51,7 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
     tags
 }
 
-/// The file of an event.
+/// Returns the contents of the event's file in the feed.
 pub fn event(publication: Publication<'_>) -> Value {
     let alert = publication.alert;
     let mut event = manifest_entry(publication);
@@ -72,7 +72,7 @@ pub fn event(publication: Publication<'_>) -> Value {
     event["uuid"] = record_uuid(alert.id).to_string().into();
     event["published"] = true.into();
     event["publish_timestamp"] = event["timestamp"].clone();
-    // "Your organisation only": MISP would pass it on to its community.
+    // Distribution 0 is "Your organisation only". Without it, MISP would share the event with its community.
     event["distribution"] = alert.audience.as_ref().map(|_| 0).into();
     event["extends_uuid"] = alert.supersedes.first().map(|earlier| record_uuid(*earlier).to_string()).into();
     event["Attribute"] = attributes(publication).into();
@@ -101,7 +101,7 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
         (entry["first_seen"], entry["last_seen"]) = (json!(item.valid_from), json!(item.valid_until));
         all.push(entry);
     }
-    // MISP keeps an attribute that is merely missing.
+    // MISP keeps an attribute that is merely absent from the event, so removed elements need explicit tombstones.
     for (set, key) in history.removed.iter().filter(|(set, _)| !matches!(&**set, "timeline" | "instruction")) {
         let mut tombstone = attribute((set, key), "other", &format!("withdrawn {}", publication.uuid(set, key)));
         tombstone["deleted"] = true.into();
@@ -110,7 +110,7 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
     all
 }
 
-/// MISP's type of an indicator, and its value.
+/// Returns the MISP attribute type and value for an indicator.
 fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let pattern = item.pattern.clone().unwrap_or_default();
     let plain = item.value.clone().map(|value| (item.kind.as_str(), value));
@@ -120,7 +120,7 @@ fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let kind = match kind {
         "ipv4-addr" | "ipv6-addr" => "ip-dst",
         "named-pipe" => "named pipe",
-        // The sample itself does not travel.
+        // The alert carries the name and hash of the sample, not the sample itself.
         "malware-sample" => "filename|md5",
         known if is_indicator(known) && known != "ja4" => known,
         _ => "other",
@@ -128,7 +128,7 @@ fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     (kind.to_owned(), value)
 }
 
-/// A category in which MISP allows a type.
+/// Returns a category in which MISP allows the attribute type `kind`.
 fn category(kind: &str) -> &'static str {
     match kind {
         "vulnerability" | "link" | "text" => "External analysis",
@@ -144,7 +144,7 @@ fn category(kind: &str) -> &'static str {
     }
 }
 
-/// The lines of `hashes.csv` for an event: MISP correlates by them without fetching it.
+/// Returns the event's lines in `hashes.csv`, which let MISP correlate values without fetching the event.
 pub fn hashes(publication: Publication<'_>) -> String {
     let (event, mut lines) = (record_uuid(publication.alert.id), String::new());
     for attribute in attributes(publication).iter().filter(|attribute| attribute["deleted"] == false) {

@@ -1,4 +1,6 @@
-//! STIX 2.1 (OASIS Standard, errata 01). In every list an object comes after those that it refers to.
+//! Export as STIX 2.1 (OASIS Standard, errata 01) objects.
+//!
+//! In every returned list, an object follows the objects that it references.
 
 mod shared;
 
@@ -17,10 +19,10 @@ use super::{
 };
 use crate::import::patterns::{from_observable, quote};
 
-/// A STIX object. Those that nearly every record refers to are made once.
+/// A STIX object. Objects that almost every record references are built once and borrowed.
 pub type Object = Cow<'static, Value>;
 
-/// The objects of one record so far, and what they have in common.
+/// Builder for the STIX objects of one record, with the properties that they share.
 struct ObjectListBuilder<'a> {
     list: Vec<Object>,
     record: RecordId,
@@ -54,14 +56,14 @@ impl<'a> ObjectListBuilder<'a> {
         self.author = self.push(Cow::Owned(shared::member(publisher, member)));
     }
 
-    /// Adds an object as it is; gives its id.
+    /// Appends `object` unchanged and returns its ID.
     fn push(&mut self, object: Object) -> Value {
         let id = object["id"].clone();
         self.list.push(object);
         id
     }
 
-    /// Adds the object of an element, with the common properties; gives its id.
+    /// Appends the object for one element of the record, filling in the common properties, and returns its ID.
     fn add(&mut self, kind: &str, (set, key): (&str, &str), mut fields: Value) -> Value {
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
@@ -86,7 +88,8 @@ fn report_id(alert: RecordId) -> String {
     format!("report--{}", record_uuid(alert))
 }
 
-/// An alert: a report after what it holds, then its timeline and its translations.
+/// Returns the objects for an alert: the objects that its report references, the report, the timeline notes and the
+/// translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, history, publisher } = publication;
     let mut objects = ObjectListBuilder::for_alert(publication);
@@ -117,7 +120,7 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
         refs.push(objects.add("indicator", (set, key), withdrawn_indicator(publication, key)));
     }
-    // A report must refer to something.
+    // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
@@ -156,7 +159,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
         AlertKind::Vulnerability | AlertKind::Campaign => alert.kind.as_str(),
         AlertKind::Threat | AlertKind::Advisory | AlertKind::Request => "threat-report",
     };
-    // The label as a word too, for consumers that know only the markings of TLP 1.
+    // Repeat the TLP as a label, for consumers that support only TLP 1 markings.
     let mut labels = vec![
         format!("tlp:{}", alert.tlp),
         format!("severity:{}", alert.severity),
@@ -207,15 +210,16 @@ fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
     })
 }
 
-/// A new version of an indicator that matches nothing (RFC 6761 section 6.4): some consumers look at neither `revoked` nor
-/// `valid_until`, and would go on blocking the value.
+/// Returns a new version of an indicator whose pattern matches nothing (`.invalid`, RFC 6761 section 6.4).
+///
+/// Some consumers ignore both `revoked` and `valid_until`, and would otherwise keep blocking the original value.
 fn withdrawn_indicator(publication: Publication<'_>, iid: &str) -> Value {
     let pattern = format!("[domain-name:value = '{}.withdrawn.invalid']", publication.uuid("indicators", iid));
     let from = publication.history.created;
     json!({"name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1)})
 }
 
-/// The members' answers to an alert: a note each, and an opinion where one is given.
+/// Returns a note for each member's response to an alert, and an opinion for each response that includes one.
 pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
     if alert.responses.is_empty() {
@@ -247,7 +251,8 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
     objects.list
 }
 
-/// What members have seen of an alert or of its indicators. A sighting that was corrected is revoked.
+/// Returns the members' sightings of an alert or its indicators. A sighting that a later one replaces is marked as
+/// revoked.
 pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
     let mut with_sightings = alert.responses.iter().filter(|(_, response)| !response.sightings.is_empty()).peekable();
@@ -277,7 +282,7 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     objects.list
 }
 
-/// A contact: an identity. Of one that has left only the name is told.
+/// Returns the identity object for a contact. For a contact that has left or expired, only the name is exported.
 pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) -> Vec<Object> {
     let has_left = contact.status == ContactStatus::Left;
     let mut objects = ObjectListBuilder::new(contact.id, history, contact.tlp, &[], has_left);

@@ -1,4 +1,4 @@
-//! vCard 4.0 (RFC 6350).
+//! Export of contacts as vCard 4.0 (RFC 6350).
 
 use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::enums::{ChatService, Party, PhoneUsage};
@@ -6,14 +6,14 @@ use vatra_model::view::ContactView;
 
 use super::{History, Publisher, encode_uri, record_uuid, timestamp_prefix, tlp_label};
 
-/// Bytes of a line (section 3.2).
+/// Maximum length of a line before it is folded, in bytes (section 3.2).
 const LINE_BYTES_MAX: usize = 75;
 
 fn escape_text(value: &str) -> String {
     value.replace('\\', "\\\\").replace(',', "\\,").replace(';', "\\;").replace('\r', "").replace('\n', "\\n")
 }
 
-/// The card of a contact.
+/// Returns the vCard for a contact.
 pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> String {
     let kind = match contact.party {
         Some(Party::Person) => "individual",
@@ -55,7 +55,8 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
     lines.iter().map(|line| fold_line(line)).collect()
 }
 
-/// What a caller has to know and no property holds: every address book shows the note.
+/// Returns the `NOTE` text: the details that a person needs to make contact and that have no vCard property. Every
+/// address book displays this property.
 fn note(contact: &ContactView) -> String {
     let until = |end: Option<_>| end.map(|end| format!(", until {}", timestamp_prefix(10, end))).unwrap_or_default();
     let mut lines = vec![tlp_label(contact.tlp) + &until(contact.valid_until)];
@@ -76,6 +77,7 @@ fn note(contact: &ContactView) -> String {
     lines.join("\n")
 }
 
+/// Folds `line` at character boundaries and terminates it with CRLF.
 fn fold_line(line: &str) -> String {
     let (mut folded, mut bytes) = (String::new(), 0);
     for character in line.chars() {

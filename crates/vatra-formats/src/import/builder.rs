@@ -1,6 +1,7 @@
-//! What an importer has found out about one item, and how it is made to fit into a draft.
+//! Draft builder shared by the importers. Collects the data of one item and shrinks it to the limits of a draft.
 //!
-//! The same facts give the same draft, in whatever order a source lists them: all lists are sorted.
+//! All collections are sorted, so the draft does not depend on the order in which the source lists the data. The notes
+//! written here become signed content: rewording one changes the digest that decides whether a re-import is an update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +15,23 @@ use vatra_model::{Class, MemberCode, WallMs};
 use crate::import::text::{self, push_paragraph};
 use crate::import::{ImportDefaults, ImportProblem};
 
-/// Bytes of an imported body, of which the closing notes take a part: a change has 64 KiB for everything.
+/// Maximum size of an imported body including its closing notes, in bytes. The whole change is limited to 64 KiB.
 const BODY_BYTES_MAX: usize = 28 * 1024;
-/// Bytes of the closing notes.
+/// Size in bytes at which no further closing notes are accepted.
 const NOTES_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of an imported instruction.
+/// Maximum size of an imported instruction, in bytes.
 const INSTRUCTION_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of all remarks on indicators.
+/// Maximum total size of the remarks on indicators, in bytes.
 const REMARKS_BYTES_MAX: usize = 8 * 1024;
-/// Characters of one of them.
+/// Maximum length of one remark, in characters.
 const REMARK_CHARS_MAX: usize = 300;
-/// Bytes of an entry of an imported timeline.
+/// Maximum size of the text of an imported timeline entry, in bytes.
 const TIMELINE_TEXT_BYTES_MAX: usize = 1024;
-/// Bytes of a translated body.
+/// Maximum size of a translated body, in bytes.
 const TRANSLATION_BYTES_MAX: usize = 4 * 1024;
 
-// A create holds 256 values for everything but indicators, which may stand in parts of their own.
+// These limits share the 256 values that a `Create` change can carry. Indicators are exempt, because they can be split
+// into separate parts.
 const REFERENCES_MAX: usize = 30;
 const VULNERABILITIES_MAX: usize = 100;
 const CLASSIFICATION_MAX: usize = 25;
@@ -37,7 +39,8 @@ const COUNTRIES_MAX: usize = 20;
 const TIMELINE_MAX: usize = 20;
 const TRANSLATIONS_MAX: usize = 4;
 
-/// An item on its way to becoming a draft. Its methods drop what does not fit, and count or name it.
+/// Builder for the draft of one imported item. Values that are invalid or exceed a limit are dropped, and listed or
+/// counted in the closing notes.
 #[derive(Debug)]
 pub(crate) struct DraftBuilder {
     external_id: String,
@@ -65,19 +68,19 @@ pub(crate) struct DraftBuilder {
     invalid_indicators: usize,
     timeline: BTreeMap<String, TimelineEntry>,
     translations: BTreeMap<String, Translation>,
-    /// The source gave only a part of the item.
+    /// Whether the source supplied only part of the item.
     pub(crate) is_partial: bool,
-    /// When the source last changed something that belongs to the item.
+    /// Latest modification time of any source object that belongs to the item.
     pub(crate) modified: Option<WallMs>,
-    /// What the source says of single indicators.
+    /// The source's comments on individual indicators, formatted as list items.
     remarks: BTreeSet<String>,
     notes: String,
 }
 
-/// An indicator with what decides which of two equal ones stays.
+/// An indicator with its precedence for deduplication.
 #[derive(Debug)]
 struct RankedIndicator {
-    /// Whether it was only observed: an indicator of the same value says more.
+    /// Whether the value was merely observed. An explicit indicator with the same value takes precedence.
     observed: bool,
     indicator: Indicator,
 }
@@ -117,7 +120,8 @@ impl DraftBuilder {
         }
     }
 
-    /// Sets the title; if it must be cut, the body begins with the whole. Call it before the body is filled.
+    /// Sets the title. If the title must be truncated, the full text is appended to the body, so call this before
+    /// adding to the body.
     pub(crate) fn set_title(&mut self, title: &str) {
         let line = text::single_line(title, LINE_CHARS_MAX);
         if !line.is_complete {
@@ -126,7 +130,7 @@ impl DraftBuilder {
         self.title = line.text;
     }
 
-    /// Adds a sentence to the body's closing notes: what was left out or decided.
+    /// Appends a sentence about an omission or decision to the closing notes of the body.
     pub(crate) fn add_note(&mut self, sentence: &str) {
         if self.notes.len() < NOTES_BYTES_MAX {
             self.notes.push_str(if self.notes.is_empty() { "" } else { "\n" });
@@ -134,19 +138,19 @@ impl DraftBuilder {
         }
     }
 
-    /// Adds a note that begins with a count, unless it is 0.
+    /// Appends the note `<count> <text>`, unless `count` is 0.
     pub(crate) fn add_count_note(&mut self, count: usize, text: &str) {
         if count > 0 {
             self.add_note(&format!("{count} {text}"));
         }
     }
 
-    /// Part of the alert has this label of its own.
+    /// Raises the TLP label of the draft to at least `label`, the label of an included part.
     pub(crate) fn raise_tlp(&mut self, label: Tlp) {
         self.tlp = self.tlp.max(label);
     }
 
-    /// Its label so far.
+    /// Returns the current TLP label of the draft.
     pub(crate) fn tlp(&self) -> Tlp {
         self.tlp
     }
@@ -177,12 +181,12 @@ impl DraftBuilder {
         !self.vulnerabilities.is_empty()
     }
 
-    /// Adds a classification code; blanks become underscores, because a code has none.
+    /// Adds a classification code. Whitespace is replaced with underscores, because a code cannot contain any.
     pub(crate) fn add_classification(&mut self, code: &str) {
         self.classification.insert(code.split_whitespace().collect::<Vec<_>>().join("_"));
     }
 
-    /// Adds a country, unless it is no code of two letters.
+    /// Adds a country. Anything other than a two-letter code is ignored.
     pub(crate) fn add_country(&mut self, code: &str) {
         let code = code.trim().to_ascii_uppercase();
         if check::country("", &code).is_ok() {
@@ -190,12 +194,12 @@ impl DraftBuilder {
         }
     }
 
-    /// Adds an indicator.
+    /// Adds an indicator. An invalid indicator is counted and dropped.
     pub(crate) fn add_indicator(&mut self, indicator: Indicator) {
         self.push_ranked(indicator, false);
     }
 
-    /// Adds something that was observed. It gives way to an indicator of the same value.
+    /// Adds an observed value as an indicator. An explicit indicator with the same value takes precedence.
     pub(crate) fn add_observable(&mut self, indicator: Indicator) {
         self.push_ranked(indicator, true);
     }
@@ -207,7 +211,7 @@ impl DraftBuilder {
         }
     }
 
-    /// Adds what the source says of one indicator.
+    /// Adds the source's comment on an indicator, unless it is empty or repeats the value.
     pub(crate) fn add_remark(&mut self, kind: &str, value: &str, remark: &str) {
         let (value, remark) = (text::single_line(value, 80).text, text::single_line(remark, REMARK_CHARS_MAX).text);
         if !remark.is_empty() && remark != value {
@@ -222,7 +226,7 @@ impl DraftBuilder {
         self.timeline.insert(entry.key(), entry);
     }
 
-    /// Adds the texts in another language.
+    /// Adds a translation of the title and body.
     pub(crate) fn add_translation(&mut self, lang: &str, title: &str, body: Option<&str>) {
         let title = text::single_line(title, LINE_CHARS_MAX).text;
         if check::language("", lang).is_err() || title.is_empty() {
@@ -232,10 +236,10 @@ impl DraftBuilder {
         self.translations.insert(lang.to_owned(), Translation { title, body: body.filter(|body| !body.is_empty()) });
     }
 
-    /// The draft.
+    /// Builds the draft.
     ///
     /// # Errors
-    /// What cannot be mended: no title, an external id that is no id.
+    /// Fails if the item has no title, has an invalid external ID, or cannot be shrunk into a valid `Create` change.
     pub(crate) fn finish(mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         if self.title.is_empty() {
             return Err(ImportProblem::new("title", "is missing"));
@@ -250,6 +254,7 @@ impl DraftBuilder {
             self.expires = None;
             self.add_note("The source's time of expiry lies before its beginning and was left out.");
         }
+        // These steps add closing notes, so they must run before `shrink_to_fit` assembles the body.
         self.append_remarks_to_body();
         let indicators = self.take_distinct_indicators();
         self.truncate_lists();
@@ -275,7 +280,8 @@ impl DraftBuilder {
         self.add_count_note(total - listed.matches("\n- ").count(), "more remarks on indicators stayed at the source.");
     }
 
-    /// The indicators, each value once. Those made for automatic detection come first.
+    /// Removes and returns the indicators, deduplicated by ID and by value. Explicit indicators precede observed
+    /// values, and within each group those with `to_ids` come first.
     fn take_distinct_indicators(&mut self) -> Vec<Indicator> {
         let mut ranked = std::mem::take(&mut self.indicators);
         ranked.sort_by(|a, b| {
@@ -300,7 +306,7 @@ impl DraftBuilder {
         distinct
     }
 
-    /// Takes out of the lists what one create cannot hold, and names or counts it.
+    /// Truncates each list to its limit, and lists or counts the dropped values in the closing notes.
     fn truncate_lists(&mut self) {
         let total = self.classification.len();
         self.classification.retain(|code| check::classification("", code).is_ok());
@@ -312,7 +318,7 @@ impl DraftBuilder {
         self.note_overflow("Vulnerabilities", more);
         let more = split_off_excess_keys(&mut self.references, REFERENCES_MAX);
         self.note_overflow("References", more);
-        // The latest entries say most.
+        // Keep the latest entries, which are the most relevant.
         let early = self.timeline.len().saturating_sub(TIMELINE_MAX);
         for _ in 0..early {
             self.timeline.pop_first();
@@ -322,7 +328,7 @@ impl DraftBuilder {
         self.note_overflow("Translations", more);
     }
 
-    /// Names what is too much for a list; what is too much for the note is counted.
+    /// Adds a note that lists the values dropped from a list. Values that do not fit into the note are counted instead.
     fn note_overflow(&mut self, list_name: &str, mut names: Vec<String>) {
         if names.is_empty() {
             return;
@@ -337,7 +343,8 @@ impl DraftBuilder {
         self.add_note(&format!("{list_name} beyond those listed: {}{more}.", names.join(", ")));
     }
 
-    /// Shortens text, then references, until a create holds everything but the indicators.
+    /// Builds the draft, halving first the body and then the references until everything except the indicators fits
+    /// into one `Create` change.
     fn shrink_to_fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         let mut body_bytes_max = BODY_BYTES_MAX;
         let mut draft = self.without_body(defaults);
@@ -397,7 +404,7 @@ impl DraftBuilder {
     }
 }
 
-/// Takes the elements past `count_max` out of a set.
+/// Removes and returns all but the first `count_max` elements of `set`.
 fn split_off_excess(set: &mut BTreeSet<String>, count_max: usize) -> Vec<String> {
     match set.iter().nth(count_max).cloned() {
         Some(first) => set.split_off(&first).into_iter().collect(),
@@ -405,7 +412,7 @@ fn split_off_excess(set: &mut BTreeSet<String>, count_max: usize) -> Vec<String>
     }
 }
 
-/// Takes the elements past `count_max` out of a map, and gives their keys.
+/// Removes all but the first `count_max` entries of `map`, and returns the removed keys.
 fn split_off_excess_keys<V>(map: &mut BTreeMap<String, V>, count_max: usize) -> Vec<String> {
     match map.keys().nth(count_max).cloned() {
         Some(first) => map.split_off(&first).into_keys().collect(),
@@ -413,7 +420,7 @@ fn split_off_excess_keys<V>(map: &mut BTreeMap<String, V>, count_max: usize) -> 
     }
 }
 
-/// A create is tried only for its size, which does not depend on the owner.
+/// Returns a placeholder owner for trial `Create` changes, whose size does not depend on the owner.
 fn placeholder_member() -> MemberCode {
     "XX".parse().expect("XX is a valid member code")
 }

@@ -1,11 +1,13 @@
-//! CSAF 2.0 (OASIS Standard) and its successor 2.1: security advisories of vendors and authorities.
+//! Importer for CSAF 2.0 (OASIS Standard) and 2.1 security advisories.
 //!
-//! One document is one alert, known by its publisher's namespace and tracking id. Its vulnerabilities are those
-//! of the alert, with their weaknesses (`cwe:`) as classification; the gravest score, else the severity that the
-//! publisher states, is its severity. The body has the notes, what is said of each vulnerability, and the names
-//! of affected and fixed products; remediations are the instruction, the history of revisions is the timeline.
-//! A document that its publisher withdrew withdraws the alert. `distribution` may be stricter than its TLP
-//! label: a sharing group is as restricted as AMBER+STRICT.
+//! Each document becomes one alert, identified by the publisher's namespace and the tracking ID:
+//! - Its vulnerabilities become the alert's vulnerabilities, and their weaknesses become `cwe:` classification codes.
+//! - The severity is the higher of the publisher's stated severity and the one implied by the highest CVSS score.
+//! - The body contains the notes, a description of each vulnerability, and the affected and fixed products.
+//! - Remediations become the instruction, and the revision history becomes the timeline.
+//!
+//! A withdrawn document withdraws the alert. `distribution` can be more restrictive than its TLP label: a sharing group
+//! is treated as TLP:AMBER+STRICT.
 
 mod products;
 mod vulnerabilities;
@@ -23,26 +25,26 @@ use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, sectors};
 
-/// The sharing group of CSAF 2.1 that means everybody.
+/// ID of the CSAF 2.1 sharing group that denotes the public.
 const PUBLIC_GROUP: &str = "ffffffff-ffff-ffff-ffff-ffffffffffff";
-/// Categories of notes that say what the document is about.
+/// Note categories that summarise the document.
 const SUMMARIES: &[&str] = &["summary", "description", "details"];
-/// Characters of the reason why a document was withdrawn.
+/// Maximum length of a withdrawal reason, in characters.
 const REASON_CHARS_MAX: usize = 300;
 
-/// The documents of a file: one, or a list of them.
+/// Returns a reader for a file that contains one document or an array of documents.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
-    // No key of a document holds a list of documents.
+    // CSAF has no wrapper object for multiple documents, hence the empty key.
     let document = Items::from_list_or_single(bytes, "");
     let end_location = ItemLocation::Item(document.items.len() + 1);
     let end = document.problem("document").map(|problem| Imported::rejected(end_location, problem));
     Reader { documents: document.items.into_iter().enumerate(), trailing_problem: end, defaults }
 }
 
-/// A file of documents, read one by one.
+/// Reader that yields one item per CSAF document.
 pub(crate) struct Reader<'a> {
     documents: std::iter::Enumerate<std::vec::IntoIter<&'a RawValue>>,
-    /// What is wrong with the file, said after its documents.
+    /// File-level problem, yielded after the last document.
     trailing_problem: Option<Imported>,
     defaults: &'a ImportDefaults,
 }
@@ -66,11 +68,11 @@ impl FormatReader for Reader<'_> {
     }
 }
 
-/// A document, with the parts that are read more than once.
+/// A CSAF document, with its frequently accessed objects already parsed.
 struct Advisory<'a> {
-    /// The whole.
+    /// The top-level object.
     file: Fields<'a>,
-    /// What stands under `document`.
+    /// The `document` object.
     document: Fields<'a>,
     tracking: Fields<'a>,
     external_id: String,
@@ -85,7 +87,7 @@ impl<'a> Advisory<'a> {
         };
         let namespace = publisher.text("namespace").or_else(|| publisher.text("name")).unwrap_or_default();
         let external_id = format!("csaf:{}:{id}", namespace.trim_end_matches('/'));
-        // An id of CSAF may have blanks, one of ours has none.
+        // A CSAF tracking ID may contain whitespace, but an external ID may not.
         let external_id = external_id.split_whitespace().collect::<Vec<_>>().join("_");
         Ok(Advisory { file, document, tracking, external_id })
     }
@@ -94,7 +96,7 @@ impl<'a> Advisory<'a> {
         self.tracking.time("current_release_date")
     }
 
-    /// The entries of the revision history, oldest first.
+    /// Returns the date and summary of each revision, oldest first.
     fn revisions(&self) -> Vec<(Option<WallMs>, String)> {
         let revisions = self.tracking.objects("revision_history");
         let mut revisions: Vec<_> = revisions
@@ -105,7 +107,9 @@ impl<'a> Advisory<'a> {
         revisions
     }
 
-    /// Why it was withdrawn: CSAF 2.1 has categories for it, in 2.0 the title or the last revision says so.
+    /// Returns the reason if the advisory was withdrawn or superseded.
+    ///
+    /// CSAF 2.1 has document categories for this. In 2.0 it must be inferred from the title or the last revision.
     fn withdrawal_reason(&self) -> Option<String> {
         let category = self.document.text("category").unwrap_or_default().to_ascii_lowercase();
         let title = self.document.text("title").unwrap_or_default();
@@ -120,7 +124,8 @@ impl<'a> Advisory<'a> {
         .map(|reason| single_line(&reason, REASON_CHARS_MAX).text)
     }
 
-    /// Who may read it. The text beside the label is for people, but may spell another label.
+    /// Returns the document's sharing restrictions. The free-text `distribution.text` is checked too, because it may
+    /// name a stricter TLP label.
     fn label(&self) -> Label {
         let distribution = self.document.object("distribution");
         let word = distribution.object("tlp").text("label").or_else(|| distribution.text("tlp"));
@@ -176,7 +181,7 @@ impl<'a> Advisory<'a> {
         }
     }
 
-    /// What the publisher calls it, in the words of Red Hat, Microsoft, Cisco and others.
+    /// Maps `aggregate_severity` to a severity, recognising the terms used by Red Hat, Microsoft, Cisco and others.
     fn stated_severity(&self) -> Severity {
         let word = self.document.object("aggregate_severity").text("text").unwrap_or_default().to_ascii_lowercase();
         match word.as_str() {
@@ -187,14 +192,15 @@ impl<'a> Advisory<'a> {
         }
     }
 
-    /// The summary begins the body.
+    /// Appends the summary notes, which form the start of the body.
     fn add_summary(&self, builder: &mut DraftBuilder) {
         for note in self.notes().filter(|(category, _, _)| SUMMARIES.contains(&category.as_str())) {
             push_paragraph(&mut builder.body, &note.2);
         }
     }
 
-    /// The other notes for people end the body; legal ones stay at the source. One of CISA names sectors.
+    /// Appends the remaining notes to the body and counts legal disclaimers as skipped. Also extracts the sectors from
+    /// CISA's "critical infrastructure sectors" note.
     fn add_other_notes(&self, builder: &mut DraftBuilder, skipped: &mut BTreeMap<String, usize>) {
         let mut last = String::new();
         for (category, title, text) in self.notes() {
@@ -204,7 +210,7 @@ impl<'a> Advisory<'a> {
             match category.as_str() {
                 "legal_disclaimer" => *skipped.entry(category).or_default() += 1,
                 category if SUMMARIES.contains(&category) => {}
-                // Publishers give one title to many paragraphs.
+                // Publishers repeat one title across consecutive notes; write it only once.
                 _ if title == last || title.is_empty() => push_paragraph(&mut builder.body, &text),
                 _ => push_paragraph(&mut builder.body, &format!("{title}: {text}")),
             }
@@ -212,7 +218,7 @@ impl<'a> Advisory<'a> {
         }
     }
 
-    /// Category, title and text of each note.
+    /// Returns the category, title and text of each note.
     fn notes(&self) -> impl Iterator<Item = (String, String, String)> {
         let text = |note: &Fields<'_>, key: &str| note.text(key).unwrap_or_default().into_owned();
         let notes = self.document.objects("notes").into_iter();
@@ -230,12 +236,14 @@ impl<'a> Advisory<'a> {
     }
 }
 
-/// Words for the advisory as a whole, and those that may stand around them.
+/// Nouns that refer to the advisory as a whole, and filler words that may surround them.
 const ADVISORY_NOUNS: [&str; 4] = ["advisory", "document", "bulletin", "notice"];
 const FILLER_WORDS: [&str; 8] = ["this", "the", "has", "been", "was", "is", "we", "have"];
 
-/// Whether a text says that the whole advisory was taken back, not a workaround, a statement or one of its vulnerabilities.
-/// In doubt it was not: an advisory that is shown for too long harms less than one that is missing.
+/// Returns whether `text` states that the whole advisory was withdrawn, as opposed to a workaround, a statement or a
+/// single vulnerability.
+///
+/// Ambiguous text yields `false`, because an advisory that stays active too long does less harm than a missing one.
 fn announces_withdrawal(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let mut words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).peekable();
@@ -247,7 +255,7 @@ fn announces_withdrawal(text: &str) -> bool {
         return false;
     };
     let rest = text.split_once(end).map_or("", |(_, rest)| rest);
-    // A mark before a title, as "[Withdrawn] ...", or an explanation behind a colon.
+    // Matches a title prefix such as "[Withdrawn] ...", or an explanation after a colon.
     let stands_alone = !rest.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || rest.starts_with(" -");
     let gives_reason = matches!(words.peek(), None | Some(&("by" | "on" | "as" | "because" | "since")));
     names_itself
@@ -256,7 +264,7 @@ fn announces_withdrawal(text: &str) -> bool {
         || words.find(|word| !FILLER_WORDS.contains(word)).is_some_and(|word| ADVISORY_NOUNS.contains(&word))
 }
 
-/// Adds a reference of the document or of a vulnerability.
+/// Adds an entry of a document's or vulnerability's `references` to the draft.
 fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
     if let Some(url) = reference.text("url") {
         let source = reference.text("summary").map(|summary| summary.into_owned());

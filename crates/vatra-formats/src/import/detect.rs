@@ -1,17 +1,18 @@
-//! Guessing the format of a file from its head and name.
+//! Format detection from the first bytes and the name of a file.
 
 use crate::import::Format;
 
-/// Bytes of a file's head that [`detect`] looks at.
+/// Number of leading bytes that [`detect`] inspects.
 pub const DETECT_HEAD_BYTES: usize = 64 * 1024;
 
-/// Strings that are looked at inside the outermost keys.
+/// Maximum number of nested strings that are collected.
 const NESTED_STRINGS_MAX: usize = 64;
 
-/// The format of a file that begins with `head` and is called `name`; `None` when it is none of ours.
+/// Detects the format of a file from its first bytes (`head`) and its `name`. Returns `None` if no supported format
+/// matches.
 ///
-/// The keys of the outermost object decide (of the first element, if the file is a list). The name decides
-/// only for `.ndjson` and `.jsonl`.
+/// The extensions `.ndjson` and `.jsonl` are decisive. Otherwise detection uses the keys of the top-level object, or of
+/// the first element if the file is an array.
 #[must_use]
 pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     let head = &head[..head.len().min(DETECT_HEAD_BYTES)];
@@ -37,7 +38,7 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     } else if event {
         Some(Format::Misp)
     } else if has("vulnerabilities") && outline.nested_strings.iter().any(|key| key == "cveID") {
-        // The list stands before what names the catalogue, and is longer than the head.
+        // The `vulnerabilities` array precedes the catalogue's metadata and extends beyond `head`.
         Some(Format::Kev)
     } else if !outline.is_list && (has("severity") || has("tlp") || has("sectors") || (has("kind") && has("title"))) {
         Some(Format::Ndjson)
@@ -48,16 +49,16 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     }
 }
 
-/// The keys of the outermost object, with those values that are strings.
+/// The keys of the top-level object, with their values where those are strings.
 struct Outline {
     is_list: bool,
     keys: Vec<(String, Option<String>)>,
-    /// The first strings further inside.
+    /// The first strings found at deeper levels.
     nested_strings: Vec<String>,
 }
 
 impl Outline {
-    /// Reads as much as there is; the head may end anywhere.
+    /// Scans `head`, which may be truncated at any byte. Returns `None` unless it starts with an object or array.
     fn scan(head: &[u8]) -> Option<Outline> {
         let is_list = match head.first()? {
             b'{' => false,
@@ -95,7 +96,7 @@ impl Outline {
         Some(outline)
     }
 
-    /// A string is a key when a colon follows, else the value of the last key.
+    /// Records a top-level string: as a key if a colon follows it, otherwise as the value of the preceding key.
     fn record_string(&mut self, string: &[u8], rest: &[u8]) {
         let text = String::from_utf8_lossy(string).into_owned();
         if rest.trim_ascii_start().first() == Some(&b':') {
@@ -106,7 +107,8 @@ impl Outline {
     }
 }
 
-/// Where the string that begins at `at` has its closing quote, or the end of the head.
+/// Returns the offset of the closing quote of the string that starts at `at`, or `head.len()` if the string is
+/// unterminated.
 fn string_end(head: &[u8], mut at: usize) -> usize {
     while let Some(&byte) = head.get(at) {
         match byte {

@@ -1,4 +1,6 @@
-//! Reading foreign JSON within bounds and leniently: an odd value costs itself, never the object around it.
+//! Lenient, bounded parsing of untrusted JSON.
+//!
+//! Values are parsed lazily, so a malformed value is treated as absent and never invalidates the enclosing object.
 
 mod items;
 
@@ -16,47 +18,47 @@ use crate::import::ImportProblem;
 use crate::import::text::excerpt;
 use crate::import::timestamps;
 
-/// How deep an item may nest.
+/// Maximum nesting depth of an item.
 pub const NESTING_MAX: usize = 64;
 
-/// Elements of a list that are looked at.
+/// Maximum number of elements read from an array within an item.
 pub(crate) const ELEMENTS_MAX: usize = 100_000;
-/// Fields of one object.
+/// Maximum number of fields in one object.
 const FIELDS_MAX: usize = 100_000;
 
-/// An object whose fields are read one by one, each into what its reader can use.
+/// A JSON object whose values stay unparsed until an accessor converts them. Keeps duplicate keys and their order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fields<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
 impl<'a> Fields<'a> {
-    /// The fields of an item of a file.
+    /// Parses a top-level item of a file. Fails if the item is not an object or exceeds a nesting or field limit.
     pub(crate) fn read(item: &'a RawValue) -> Result<Fields<'a>, ImportProblem> {
         if is_too_deep(item.get().as_bytes()) {
             return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
         }
         serde_json::from_str(item.get()).map_err(|error| {
-            // Positions are left out: they count from the item's start.
+            // Strip the line and column, which are relative to the item and not to the file.
             let text = error.to_string();
             ImportProblem::new("", excerpt(text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message)))
         })
     }
 
-    /// The object under a key; without fields if there is none.
+    /// Returns the object under `key`, or an empty object if there is none.
     pub(crate) fn object(&self, key: &str) -> Fields<'a> {
         self.get(key).and_then(parse_object).unwrap_or_default()
     }
 
-    /// The objects of the list under a key, or the one object that stands there without a list.
+    /// Returns the objects in the array under `key`. A single object is treated as an array of one.
     pub(crate) fn objects(&self, key: &str) -> Vec<Fields<'a>> {
         elements(self.get(key)).0.into_iter().filter_map(parse_object).collect()
     }
 
-    /// The value under a key; the last one if the key repeats, as most programs read it. `None` for null.
+    /// Returns the last non-null value under `key`. Most JSON parsers also use the last of several duplicate keys.
     pub(crate) fn get(&self, key: &str) -> Option<&'a RawValue> {
         self.all(key).last()
     }
 
-    /// All values under a key, for what must not be hidden by repeating it.
+    /// Returns every non-null value under `key`, so that a duplicate key cannot hide a restriction.
     pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &'a RawValue> {
         self.0
             .iter()
@@ -64,32 +66,32 @@ impl<'a> Fields<'a> {
             .map(|(_, value)| *value)
     }
 
-    /// Keys and values, in order.
+    /// Iterates over the keys and values in document order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &'a RawValue)> {
         self.0.iter().map(|(key, value)| (key.as_ref(), *value))
     }
 
-    /// A text, number or boolean as text, trimmed, unless it is empty.
+    /// Returns the string, number or boolean under `key` as trimmed text, or `None` if it is empty.
     pub(crate) fn text(&self, key: &str) -> Option<Cow<'a, str>> {
         scalar(self.get(key)?)
     }
 
-    /// The texts of the list under a key, or the one text that stands there without a list.
+    /// Returns the scalars in the array under `key` as text. A single scalar is treated as an array of one.
     pub(crate) fn texts(&self, key: &str) -> Vec<Cow<'a, str>> {
         self.get(key).map(texts).unwrap_or_default()
     }
 
-    /// A whole number, however it is written.
+    /// Returns the integer under `key`, which may be written as an integer, a float or a string.
     pub(crate) fn number(&self, key: &str) -> Option<i64> {
         number(&self.text(key)?)
     }
 
-    /// Whether there is a yes.
+    /// Returns whether the value under `key` is `true`, `1` or `yes`, ignoring case.
     pub(crate) fn is_true(&self, key: &str) -> bool {
         self.text(key).is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "true" | "1" | "yes"))
     }
 
-    /// A time, however it is written.
+    /// Returns the timestamp under `key`, in any notation that `timestamps::parse` accepts.
     pub(crate) fn time(&self, key: &str) -> Option<WallMs> {
         timestamps::parse(&self.text(key)?)
     }
@@ -120,12 +122,13 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
     }
 }
 
-/// The fields of an object inside an item, whose nesting was checked with the item.
+/// Parses a nested object, or returns `None` for any other value. The nesting depth was already checked for the whole
+/// item.
 pub(crate) fn parse_object(value: &RawValue) -> Option<Fields<'_>> {
     serde_json::from_str(value.get()).ok()
 }
 
-/// A text, number or boolean as text, trimmed; `None` for anything else and for an empty text.
+/// Returns a string, number or boolean as trimmed text. Returns `None` for other values and for empty text.
 pub(crate) fn scalar(value: &RawValue) -> Option<Cow<'_, str>> {
     let json = value.get();
     let text = match json.as_bytes().first()? {
@@ -140,7 +143,7 @@ pub(crate) fn scalar(value: &RawValue) -> Option<Cow<'_, str>> {
     (!trimmed.is_empty()).then_some(trimmed)
 }
 
-/// The text of a JSON string. Halves of characters, as some programs write them, become U+FFFD.
+/// Decodes a JSON string literal. Unpaired surrogates, which some producers emit, become U+FFFD.
 fn string(json: &str) -> Option<Cow<'_, str>> {
     struct Bytes;
     impl Visitor<'_> for Bytes {
@@ -161,7 +164,7 @@ fn string(json: &str) -> Option<Cow<'_, str>> {
     serde_json::Deserializer::from_str(json).deserialize_bytes(Bytes).ok().map(Cow::Owned)
 }
 
-/// The texts of a list, or the one text that stands there without a list.
+/// Returns the scalars of an array as text. A single scalar is treated as an array of one.
 pub(crate) fn texts(value: &RawValue) -> Vec<Cow<'_, str>> {
     match value.get().starts_with('[') {
         true => elements(Some(value)).0.into_iter().filter_map(scalar).collect(),
@@ -169,30 +172,31 @@ pub(crate) fn texts(value: &RawValue) -> Vec<Cow<'_, str>> {
     }
 }
 
-/// A whole number such as `3`, `3.0` or `1.7e9`; a fraction is cut off.
+/// Parses an integer such as `3`, `3.0` or `1.7e9`, discarding any fractional part.
 pub(crate) fn number(text: &str) -> Option<i64> {
     if let Ok(number) = text.parse() {
         return Some(number);
     }
     let number: f64 = text.parse().ok()?;
-    // Past 2^53 a float is no exact number any more.
+    // Above 2^53, an `f64` cannot represent every integer.
     (number.abs() <= 9_007_199_254_740_992.0).then_some(number as i64)
 }
 
-/// The elements of a list inside an item; an object counts as a list of one, anything else as none.
-/// Also how many elements past [`ELEMENTS_SEEN_MAX`] there are.
+/// Returns the first [`ELEMENTS_MAX`] elements of a nested array and the number of elements beyond that limit.
+///
+/// An object is treated as an array of one, and any other value as an empty array.
 pub(crate) fn elements(list: Option<&RawValue>) -> (Vec<&RawValue>, usize) {
     elements_up_to(list, ELEMENTS_MAX)
 }
 
-/// As [`elements`], with another limit.
+/// Returns the same as [`elements`], with a limit of `count_max`.
 pub(crate) fn elements_up_to(list: Option<&RawValue>, count_max: usize) -> (Vec<&RawValue>, usize) {
     let Some(list) = list else { return (Vec::new(), 0) };
     match list.get().as_bytes().first() {
         Some(b'[') => {
             let mut items = Items::default();
             let elements = List { items: &mut items, count_max };
-            // A list that was read as a part of a document is good JSON.
+            // This cannot fail, because the array was validated when the document was parsed.
             let _ = elements.deserialize(&mut serde_json::Deserializer::from_str(list.get()));
             (items.items, items.excess)
         }
@@ -201,7 +205,7 @@ pub(crate) fn elements_up_to(list: Option<&RawValue>, count_max: usize) -> (Vec<
     }
 }
 
-/// A key, borrowed where the document has it without escapes.
+/// An object key, borrowed from the document unless it contains escape sequences.
 struct Key<'a>(Cow<'a, str>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for Key<'a> {
@@ -226,7 +230,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Key<'a> {
     }
 }
 
-/// Whether brackets nest deeper than [`NESTING_MAX`]; strings are skipped.
+/// Returns whether arrays and objects are nested deeper than [`NESTING_MAX`]. Brackets inside strings are ignored.
 pub(crate) fn is_too_deep(json: &[u8]) -> bool {
     let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
     for &byte in json {

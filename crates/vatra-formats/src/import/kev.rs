@@ -1,8 +1,9 @@
-//! CISA's catalogue of known exploited vulnerabilities (schema in its repository `cisagov/kev-data`).
+//! Importer for CISA's Known Exploited Vulnerabilities catalogue (schema: the `cisagov/kev-data` repository).
 //!
-//! One entry is one alert of kind `vulnerability`: `severe` when ransomware is known to use it, else
-//! `moderate`; always TLP:CLEAR, as the catalogue is public. `effective` is the day it was listed; the due
-//! date binds US agencies only and therefore stands in the instruction, not in `expires`.
+//! Each entry becomes an alert of kind `vulnerability`. The severity is `severe` if ransomware is known to exploit the
+//! vulnerability, and `moderate` otherwise. The label is always TLP:CLEAR, because the catalogue is public. `effective`
+//! is the date on which the entry was added. The due date binds only US agencies, so it goes into the instruction and
+//! not into `expires`.
 
 use std::collections::BTreeMap;
 
@@ -16,28 +17,28 @@ use crate::import::json::{Fields, Items, number};
 use crate::import::text::{excerpt, push_paragraph};
 use crate::import::{Catalogue, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
 
-/// What the external ids of entries begin with.
+/// Prefix of the external ID of every entry.
 const PREFIX: &str = "kev:";
 
-/// A catalogue, read entry by entry.
+/// Reader that yields one item per catalogue entry.
 pub(crate) struct Reader<'a> {
     entries: std::iter::Enumerate<std::vec::IntoIter<&'a RawValue>>,
-    /// What is wrong with the file, said after its entries.
+    /// File-level problem, yielded after the last entry.
     trailing_problem: Option<Imported>,
     released: Option<WallMs>,
-    /// Whether the file is the whole catalogue, and no entry of it hides its id.
+    /// Whether the file is the complete catalogue and every entry read so far has a valid CVE ID.
     is_complete: bool,
     defaults: &'a ImportDefaults,
 }
 
-/// The entries of a catalogue, or of a list of entries.
+/// Returns a reader for a catalogue or a bare array of entries.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
     let document = Items::from_document(bytes, "vulnerabilities");
     let end_location = ItemLocation::Item(document.items.len() + 1);
     let end = document.problem("vulnerabilities").map(|problem| Imported::rejected(end_location, problem));
     let version = document.head("catalogVersion").and_then(|version| timestamps::parse(&version.replace('.', "-")));
     let released = document.head("dateReleased").and_then(timestamps::parse).or(version);
-    // An extract has fewer entries than the catalogue counts, or no head at all.
+    // An extract has fewer entries than `count`, or no catalogue metadata at all.
     let count = document.head("count").and_then(number).and_then(|count| usize::try_from(count).ok());
     let is_catalogue = document.head("catalogVersion").is_some() || released.is_some();
     let is_complete = is_catalogue && end.is_none() && count.is_none_or(|count| count == document.items.len());
@@ -66,7 +67,7 @@ impl FormatReader for Reader<'_> {
     }
 }
 
-/// An entry and its CVE number.
+/// Parses an entry and returns it with its upper-case CVE ID.
 fn parse_entry(item: &RawValue) -> Result<(Fields<'_>, String), ImportProblem> {
     let entry = Fields::read(item)?;
     let cve = entry.text("cveID").ok_or_else(|| ImportProblem::new("cveID", "is missing"))?.to_ascii_uppercase();
@@ -76,7 +77,7 @@ fn parse_entry(item: &RawValue) -> Result<(Fields<'_>, String), ImportProblem> {
     }
 }
 
-/// Whether a text is a CVE number such as `CVE-2026-12345`.
+/// Returns whether `text` is a CVE ID such as `CVE-2026-12345`.
 fn is_cve(text: &str) -> bool {
     let digits = |text: &str, min: usize, max: usize| {
         (min..=max).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
@@ -111,7 +112,7 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
     builder
 }
 
-/// Vendor and product, unless the name repeats them anyway.
+/// Builds the title from the CVE ID, vendor, product and vulnerability name, without repeating the vendor or product.
 fn title(entry: &Fields<'_>, cve: &str) -> String {
     let text = |key| entry.text(key).unwrap_or_default();
     let (vendor, product, name) = (text("vendorProject"), text("product"), text("vulnerabilityName"));
@@ -124,7 +125,8 @@ fn title(entry: &Fields<'_>, cve: &str) -> String {
     }
 }
 
-/// The notes are addresses with spaces and semicolons between them, sometimes with prose around.
+/// Splits the `notes` field into references and body text. The field consists of URLs separated by spaces and
+/// semicolons, sometimes mixed with prose.
 fn add_notes(builder: &mut DraftBuilder, notes: &str, cve: &str) {
     let mut prose = String::new();
     for word in notes.split_whitespace() {

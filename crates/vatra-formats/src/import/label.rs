@@ -1,4 +1,4 @@
-//! Which label an imported alert gets, or why it gets none.
+//! TLP policy for imports: parses the source's labels, and decides the label of the draft or rejects the item.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,9 @@ use vatra_model::schema::enums::{Handling, Tlp};
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
 
-/// The strictest label that can be sent to the whole federation.
+/// The most restrictive label that may be shared with the whole federation.
 const OPEN_MAX: Tlp = Tlp::Green;
-/// Markings that a problem or a note names.
+/// Maximum number of unrecognised markings that a problem or note lists.
 const MARKINGS_NAMED_MAX: usize = 3;
 
 const REMEDY_UNLABELLED: &str = "specify the recipients with --to, or use --unlabelled-tlp clear|green if the source allows sharing with \
@@ -19,23 +19,23 @@ const REMEDY_TOO_STRICT: &str = "specify the recipients with --to, or use --rela
 const REMEDY_UNKNOWN_MARKING: &str =
     "ask the source what the marking allows; if you may share the item, use --relabel-tlp clear|green";
 
-/// What the source says about who may read an item.
+/// The sharing restrictions that the source places on an item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Label {
-    /// Its strictest TLP label.
+    /// The most restrictive TLP label of the item.
     pub(crate) tlp: Option<Tlp>,
-    /// Whether the source gave it to named organisations only.
+    /// Whether the source restricts the item to named organisations.
     pub(crate) is_restricted: bool,
-    /// Markings whose meaning is not known here. They may say anything, so the item counts as AMBER+STRICT.
+    /// Unrecognised markings. They could impose any restriction, so the item is treated as TLP:AMBER+STRICT.
     pub(crate) unknown: BTreeSet<String>,
 }
 
-/// What the alert gets.
+/// The label chosen for a draft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decision {
-    /// Its label.
+    /// TLP label of the draft.
     pub(crate) tlp: Tlp,
-    /// A sentence for the body, if the importer decided.
+    /// Closing note for the body, if the label was assigned during the import.
     pub(crate) note: Option<String>,
 }
 
@@ -44,14 +44,14 @@ impl Label {
         Label { tlp, ..Label::default() }
     }
 
-    /// Adds what another marking says; the stricter word counts.
+    /// Merges the restrictions of `other`; the more restrictive value wins.
     pub(crate) fn merge(&mut self, other: Label) {
         self.tlp = self.tlp.max(other.tlp);
         self.is_restricted |= other.is_restricted;
         self.unknown.extend(other.unknown);
     }
 
-    /// The label that the item must be treated by; `None` without any.
+    /// Returns the TLP label under which the item must be handled, or `None` if the item has no restrictions or label.
     fn effective(&self) -> Option<Tlp> {
         match self.is_restricted || !self.unknown.is_empty() {
             true => Some(self.tlp.map_or(Tlp::AmberStrict, |tlp| tlp.max(Tlp::AmberStrict))),
@@ -59,27 +59,31 @@ impl Label {
         }
     }
 
-    /// Whether a part of an alert may stand in it: it is open, or the importer opens everything.
+    /// Returns whether a part with this label may be included in an alert: the part is open, or the operator relabels
+    /// restricted content.
     pub(crate) fn allows_inclusion(&self, defaults: &ImportDefaults) -> bool {
         self.is_open() || defaults.relabel_tlp.is_some()
     }
 
-    /// Whether a part is restricted, but no more than the sealed alert that it stands in.
+    /// Returns whether a part with this label is restricted, but no more than the sealed alert (labelled `alert`) that
+    /// contains it.
     pub(crate) fn is_covered_by(&self, alert: Tlp) -> bool {
         !self.is_restricted && self.unknown.is_empty() && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
     }
 
-    /// Whether it lets the whole federation read; what has no label does, as a part of something that has one.
+    /// Returns whether the whole federation may read a part with this label. An unlabelled part counts as open, because
+    /// the label of its item applies.
     pub(crate) fn is_open(&self) -> bool {
         self.effective().is_none_or(|tlp| tlp <= OPEN_MAX)
     }
 
-    /// The label of the alert.
+    /// Decides the label of the draft, or returns a problem on `field` if `defaults` do not permit importing the item.
     pub(crate) fn decide(&self, field: &str, defaults: &ImportDefaults) -> Result<Decision, ImportProblem> {
         match (self.effective(), defaults.unlabelled_tlp, defaults.relabel_tlp) {
             (Some(tlp), _, _) if tlp <= OPEN_MAX => Ok(Decision { tlp, note: None }),
             (Some(_), _, Some(chosen)) => {
-                // A new label stands in place of what is too strict; GREEN under an unknown marking stays GREEN.
+                // The chosen label replaces only a label that is too strict. TLP:GREEN with an unrecognised marking
+                // stays TLP:GREEN.
                 let tlp = self.tlp.filter(|tlp| *tlp <= OPEN_MAX).map_or(chosen, |tlp| tlp.max(chosen));
                 let note = format!("At its source this {}; its importer chose TLP:{}.", self.describe(), upper(tlp));
                 Ok(Decision { tlp, note: Some(note) })
@@ -116,7 +120,9 @@ impl Label {
         ImportProblem::new(field, detail).caused_by(ProblemCause::UnknownMarking).with_remedy(REMEDY_UNKNOWN_MARKING)
     }
 
-    /// What the source says, after "the item".
+    /// Describes the restrictions as a predicate that follows "the item".
+    ///
+    /// The text is also used in the closing notes of relabelled drafts, so rewording it changes their digests.
     fn describe(&self) -> String {
         let mut description = match (self.tlp, self.is_restricted) {
             (Some(tlp), false) => format!("is labelled TLP:{}", upper(tlp)),
@@ -138,13 +144,14 @@ impl Label {
     }
 }
 
-/// The label that a tag, a STIX label or a marking's name such as `tlp:amber+strict` spells, with any case,
-/// blanks and punctuation around its words. `None` when it is about something else; an unknown word counts as
-/// AMBER+STRICT.
+/// Parses the TLP label in a tag, STIX label or marking name such as `tlp:amber+strict`, ignoring case, whitespace and
+/// punctuation.
+///
+/// Returns `None` if `text` is not a TLP label. An unrecognised colour is treated as TLP:AMBER+STRICT.
 pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
     let lower = text.trim().to_ascii_lowercase();
     let rest = lower.strip_prefix("tlp")?;
-    // `tlpx:red` is no label, `tlp2:red`, `tlpv2:red` and `TLP RED` are.
+    // `tlp2:red`, `tlpv2:red` and `TLP RED` are labels; `tlpx:red` is not.
     let rest = rest.trim_start_matches(|c: char| c == 'v' || c == '.' || c.is_ascii_digit());
     if !rest.starts_with(|c: char| !c.is_alphanumeric()) {
         return None;
@@ -153,7 +160,7 @@ pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
     if is_chatham_house(&lower) { None } else { Some(parse_tlp_colour(word)) }
 }
 
-/// The label of a bare word such as `GREEN` or `amber+strict`; an unknown word counts as AMBER+STRICT.
+/// Parses a bare colour such as `GREEN` or `amber+strict`. An unrecognised colour is treated as TLP:AMBER+STRICT.
 pub(crate) fn parse_tlp_colour(word: &str) -> Tlp {
     let letters: String = word.chars().filter(char::is_ascii_alphabetic).collect::<String>().to_ascii_lowercase();
     match letters.as_str() {
@@ -165,14 +172,17 @@ pub(crate) fn parse_tlp_colour(word: &str) -> Tlp {
     }
 }
 
-/// Whether a tag is the Chatham House Rule of the TLP taxonomy, `tlp:ex:chr`, which is about naming sources.
+/// Returns whether `tag` is `tlp:ex:chr`, the Chatham House Rule in the TLP taxonomy. It restricts attribution and is
+/// not a TLP label.
 pub(crate) fn is_chatham_house(tag: &str) -> bool {
     let letters: String = tag.chars().filter(char::is_ascii_alphanumeric).collect();
     letters.eq_ignore_ascii_case("tlpexchr")
 }
 
-/// What a tag or marking of the Permissible Actions Protocol allows, such as `PAP:AMBER`. It restricts what
-/// readers do, not who they are. An unknown word counts as RED.
+/// Parses a Permissible Actions Protocol (PAP) tag or marking such as `PAP:AMBER`. An unrecognised colour is treated as
+/// PAP:RED.
+///
+/// PAP restricts what recipients may do with the information, not who may receive it.
 pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
     let rest = text.trim().to_ascii_lowercase();
     let rest = rest.strip_prefix("pap")?;
@@ -185,7 +195,7 @@ pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
     })
 }
 
-/// The strictest label that a statement for people spells somewhere, such as "(TLPv2: TLP:CLEAR)".
+/// Returns the most restrictive TLP label mentioned in free text, such as "(TLPv2: TLP:CLEAR)".
 pub(crate) fn find_tlp_in_text(text: &str) -> Option<Tlp> {
     let lower = text.to_ascii_lowercase();
     let starts = lower.match_indices("tlp:").map(|(at, _)| &lower[at + 4..]);
@@ -195,7 +205,7 @@ pub(crate) fn find_tlp_in_text(text: &str) -> Option<Tlp> {
             let end = rest.find(|c: char| !c.is_ascii_alphabetic() && c != '+').unwrap_or(rest.len());
             &rest[..end]
         })
-        // `TLPv2: TLP:CLEAR` has the word after the second colon.
+        // In `TLPv2: TLP:CLEAR`, the colour follows the second colon.
         .filter(|word| !word.is_empty() && *word != "tlp")
         .map(parse_tlp_colour)
         .max()

@@ -1,16 +1,18 @@
-//! MISP core format (draft-20): events and what is in them.
+//! Importer for events in the MISP core format (draft 20).
 //!
-//! One event is one alert. `info` is its title, `threat_level_id` 1, 2, 3, 4 its severity severe, moderate,
-//! minor, unknown; event reports, comments and texts are its body; attributes, its own and its objects', are
-//! indicators, references (`link`) and vulnerabilities; all other tags and galaxy clusters are classification;
-//! notes and opinions are its timeline. `date` is the onset (or the earliest `first_seen`), and
-//! `publish_timestamp` (else `timestamp`) says since when it counts. Deleted attributes and reports are passed
-//! over. An event that is meant for one organisation or a sharing group (`distribution` 0 or 4) is as
-//! restricted as AMBER+STRICT, whatever its tags say; an attribute that is more restricted than its event may
-//! be is left out and counted.
+//! Each event becomes one alert:
+//! - `info` is the title. `threat_level_id` 1, 2, 3 and 4 map to severe, moderate, minor and unknown.
+//! - Event reports, comments and text attributes form the body. Notes and opinions form the timeline.
+//! - Attributes of the event and of its objects become indicators, references (`link`) and vulnerabilities.
+//! - Tags other than labels, and galaxy clusters, become classification codes.
+//! - `onset` is the earliest `first_seen`, or else `date`. `effective` is `publish_timestamp`, or else `timestamp`.
 //!
-//! The attributes and objects that a search found are grouped by event. They are a selection, so they make an
-//! alert of their own beside that of the whole event.
+//! Deleted attributes and reports are ignored. An event distributed to one organisation or a sharing group
+//! (`distribution` 0 or 4) is treated as at least TLP:AMBER+STRICT, regardless of its tags. An attribute that is more
+//! restricted than its alert is omitted and counted.
+//!
+//! Attributes and objects in a search response are grouped by event. They are only a selection, so they produce an
+//! alert separate from that of the complete event.
 
 mod attributes;
 mod entries;
@@ -32,7 +34,7 @@ use crate::import::misp::tags::Tags;
 use crate::import::text::{excerpt, push_paragraph};
 use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause};
 
-/// The events of a file: one event, a list of them, or the answer of a search (`response`).
+/// Returns a reader for a single event, an array of events, or a search response (`response`).
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
     let document = Items::from_list_or_single(bytes, "response");
     let end_location = ItemLocation::Item(document.items.len() + 1);
@@ -40,10 +42,10 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<
     Reader { entries: entries::group(&document.items).into_iter(), trailing_problem: end, defaults }
 }
 
-/// A file of events, read one by one.
+/// Reader that yields one item per MISP event.
 pub(crate) struct Reader<'a> {
     entries: std::vec::IntoIter<(ItemLocation, Entry<'a>)>,
-    /// What is wrong with the file, said after its events.
+    /// File-level problem, yielded after the last event.
     trailing_problem: Option<Imported>,
     defaults: &'a ImportDefaults,
 }
@@ -68,7 +70,7 @@ impl FormatReader for Reader<'_> {
     }
 }
 
-/// The external id of an event, or of what a search selected from it.
+/// Returns the external ID of an event, with the suffix `/selection` for search results.
 fn event_id(event: &Event<'_>) -> Result<String, ImportProblem> {
     let Some(uuid) = event.fields.text("uuid") else {
         return Err(ImportProblem::new("uuid", "is missing: not a MISP event"));
@@ -170,7 +172,7 @@ fn add_reports(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportD
     builder.add_count_note(unreadable, "event reports could not be read.");
 }
 
-/// What analysts noted about the event stands in its timeline.
+/// Adds the analysts' notes and opinions on the event to the timeline.
 fn add_analyst_notes(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportDefaults) {
     let notes = event.fields.objects("Note").into_iter().map(|note| (note.text("note").unwrap_or_default(), note));
     let opinions = event.fields.objects("Opinion").into_iter().map(|opinion| {
@@ -206,20 +208,20 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
     }
 }
 
-/// The earlier of two times that may be missing.
+/// Returns the earlier of two optional timestamps, or the only one that is present.
 fn earlier(a: Option<WallMs>, b: Option<WallMs>) -> Option<WallMs> {
     a.into_iter().chain(b).min()
 }
 
-/// The label of a part of an event: its tags and its distribution.
+/// Returns the restrictions of a part of an event, derived from the part's tags and distribution.
 fn part_label(part: &Fields<'_>) -> Label {
     let mut label = Tags::parse(part).label;
     label.is_restricted |= has_restricted_distribution(part);
     label
 }
 
-/// Whether an event or a part of it is for its own organisation (distribution 0) or a sharing group (4) only.
-/// A distribution that is not known may be as narrow.
+/// Returns whether an event or part is restricted to its own organisation (distribution 0) or a sharing group (4). An
+/// unrecognised distribution also counts as restricted.
 fn has_restricted_distribution(part: &Fields<'_>) -> bool {
     let mut distributions = part.all("distribution").filter(|value| value.get() != "\"\"").peekable();
     if distributions.peek().is_none() {

@@ -1,4 +1,4 @@
-//! Our own alerts, one JSON object per line.
+//! Importer for Vatra alert drafts in NDJSON, one object per line.
 
 use sha2::{Digest as _, Sha256};
 use vatra_model::draft::{AlertDraft, DraftError};
@@ -7,13 +7,13 @@ use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, Imported, ItemLocation};
 
-/// Bytes that one line may have: an alert with 20,000 indicators takes about half of it.
+/// Maximum size of one line, in bytes. An alert with 20,000 indicators needs about half of this.
 pub const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The lines of a file. Blank ones are skipped, but counted.
+/// Returns one item per line. Blank lines are skipped but count towards line numbers.
 ///
-/// A line without `external_id` gets `line:` and the first 32 hexadecimal digits of the SHA-256 of its text,
-/// so that the same line imported twice is the same alert. Whoever wants two equal alerts gives them ids.
+/// A line without an `external_id` gets `line:` followed by the first 32 hexadecimal digits of its SHA-256 hash, which
+/// makes importing it idempotent. To create two identical alerts, give them explicit IDs.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> impl Iterator<Item = Imported> + 'a {
     let lines = bytes.split(|&byte| byte == b'\n').enumerate();
     let alerts =
@@ -46,7 +46,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
         return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
     }
     let read = vatra_model::draft::json::parse(line, &[]).and_then(|mut draft: AlertDraft| {
-        // A file must not reach further than whoever imports it has said.
+        // A line must not override the audience that the operator specified for the import.
         if draft.audience.as_ref().zip(defaults.audience.as_ref()).is_some_and(|(own, given)| own != given) {
             return Err(DraftError::new(
                 "audience",
@@ -70,7 +70,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
     Ok(draft)
 }
 
-/// The text with control characters escaped; `from_json` bounds its length.
+/// Escapes control characters and truncates `text` to 512 characters.
 fn escape_message(text: &str) -> String {
     text.chars().take(512).flat_map(|c| if c.is_control() { c.escape_debug().collect() } else { vec![c] }).collect()
 }

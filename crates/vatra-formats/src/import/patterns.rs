@@ -1,16 +1,16 @@
-//! STIX patterns of MISP attributes, and kind and value of the simple STIX patterns.
+//! Conversion of MISP attributes to STIX patterns, and of simple STIX patterns to a type and value.
 //!
-//! Only types whose meaning is one comparison, or one obvious conjunction, get a pattern; the shapes follow
-//! misp-stix so that both say the same.
+//! A MISP type has a pattern only if it corresponds to one comparison or one obvious conjunction. The patterns follow
+//! misp-stix, so that both converters agree.
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 
-/// Whether a MISP attribute of this type says what to look for. Others are context.
+/// Returns whether attributes of the MISP type `kind` are indicators, as opposed to context.
 pub(crate) fn is_indicator(kind: &str) -> bool {
     INDICATOR_TYPES.binary_search(&kind).is_ok() || (kind.starts_with("filename|") && hash_name(&kind[9..]).is_some())
 }
 
-/// Sorted.
+/// MISP attribute types that are indicators. Sorted for binary search.
 const INDICATOR_TYPES: &[&str] = &[
     "AS",
     "authentihash",
@@ -86,12 +86,12 @@ const INDICATOR_TYPES: &[&str] = &[
     "zeek",
 ];
 
-/// The STIX pattern of an observable of one of our types, which are those of [`simple_stix`] and of MISP.
+/// Returns the STIX pattern for an indicator whose type is a MISP type or a type returned by [`parse_simple_pattern`].
 pub(crate) fn from_observable(kind: &str, value: &str) -> Option<String> {
     from_misp(if matches!(kind, "ipv4-addr" | "ipv6-addr") { "ip-dst" } else { kind }, value)
 }
 
-/// The type of a hash, whatever its algorithm is called: `SHA-256`, `sha256`, `SHA_256`.
+/// Returns the indicator type for a hash algorithm in any spelling, such as `SHA-256`, `sha256` or `SHA_256`.
 pub(crate) fn hash_type(algorithm: &str) -> Option<&'static str> {
     let letters: String = algorithm.chars().filter(char::is_ascii_alphanumeric).collect();
     Some(match letters.to_ascii_lowercase().as_str() {
@@ -110,7 +110,7 @@ pub(crate) fn hash_type(algorithm: &str) -> Option<&'static str> {
     })
 }
 
-/// The STIX pattern of a MISP attribute, where one is well defined.
+/// Returns the STIX pattern for a MISP attribute, or `None` if there is no well-defined pattern.
 pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
     let equality = |path: &str, value: &str| Some(format!("[{path} = {}]", quote(value)));
     match kind {
@@ -172,7 +172,7 @@ pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
     }
 }
 
-/// The STIX hash-algorithm word (section 10.7) of a MISP type.
+/// Returns the STIX hash algorithm name (section 10.7) for a MISP type.
 fn hash_name(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "md5" => "MD5",
@@ -202,7 +202,7 @@ fn split_composite(value: &str) -> Option<(&str, &str)> {
     (!left.is_empty() && !right.is_empty()).then_some((left, right))
 }
 
-/// The STIX type of an address or a network.
+/// Returns the STIX object type of an IP address or CIDR block.
 fn address_type(value: &str) -> Option<&'static str> {
     let (address, bits) = match value.split_once('/') {
         Some((address, bits)) => (address, bits.parse::<u8>().ok()?),
@@ -217,12 +217,13 @@ fn address_type(value: &str) -> Option<&'static str> {
     }
 }
 
-/// A STIX string literal (patterning section 9.3).
+/// Formats `text` as a STIX string literal (patterning section 9.3).
 pub(crate) fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// Kind and value of a pattern that is one comparison for equality; `None` for any other.
+/// Returns the indicator type and value of a pattern that is a single equality comparison on a supported path, or
+/// `None` for any other pattern.
 pub(crate) fn parse_simple_pattern(pattern: &str) -> Option<(&'static str, String)> {
     let inner = pattern.trim().strip_prefix('[')?.strip_suffix(']')?;
     let (path, literal) = inner.split_once('=')?;
@@ -250,7 +251,7 @@ pub(crate) fn parse_simple_pattern(pattern: &str) -> Option<(&'static str, Strin
     Some((kind, value))
 }
 
-/// The text of a whole string literal.
+/// Decodes `literal`. Returns `None` unless it is exactly one non-empty string literal.
 fn unquote(literal: &str) -> Option<String> {
     let inner = literal.strip_prefix('\'')?.strip_suffix('\'')?;
     let mut text = String::with_capacity(inner.len());

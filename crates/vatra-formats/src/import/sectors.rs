@@ -1,9 +1,11 @@
-//! Sectors as other vocabularies name them.
+//! Mapping from third-party sector vocabularies to Vatra sectors.
 
 use vatra_model::schema::enums::Sector;
 
-/// The sector that a MISP tag names, if it is a sector tag: taxonomies `nis2`, `eu-nis-sector-and-subsectors`
-/// and `dhs-ciip-sectors`, galaxy `sector`, and our own `sector:<name>`.
+/// Returns the sector that a MISP tag denotes, if any.
+///
+/// Supports the taxonomies `nis2`, `eu-nis-sector-and-subsectors` and `dhs-ciip-sectors`, the `sector` galaxy, and
+/// Vatra's own `sector:<name>` and `vatra:sector` tags.
 pub(crate) fn from_tag(tag: &str) -> Option<Sector> {
     let lower = tag.trim().to_ascii_lowercase();
     if let Some(name) = lower.strip_prefix("sector:") {
@@ -64,7 +66,7 @@ fn dhs(value: &str) -> Option<Sector> {
     })
 }
 
-/// The sector that a name of the US critical infrastructure sectors means, as CISA's advisories write it.
+/// Returns the sector for the name of a US critical infrastructure sector, as written in CISA advisories.
 pub(crate) fn from_dhs_name(name: &str) -> Option<Sector> {
     let lower = name.trim().to_ascii_lowercase();
     let names = [
@@ -113,7 +115,7 @@ fn galaxy(value: &str) -> Option<Sector> {
     })
 }
 
-/// The sector that a word of the STIX industry-sector vocabulary (section 10.10) names.
+/// Returns the sector for a value of the STIX industry sector vocabulary (section 10.11).
 pub(crate) fn from_stix(word: &str) -> Option<Sector> {
     Some(match word.trim().to_ascii_lowercase().as_str() {
         "energy" | "utilities" => Sector::Energy,

@@ -1,18 +1,25 @@
-//! STIX 2.1 (OASIS Standard, errata 01) and 2.0: bundles, lists of them, TAXII envelopes and bare objects.
+//! Importer for STIX 2.1 (OASIS Standard, errata 01) and 2.0: bundles, arrays of bundles, TAXII envelopes and bare
+//! objects.
 //!
-//! Each `report`, each `grouping` and each custom object with `object_refs`, such as the cases of OpenCTI, is
-//! one alert with what it refers to inside: indicators, observables and observations are its indicators,
-//! vulnerabilities its vulnerabilities, courses of action its instruction, notes, opinions and sightings its
-//! timeline; all other objects are named in the body. An `incident`, `campaign`, `vulnerability` or
-//! `indicator` that none of them refers to is an alert of its own, and so are malware, tools, infrastructure
-//! and actors that relationships join to indicators; those indicators belong to it. What no alert holds is
-//! counted by type.
+//! Each container becomes one alert. A container is a `report`, a `grouping`, or a custom object with `object_refs`,
+//! such as an OpenCTI case. The objects that it references are mapped as follows:
+//! - Indicators, observables and observed data become indicators.
+//! - Vulnerabilities become vulnerabilities, and courses of action become the instruction.
+//! - Notes, opinions and sightings become the timeline.
+//! - All other objects are listed in the body.
 //!
-//! The severity is that of a label `severity:<word>` or of a property `severity`, else unknown. Sectors come
-//! from labels and from identities of class `class`, countries from locations. Of several versions of an object
-//! the newest counts. Markings: TLP 1 and 2 ids, marking definitions in the bundle, granular markings and labels
-//! `tlp:<word>`; the strictest counts, and a marking that is neither TLP nor a statement counts as AMBER+STRICT.
-//! A bundle that breaks off is refused as a whole, because what refers to what would be guesswork.
+//! An `incident`, `campaign`, `vulnerability` or `indicator` that no container references becomes a separate alert. So
+//! do malware, tools, infrastructure and actors that are related to indicators; those indicators then belong to that
+//! alert. Objects that no alert includes are counted by type.
+//!
+//! The severity comes from a `severity:<value>` label or a `severity` property, and is otherwise unknown. Sectors come
+//! from labels and from identities of class `class`; countries come from locations. Only the newest version of each
+//! object is used.
+//!
+//! The TLP label is the most restrictive one among TLP 1 and TLP 2.0 marking IDs, marking definitions in the bundle,
+//! granular markings and `tlp:<colour>` labels. An unrecognised marking is treated as TLP:AMBER+STRICT.
+//!
+//! A truncated bundle is rejected as a whole, because its references cannot be resolved reliably.
 
 mod bundle;
 mod contents;
@@ -33,10 +40,10 @@ use crate::import::{
     FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, ProblemCause, label, sectors,
 };
 
-/// Characters of a title made of a description.
+/// Maximum length of a title derived from a description, in characters.
 const TITLE_CHARS_MAX: usize = 120;
 
-/// The alerts of a bundle.
+/// Indexes the objects of a file and returns a reader for its alerts.
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn FormatReader + 'a> {
     let reject = |problem| Box::new(std::iter::once(Imported::rejected(ItemLocation::File, problem)));
     let document = Items::from_list_or_single(bytes, "objects");
@@ -63,16 +70,16 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn
     })
 }
 
-/// A bundle, read alert by alert.
+/// Reader that yields the unreadable objects of a bundle, followed by one item per alert.
 struct Reader<'a> {
     bundle: Bundle<'a>,
     unreadable: std::vec::IntoIter<Imported>,
     alerts: std::vec::IntoIter<usize>,
-    /// Objects that an alert holds, or that were refused with one.
+    /// Objects that were included in an alert or rejected together with one.
     consumed: BTreeSet<usize>,
-    /// Whether those that no alert holds were counted.
+    /// Whether the skipped objects have been counted.
     is_counted: bool,
-    /// Whether the server that gave these objects has more.
+    /// Whether the TAXII envelope indicates further pages.
     has_more_pages: bool,
     defaults: &'a ImportDefaults,
 }
@@ -109,7 +116,8 @@ impl FormatReader for Reader<'_> {
 impl Reader<'_> {
     fn build_draft(&mut self, index: usize, id: &str) -> Result<AlertDraft, ImportProblem> {
         let object = self.bundle.read(index)?;
-        // What is refused is told once, not again for each of its parts.
+        // Mark the object and its parts as consumed before any check can fail, so that a rejection is reported once and
+        // its parts are not also counted as skipped.
         self.consumed.insert(index);
         let refs = ["object_refs", "created_by_ref"].into_iter().flat_map(|key| object.texts(key));
         self.consumed.extend(refs.filter_map(|id| self.bundle.find(&id)));
@@ -138,8 +146,10 @@ impl Reader<'_> {
         builder.finish(self.defaults)
     }
 
-    /// Counts by type what no alert holds. Markings and extensions only describe others, and a relationship is
-    /// held when both of its ends are.
+    /// Counts, by type, the objects that no alert includes.
+    ///
+    /// Marking and extension definitions are exempt because they only describe other objects. A relationship counts as
+    /// included if both of its endpoints are.
     fn count_skipped(&self, skipped: &mut BTreeMap<String, usize>) {
         for index in self.bundle.current().filter(|index| !self.consumed.contains(index)) {
             let kind = &*self.bundle.objects[index].kind;
@@ -166,7 +176,8 @@ impl Reader<'_> {
     }
 }
 
-/// `type--uuid`, or what some programs write in place of the UUID.
+/// Returns whether `id` has the form `<type>--<suffix>`. The suffix need not be a UUID, because some producers use
+/// other identifiers.
 fn is_stix_id(id: &str) -> bool {
     let is_name = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     id.split_once("--").is_some_and(|(kind, rest)| !kind.is_empty() && !rest.is_empty() && is_name(id))
@@ -189,14 +200,14 @@ fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
         _ if has_type("incident") || kind.ends_with("case-incident") => AlertKind::Incident,
         _ if has_type("campaign") => AlertKind::Campaign,
         _ if has_type("vulnerability") => AlertKind::Vulnerability,
-        // Requests for information and for takedown.
+        // Request for information (RFI) and request for takedown (RFT).
         _ if kind.ends_with("case-rfi") || kind.ends_with("case-rft") => AlertKind::Request,
         _ => AlertKind::Threat,
     }
 }
 
-/// What a label `severity:<word>` says, else a property that incidents, cases and vulnerabilities of several
-/// programs have, on their own or in an extension.
+/// Returns the severity from a `severity:<value>` label, or else from the severity property that several products set
+/// on incidents, cases and vulnerabilities, directly or in an extension.
 fn severity(object: &Fields<'_>) -> Severity {
     let labels = object.texts("labels");
     if let Some(named) = labels.iter().filter_map(|label| Severity::find(label.strip_prefix("severity:")?)).max() {
@@ -212,7 +223,7 @@ fn severity(object: &Fields<'_>) -> Severity {
     }
 }
 
-/// The first of some properties that the object or an extension of it has.
+/// Returns the value of the first of `keys` that is set on the object or on one of its extensions.
 fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
     let extensions = object.object("extensions");
     let extended = extensions.iter().filter_map(|(_, extension)| parse_object(extension));
@@ -220,7 +231,7 @@ fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
     keys.iter().find_map(|key| all.iter().find_map(|fields| fields.text(key))).map(|text| text.into_owned())
 }
 
-/// Its name, else what it looks for, else the beginning of its description.
+/// Derives a title from the object's name, pattern, description or context, in that order of preference.
 fn title(kind: &str, object: &Fields<'_>) -> String {
     let text = |key: &str| object.text(key).map(|text| text.into_owned());
     let pattern = || text("pattern").map(|pattern| format!("Indicator {pattern}"));
@@ -256,7 +267,7 @@ fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
     }
 }
 
-/// Sectors and classification of a label; TLP and severity are read elsewhere.
+/// Adds a STIX label as a sector or classification code. TLP and severity labels are handled elsewhere.
 fn add_label(builder: &mut DraftBuilder, text: &str) {
     if label::parse_tlp_tag(text).is_some() || text.starts_with("severity:") {
         return;

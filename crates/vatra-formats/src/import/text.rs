@@ -1,15 +1,16 @@
-//! Foreign text made fit for an alert: control characters, length, and words for problems.
+//! Sanitisation and truncation of untrusted text for use in drafts and error messages.
 
 use std::borrow::Cow;
 
-/// Stands where a text was shortened.
+/// Marker appended to truncated text.
 pub(crate) const TRUNCATION_MARKER: &str = "[cut]";
 
-/// Characters of foreign text that a problem repeats.
+/// Maximum number of characters of untrusted text that an error message quotes.
 const EXCERPT_CHARS_MAX: usize = 80;
 
-/// The text on one line: line breaks, control characters and runs of white space become single spaces.
-/// At most `chars_max` characters, the last one an ellipsis when more was there.
+/// Collapses `text` to one line of at most `chars_max` characters.
+///
+/// Each run of whitespace and control characters becomes one space. A truncated line ends with an ellipsis.
 pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
     let mut out = String::new();
     let mut chars = 0;
@@ -30,12 +31,12 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
     Line { text: out, is_complete: true }
 }
 
-/// A text made to fit on one line.
+/// The result of [`single_line`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Line {
-    /// The line.
+    /// The collapsed text.
     pub(crate) text: String,
-    /// Whether nothing was left out.
+    /// Whether the text fitted without truncation.
     pub(crate) is_complete: bool,
 }
 
@@ -44,13 +45,13 @@ fn with_ellipsis(text: &str, chars_max: usize) -> String {
     format!("{}…", kept.trim_end())
 }
 
-/// The text with control characters other than line breaks and tabs made visible as U+FFFD.
+/// Replaces control characters other than line breaks and tabs with U+FFFD.
 pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
     let is_forbidden = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
     if text.contains(is_forbidden) { Cow::Owned(text.replace(is_forbidden, "\u{fffd}")) } else { Cow::Borrowed(text) }
 }
 
-/// Appends a paragraph.
+/// Appends `text` to `body` as a sanitised paragraph, unless it is blank.
 pub(crate) fn push_paragraph(body: &mut String, text: &str) {
     let text = text.trim();
     if text.is_empty() {
@@ -62,7 +63,8 @@ pub(crate) fn push_paragraph(body: &mut String, text: &str) {
     body.push_str(&sanitize(text));
 }
 
-/// The text with at most `bytes_max` bytes; what is cut off is replaced by a mark that says so.
+/// Truncates `text` to at most `bytes_max` bytes at a character boundary. Truncated text ends with
+/// [`TRUNCATION_MARKER`].
 pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text;
@@ -77,7 +79,7 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
     text
 }
 
-/// Foreign text as a problem repeats it: short, one line, control characters escaped.
+/// Returns a short, single-line excerpt of untrusted text for an error message, with control characters escaped.
 pub(crate) fn excerpt(text: &str) -> String {
     let head: String = text.chars().take(EXCERPT_CHARS_MAX).flat_map(char::escape_debug).collect();
     if text.chars().nth(EXCERPT_CHARS_MAX).is_some() { format!("{head}…") } else { head }

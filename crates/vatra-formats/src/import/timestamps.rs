@@ -1,18 +1,20 @@
-//! Times as foreign programs write them.
+//! Lenient parsing of the timestamp notations that third-party tools produce.
 
 use vatra_model::WallMs;
 use vatra_model::time::WALL_MS_MAX;
 
 use crate::import::json::number;
 
-/// Unix times below this are seconds; it is the year 5138.
+/// Unix times below this value are in seconds. In seconds, it corresponds to the year 5138.
 const SECONDS_BELOW: i64 = 100_000_000_000;
-/// Unix times below this are milliseconds, all others microseconds.
+/// Larger Unix times below this value are in milliseconds, and all others are in microseconds.
 const MILLIS_BELOW: i64 = 100_000_000_000_000;
 
-/// The moment that a text names: RFC 3339, also with `+0000`, with a space, without seconds, zone (then UTC) or
-/// clock time (then midnight), or Unix time in seconds, milliseconds or microseconds. `None` for 0, which
-/// stands for no time, and for what is no time from 1970 to 9999.
+/// Parses an RFC 3339 timestamp, or a Unix time in seconds, milliseconds or microseconds.
+///
+/// Also accepts an offset without a colon (`+0000`), a space as the separator, and missing seconds, time zone (UTC is
+/// assumed) or time of day (midnight is assumed). Returns `None` for 0, which means "not set", and for anything that is
+/// not a time between 1970 and 9999.
 pub(crate) fn parse(text: &str) -> Option<WallMs> {
     let text = text.trim();
     if let Some(at) = WallMs::parse(text) {
@@ -42,7 +44,7 @@ pub(crate) fn parse(text: &str) -> Option<WallMs> {
 
 fn from_unix(unix: i64, text: &str) -> Option<WallMs> {
     let ms = match unix {
-        // Digits without a sign and separators that are a day: 20261120.
+        // Eight digits in this range are a date such as 20261120.
         19_700_101..=99_991_231 if text.len() == 8 => {
             return WallMs::parse(&format!("{}-{}-{}T00:00:00Z", &text[..4], &text[4..6], &text[6..]));
         }

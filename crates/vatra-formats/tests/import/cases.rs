@@ -1,4 +1,4 @@
-//! What people who run MISP, OpenCTI and TAXII reported, each with the right value.
+//! Regression tests for cases reported by operators of MISP, OpenCTI and TAXII servers.
 
 use vatra_formats::{Format, ImportDefaults, ProblemCause, detect};
 use vatra_model::draft::AlertDraft;
@@ -111,7 +111,7 @@ fn updated_item_keeps_external_id_and_changes_draft() {
         assert_eq!(problems(old, format, &ImportDefaults::default()), []);
         let (old, new) = (all(old, format, &ImportDefaults::default()), all(new, format, &ImportDefaults::default()));
         assert_eq!(old[0].external_id, new[0].external_id);
-        // Both catalogues name one release, which happens: only the content tells that they differ.
+        // Both catalogues have the same release date, as happens in practice, so only their content differs.
         assert!(old[0].source_modified.is_some() && old[0].source_modified <= new[0].source_modified);
         assert_ne!(old[0].result, new[0].result);
     }

@@ -1,4 +1,4 @@
-//! Security advisories.
+//! Tests for the CSAF importer.
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
@@ -8,7 +8,7 @@ use crate::{all, drafts, skipped, unlabelled_is_clear};
 
 const ADVISORY: &[u8] = include_bytes!("../../data/cases/csaf.json");
 
-/// An advisory of a vendor, with some parts of `document` changed.
+/// Returns the sample vendor advisory with the given fields of `document` replaced.
 fn advisory(changes: Value) -> Value {
     let mut advisory: Value = serde_json::from_slice(ADVISORY).expect("valid JSON");
     for (name, value) in changes.as_object().expect("an object") {

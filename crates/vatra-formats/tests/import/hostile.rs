@@ -1,4 +1,4 @@
-//! Hostile bytes: whatever comes in, an import ends, does not panic, and yields only drafts that pass their check.
+//! Robustness tests: for any input, an import terminates, does not panic, and yields only valid drafts.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -20,7 +20,7 @@ fn check(bytes: &[u8], format: Format, defaults: &ImportDefaults) {
             Ok(ImportedItem::Alert(mut draft)) => {
                 assert_eq!(draft.check(), Ok(()));
                 assert_eq!(draft.external_id, Some(imported.external_id));
-                // Indicators that one change cannot hold get parts of their own.
+                // Indicators that do not fit into one change are split into separate parts.
                 draft.indicators.clear();
                 draft.into_create("UA".parse().expect("a code"), [0; 16]).expect("fits");
             }
@@ -115,7 +115,7 @@ proptest! {
         check(&bytes, read_as.unwrap_or(own), &permissive_defaults());
     }
 
-    /// Values of the extracts replaced by others, so that the JSON stays whole and the mapping is reached.
+    /// Replaces values in the extracts, so that the JSON stays well-formed and reaches the mapping code.
     #[test]
     fn substituted_values_never_produce_invalid_draft(
         which in 0..EXTRACTS.len(), seed in any::<u64>(), words in prop::collection::vec(r"(?s).{0,300}", 1..6),
@@ -138,7 +138,7 @@ proptest! {
     }
 }
 
-/// Replaces about one in sixteen values (xorshift; the seed makes it repeatable).
+/// Replaces about one in sixteen values, chosen by a seeded xorshift generator.
 fn replace(value: &mut serde_json::Value, state: &mut u64, words: &[String]) {
     *state ^= *state << 13;
     *state ^= *state >> 7;

@@ -1,4 +1,4 @@
-//! The catalogue of CISA.
+//! Tests for the CISA KEV importer.
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ItemLocation, import};

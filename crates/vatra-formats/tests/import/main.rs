@@ -1,4 +1,4 @@
-//! Imports of the licensed extracts in `data`, of half-broken files and of hostile bytes.
+//! Import tests with the licensed extracts in `data`, partly invalid files and hostile input.
 
 mod cases;
 mod csaf;
@@ -20,7 +20,7 @@ const CRUTCH: &[u8] = include_bytes!("../../data/misp/misp-turla-crutch-event.js
 const POISON_IVY: &[u8] = include_bytes!("../../data/stix/poisonivy.json");
 const C2: &[u8] = include_bytes!("../../data/stix/indicators-for-C2-with-COA.json");
 
-/// All extracts with their formats.
+/// Every extract with its format.
 const EXTRACTS: [(&[u8], Format); 7] = [
     (KEV, Format::Kev),
     (ALDERAAN, Format::Misp),
@@ -39,7 +39,7 @@ fn all(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<Imported>
     import(bytes, format, defaults).collect()
 }
 
-/// The drafts of a file that has no problems.
+/// Imports a file and returns its drafts. Panics on any problem or withdrawal.
 fn drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertDraft> {
     let draft = |imported: Imported| match imported.result {
         Ok(ImportedItem::Alert(draft)) => *draft,
@@ -49,7 +49,7 @@ fn drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertD
     import(bytes, format, defaults).map(draft).collect()
 }
 
-/// The drafts of a file, whatever else is in it.
+/// Imports a file and returns its drafts, ignoring problems and withdrawals.
 fn valid_drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<AlertDraft> {
     let draft = |imported: Imported| match imported.result {
         Ok(ImportedItem::Alert(draft)) => Some(*draft),
@@ -58,14 +58,14 @@ fn valid_drafts(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<
     import(bytes, format, defaults).filter_map(draft).collect()
 }
 
-/// What a file has that no alert holds, by type.
+/// Imports a file and returns the number of skipped objects by type.
 fn skipped(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(String, usize)> {
     let mut importer = import(bytes, format, defaults);
     importer.by_ref().for_each(drop);
     importer.skipped().clone().into_iter().collect()
 }
 
-/// The problems of a file, with their places.
+/// Imports a file and returns the location and message of each problem.
 fn problems(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(ItemLocation, String)> {
     let problem = |imported: Imported| Some((imported.location, imported.result.err()?.to_string()));
     import(bytes, format, defaults).filter_map(problem).collect()

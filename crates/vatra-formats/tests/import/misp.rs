@@ -1,4 +1,4 @@
-//! MISP events.
+//! Tests for the MISP importer.
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ProblemCause};
@@ -14,7 +14,7 @@ fn tags(names: &[&str]) -> Value {
     names.iter().map(|name| json!({"name": name})).collect()
 }
 
-/// An event labelled TLP:CLEAR with some fields changed.
+/// Returns a TLP:CLEAR event with the given fields replaced.
 fn event(changes: Value) -> Value {
     let mut event = json!({
         "uuid": UUID, "info": "Test", "date": "2026-11-20", "threat_level_id": "1", "timestamp": "1763600000",

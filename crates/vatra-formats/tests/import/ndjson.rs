@@ -1,4 +1,4 @@
-//! Our own alerts, line by line.
+//! Tests for the NDJSON importer.
 
 use vatra_formats::import::LINE_BYTES_MAX;
 use vatra_formats::{Format, ImportDefaults, ItemLocation};
@@ -33,10 +33,10 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
         .collect();
     assert_eq!(lines, [3, 4, 5, 6, 7, 9]);
     for ((_, problem), part) in reported.iter().zip([
-        "is not JSON",
-        "audience: needs readers",
+        "is not valid JSON",
+        "audience: is required when tlp is",
         "titel: is not a known field",
-        "exercise: must be a text",
+        "exercise: must be a string",
         "is a duplicate of line 1",
         "invalid UTF-8 at byte 2 of the line",
     ]) {
@@ -55,7 +55,7 @@ fn external_id_is_kept_or_derived_from_line() {
     let given = SMALLEST.replace("{\"kind\"", "{\"external_id\":\"ours:1\",\"kind\"");
     let drafts = drafts(format!("{given}\n  {SMALLEST} \n").as_bytes(), Format::Ndjson, &no_defaults());
     assert_eq!(drafts[0].external_id.as_deref(), Some("ours:1"));
-    // SHA-256 of the line without the blanks around it: the golden value keeps imports idempotent across versions.
+    // SHA-256 of the trimmed line. This golden value keeps imports idempotent across versions.
     assert_eq!(drafts[1].external_id.as_deref(), Some("line:bff9a603bc5165510d5fc5568b9c0921"));
 }
 

@@ -1,4 +1,4 @@
-//! STIX bundles.
+//! Tests for the STIX importer.
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, ProblemCause, detect};
@@ -16,7 +16,7 @@ fn id(kind: &str, number: u32) -> String {
     format!("{kind}--00000000-0000-4000-8000-{number:012}")
 }
 
-/// An object marked TLP:CLEAR, with some properties changed.
+/// Returns a TLP:CLEAR object with the given properties replaced.
 fn object(kind: &str, number: u32, changes: Value) -> Value {
     let mut object = json!({
         "type": kind, "spec_version": "2.1", "id": id(kind, number), "name": format!("{kind} {number}"),
@@ -83,7 +83,7 @@ fn malware_with_indicators_and_course_of_action_becomes_one_alert() {
 }
 
 #[test]
-fn uncontained_objects_become_separate_alerts() {
+fn objects_outside_reports_become_separate_alerts() {
     let kinds: Vec<AlertKind> = read(json!([
         object("campaign", 1, json!({"first_seen": "2026-01-01T00:00:00Z"})),
         object(
@@ -429,7 +429,7 @@ fn malformed_values_do_not_invalidate_report() {
 
 #[test]
 fn excessive_references_exhaust_parsing_budget() {
-    // 200 reports that all refer to the same large objects: reading each part anew would take very long.
+    // 200 reports reference the same large objects, so parsing every part for every report would be very slow.
     let large: Vec<Value> = (0..100).map(|n| indicator(n, json!({"x": "x".repeat(20_000)}))).collect();
     let refs: Vec<String> = (0..100).map(|n| id("indicator", n)).collect();
     let reports = (0..200).map(|n| object("report", n, json!({"object_refs": refs})));

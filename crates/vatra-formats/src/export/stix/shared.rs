@@ -1,4 +1,5 @@
-//! Objects that belong to no record and that many refer to: markings, members, sectors, countries, our extension.
+//! STIX objects that are shared between records: markings, members, sectors, countries and the Vatra extension
+//! definition.
 
 use std::sync::LazyLock;
 
@@ -8,9 +9,9 @@ use vatra_model::schema::enums::{Handling, Sector, Tlp};
 
 use crate::export::{Publisher, named_uuid, sector_names, strip_empty, tlp_label};
 
-/// What holds the fields for which STIX has no property.
+/// ID of the extension that carries the fields for which STIX has no property.
 pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
-/// When all of these were made.
+/// Fixed creation time of the shared objects.
 const CREATED: &str = "2026-01-01T00:00:00.000Z";
 
 fn object(kind: &str, name: &str, mut fields: Value) -> Value {
@@ -22,7 +23,7 @@ fn object(kind: &str, name: &str, mut fields: Value) -> Value {
     strip_empty(fields)
 }
 
-/// The definition of our extension, after its author.
+/// The identity that authored the Vatra extension, followed by the extension definition.
 pub(super) static EXTENSION_OBJECTS: LazyLock<[Value; 2]> = LazyLock::new(extension);
 
 pub(super) static TLPS: LazyLock<Vec<Value>> = LazyLock::new(|| Tlp::ALL.iter().copied().map(tlp).collect());
@@ -39,7 +40,7 @@ fn extension() -> [Value; 2] {
     [project, definition]
 }
 
-/// A marking of TLP 2.0, as OASIS has published it.
+/// Returns a TLP 2.0 marking definition, as published by OASIS.
 fn tlp(tlp: Tlp) -> Value {
     let uuid = match tlp {
         Tlp::Clear => "94868c89-83c2-464b-929b-a1a8aa3c8487",
@@ -80,7 +81,7 @@ pub(super) fn country(code: &str) -> Value {
     object("location", code, fields)
 }
 
-/// Every shared object that there can be.
+/// Returns every shared object that an exported record can reference.
 pub fn all_shared(publisher: &Publisher) -> Vec<super::Object> {
     let mut all = Vec::from(extension());
     all.extend(Tlp::ALL.iter().copied().map(tlp));

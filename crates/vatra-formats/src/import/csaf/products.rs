@@ -1,13 +1,13 @@
-//! The product tree of an advisory: which names stand behind its product ids.
+//! Resolution of product IDs to names, using an advisory's product tree.
 
 use std::collections::BTreeMap;
 
 use crate::import::json::Fields;
 
-/// Branches around each other that are read; the item's own nesting is bounded too.
+/// Maximum depth of nested `branches` that is traversed. The JSON nesting limit of the item also applies.
 const BRANCH_DEPTH_MAX: usize = 32;
 
-/// Names of products by id.
+/// Map from product or product group ID to display name.
 #[derive(Debug, Default)]
 pub(super) struct Products(BTreeMap<String, String>);
 
@@ -48,7 +48,7 @@ impl Products {
         }
     }
 
-    /// The name of a product, or its id if the tree does not tell it.
+    /// Returns the name of a product, or `id` itself if the tree does not define it.
     pub(super) fn name<'p>(&'p self, id: &'p str) -> &'p str {
         self.0.get(id).map_or(id, String::as_str)
     }

@@ -1,4 +1,4 @@
-//! What an advisory says of each vulnerability: number, score, products, threats and what to do.
+//! Mapping of an advisory's `vulnerabilities`: IDs, scores, product status, threats and remediations.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,14 +11,14 @@ use crate::import::csaf::products::Products;
 use crate::import::json::{Fields, texts};
 use crate::import::text::{push_paragraph, single_line};
 
-/// Names of products in one list.
+/// Maximum number of product names in one list.
 const PRODUCTS_NAMED_MAX: usize = 40;
-/// Characters of one of them.
+/// Maximum length of a product name, in characters.
 const PRODUCT_CHARS_MAX: usize = 160;
-/// Characters of what is said of one vulnerability.
+/// Maximum length of the description of one vulnerability, in characters.
 const NOTE_CHARS_MAX: usize = 800;
 
-/// Ids of products by what is said of them, for all vulnerabilities together.
+/// Product IDs grouped by status, merged across all vulnerabilities.
 #[derive(Default)]
 struct Statuses<'a> {
     affected: BTreeSet<Cow<'a, str>>,
@@ -26,7 +26,7 @@ struct Statuses<'a> {
     under_investigation: BTreeSet<Cow<'a, str>>,
 }
 
-/// Puts the vulnerabilities into the alert.
+/// Adds `vulnerabilities` to the draft, and raises its severity to match the highest CVSS score.
 pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], products: &Products) {
     let mut statuses = Statuses::default();
     for vulnerability in vulnerabilities {
@@ -56,15 +56,15 @@ pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], p
     builder.severity = highest.map_or(builder.severity, |score| builder.severity.max(severity(score)));
 }
 
-/// Its CVE number, else the first other id.
+/// Returns the vulnerability's CVE ID, or else its first other ID.
 fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
     let other = || vulnerability.objects("ids").iter().find_map(|id| Some(id.text("text")?.into_owned()));
     vulnerability.text("cve").map(|cve| cve.into_owned()).or_else(other)
 }
 
-/// The highest base score, in tenths.
+/// Returns the highest CVSS base score, in tenths.
 fn highest_score(vulnerability: &Fields<'_>) -> Option<u32> {
-    // 2.0 has `scores`, 2.1 `metrics` with the scores under `content`.
+    // CSAF 2.0 has `scores`; 2.1 has `metrics`, with the scores under `content`.
     let metrics = vulnerability.objects("metrics");
     let scores = vulnerability.objects("scores").into_iter();
     let scores = scores.chain(metrics.iter().map(|metric| metric.object("content")));
@@ -77,7 +77,8 @@ fn highest_score(vulnerability: &Fields<'_>) -> Option<u32> {
     scores.filter_map(score).max()
 }
 
-/// A score says how bad a weakness is, not that somebody is under attack: never extreme.
+/// Maps a CVSS score in tenths to a severity. The result is never `extreme`, because a score rates a weakness and does
+/// not imply an ongoing attack.
 fn severity(score: u32) -> Severity {
     match score {
         0 => Severity::Unknown,
@@ -102,7 +103,7 @@ fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, sc
     }
 }
 
-/// What to do, each once, with its address where there is one.
+/// Appends each remediation and its URL to the instruction, skipping texts that are already in `seen`.
 fn add_remediations(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, seen: &mut BTreeSet<String>) {
     for remediation in vulnerability.objects("remediations") {
         let category = remediation.text("category").unwrap_or_default();

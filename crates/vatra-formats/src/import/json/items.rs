@@ -1,4 +1,4 @@
-//! The list of items that a document is or has, read one by one so that a break costs only what follows it.
+//! Incremental extraction of a document's array of items. A syntax error loses only the items after it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,41 +10,41 @@ use crate::import::ImportProblem;
 use crate::import::json::{Key, scalar};
 use crate::import::text::excerpt;
 
-/// Items that one file may have.
+/// Maximum number of items in one file.
 pub const ITEMS_MAX: usize = 1_000_000;
-/// Keys of a document, beside its list, that are kept.
+/// Maximum number of other top-level fields that are retained.
 const HEAD_KEYS_MAX: usize = 32;
-/// Bytes of such a key and of its value.
+/// Maximum size of the key and of the value of a retained top-level field, in bytes.
 const HEAD_BYTES_MAX: usize = 256;
 
-/// The items of a document, each still as JSON text.
+/// The items of a document, as unparsed JSON.
 #[derive(Debug, Default)]
 pub(crate) struct Items<'a> {
-    /// The items up to [`ITEMS_MAX`], or up to the place where the document broke off.
+    /// The items up to [`ITEMS_MAX`] or the first syntax error.
     pub(crate) items: Vec<&'a RawValue>,
-    /// Items past [`ITEMS_MAX`].
+    /// Number of items beyond the limit.
     pub(crate) excess: usize,
-    /// Whether there was such a list at all.
+    /// Whether the document contains the expected array.
     pub(crate) has_list: bool,
-    /// Short values of the document's other keys.
+    /// Short scalar values of the other top-level fields.
     head: BTreeMap<String, String>,
-    /// Why the document could not be read to its end.
+    /// The parse error, if the document could not be read to the end.
     pub(crate) parse_error: Option<String>,
 }
 
 impl<'a> Items<'a> {
-    /// The elements of the list under `key` of the document, or of the document itself if it is a list.
+    /// Extracts the elements of the array under `key`, or of the document itself if it is an array.
     pub(crate) fn from_document(bytes: &'a [u8], key: &str) -> Items<'a> {
         let mut items = Items::default();
         let mut reader = serde_json::Deserializer::from_slice(bytes);
         let document = Document { key, items: &mut items };
         let end = document.deserialize(&mut reader).and_then(|()| reader.end());
-        // Its position counts from the start of the file, so it is kept.
+        // Keep the line and column in this error, because they are relative to the file.
         items.parse_error = end.err().map(|error| excerpt(&error.to_string()));
         items
     }
 
-    /// As [`Items::of_document`]; a document without such a list is the one item.
+    /// Extracts items like [`Items::from_document`], but treats a document without the array as a single item.
     pub(crate) fn from_list_or_single(bytes: &'a [u8], key: &str) -> Items<'a> {
         let mut items = Items::from_document(bytes, key);
         if !items.has_list && items.parse_error.is_none() {
@@ -57,12 +57,12 @@ impl<'a> Items<'a> {
         items
     }
 
-    /// The value of another key of the document, if it is short and no list or object.
+    /// Returns the value of another top-level field, if it is a short scalar.
     pub(crate) fn head(&self, key: &str) -> Option<&str> {
         self.head.get(key).map(String::as_str)
     }
 
-    /// What is wrong with the document beyond its items, said after them.
+    /// Returns the document-level problem, if any: a syntax error, a missing array under `key`, or too many items.
     pub(crate) fn problem(&self, key: &str) -> Option<ImportProblem> {
         match &self.parse_error {
             Some(error) => Some(ImportProblem::new("", format!("invalid JSON: {error}"))),
@@ -118,7 +118,7 @@ impl<'de: 'a, 'a> Visitor<'de> for Document<'_, '_, 'a> {
     }
 }
 
-/// Fills in the elements of a list. Any other value is passed over.
+/// Visitor that collects the elements of an array and ignores any other value.
 pub(super) struct List<'i, 'a> {
     pub(super) items: &'i mut Items<'a>,
     pub(super) count_max: usize,

@@ -1,4 +1,4 @@
-//! The attributes of an event and of its objects, sorted into indicators, references, vulnerabilities and text.
+//! Mapping of the attributes of a MISP event and its objects to indicators, references, vulnerabilities and body text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,26 +16,27 @@ use crate::import::misp::{earlier, part_label};
 use crate::import::patterns;
 use crate::import::text::{push_paragraph, single_line};
 
-/// Types whose value is text for people.
+/// Attribute types whose value is free text.
 const TEXT_TYPES: &[&str] =
     &["campaign-id", "campaign-name", "comment", "target-external", "target-location", "text", "threat-actor"];
-/// Types that stand beside a vulnerability without making the event about something else.
+/// Attribute types that may occur in an event that is only about vulnerabilities.
 const VULNERABILITY_TYPES: &[&str] = &["cpe", "link", "vulnerability", "weakness"];
-/// Characters of the text that names where a link leads.
+/// Maximum length of the description of a link, in characters.
 const SOURCE_CHARS_MAX: usize = 250;
-/// Attributes of one event that are looked at.
+/// Maximum number of attributes read from one event.
 const ATTRIBUTES_MAX: usize = 200_000;
 
-/// What an event is about, by its attributes.
+/// The topic of an event, inferred from its attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventTopic {
-    /// Vulnerabilities, and what is said of them.
+    /// The event contains only vulnerabilities and information about them.
     Vulnerabilities,
-    /// Anything else.
+    /// Any other event.
     Other,
 }
 
-/// Sorts the attributes into the finding, and counts in `left_out` what belongs to them and has no place there.
+/// Adds the event's attributes to the draft and returns the event's topic. Attached data that an alert cannot represent
+/// is counted in `skipped`.
 pub(super) fn read(
     builder: &mut DraftBuilder,
     event: &Event<'_>,
@@ -75,18 +76,18 @@ struct AttributeMapper<'f> {
     visited: usize,
     excess: usize,
     texts: Vec<String>,
-    /// Types that have no place in an alert, with how often they occur.
+    /// Number of attributes of each type that an alert cannot represent.
     unsupported: BTreeMap<String, usize>,
-    /// Attributes with a label that is too strict.
+    /// Number of attributes omitted because of their label or distribution.
     restricted: usize,
-    /// Those that the importer lets in all the same.
+    /// Number of restricted attributes included because the operator relabelled them.
     relabelled: usize,
     unreadable: usize,
     onset: Option<WallMs>,
     only_vulnerabilities: bool,
 }
 
-/// The object that an attribute belongs to.
+/// The MISP object that contains an attribute.
 struct Object<'a> {
     name: String,
     label: Label,
@@ -195,7 +196,7 @@ impl AttributeMapper<'_> {
         }
     }
 
-    /// Counts what hangs on an attribute or object and has no place in an alert.
+    /// Counts the data attached to an attribute or object that an alert cannot represent.
     fn count_skipped_children(&mut self, part: &Fields<'_>) {
         for kind in ["Galaxy", "Note", "Opinion", "ShadowAttribute", "Sighting"] {
             self.count_skipped(part, kind);
@@ -231,7 +232,7 @@ impl AttributeMapper<'_> {
     }
 }
 
-/// An attribute without a uuid is known by its content.
+/// Derives an indicator ID from the type and value of an attribute that has no UUID.
 fn content_id(kind: &str, value: &str) -> String {
     let hash = Sha256::new().chain_update(kind).chain_update([0]).chain_update(value).finalize();
     hash[..16].iter().fold("value:".to_owned(), |id, byte| format!("{id}{byte:02x}"))

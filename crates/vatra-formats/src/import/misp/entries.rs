@@ -1,4 +1,5 @@
-//! What stands in a file of MISP: whole events in any wrapper, or attributes and objects that a search found.
+//! Extraction of events from a MISP file: unwraps complete events, and groups the attributes and objects of search
+//! results by event.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +10,20 @@ use crate::import::json::{Fields, elements, parse_object};
 use crate::import::misp::tags::Tags;
 use crate::import::{ImportProblem, ItemLocation};
 
-/// Wrappers around each other that are opened.
+/// Maximum number of nested wrappers that are unwrapped.
 const WRAPPERS_MAX: usize = 8;
 
-/// Something that may become an alert.
+/// A candidate for one alert.
 pub(super) enum Entry<'a> {
-    /// A whole event.
+    /// A complete event.
     Whole(&'a RawValue),
-    /// What a search selected from one event.
+    /// The search results that belong to one event.
     Selection(Selection<'a>),
-    /// Neither.
+    /// An item that is neither an event nor a search result.
     Invalid(ImportProblem),
 }
 
-/// Attributes and objects of one event.
+/// The attributes and objects that a search returned for one event.
 #[derive(Default)]
 pub(super) struct Selection<'a> {
     event: Option<&'a RawValue>,
@@ -30,18 +31,18 @@ pub(super) struct Selection<'a> {
     objects: Vec<&'a RawValue>,
 }
 
-/// An event, ready to be read.
+/// A parsed event with its attributes and objects.
 pub(super) struct Event<'a> {
     pub(super) fields: Fields<'a>,
     pub(super) attributes: Vec<&'a RawValue>,
     pub(super) objects: Vec<&'a RawValue>,
-    /// Attributes and objects that there are too many of.
+    /// Number of attributes and objects beyond the limit.
     pub(super) excess: usize,
-    /// Whether it is only a part of the event.
+    /// Whether this is a selection of search results and not the complete event.
     pub(super) is_selection: bool,
 }
 
-/// Sorts the items of a file.
+/// Unwraps the items of a file and groups them into entries, in order of first appearance.
 pub(super) fn group<'a>(items: &[&'a RawValue]) -> Vec<(ItemLocation, Entry<'a>)> {
     let mut grouper = EntryGrouper { entries: Vec::new(), selections: BTreeMap::new() };
     for (index, item) in items.iter().enumerate() {
@@ -52,7 +53,7 @@ pub(super) fn group<'a>(items: &[&'a RawValue]) -> Vec<(ItemLocation, Entry<'a>)
 
 struct EntryGrouper<'a> {
     entries: Vec<(ItemLocation, Entry<'a>)>,
-    /// Where the selection of each event stands among the entries.
+    /// Index into `entries` of each event's selection, keyed by event UUID or ID.
     selections: BTreeMap<String, usize>,
 }
 
@@ -69,14 +70,14 @@ impl<'a> EntryGrouper<'a> {
         if has("meta-category") || has("template_uuid") {
             return self.add_to_selection(location, &fields, item, |selection| &mut selection.objects);
         }
-        // An event has these beside its attributes; a wrapper has nothing but what it wraps.
+        // An event has these fields in addition to its attributes, whereas a wrapper has only its contents.
         if has("uuid") || has("info") || has("threat_level_id") || wrappers == WRAPPERS_MAX {
             return self.entries.push((location, Entry::Whole(item)));
         }
         let lists: Vec<&RawValue> =
             ["response", "Event", "Attribute", "Object"].iter().filter_map(|key| fields.get(key)).collect();
         let wrapped: Vec<&RawValue> = lists.iter().flat_map(|list| elements(Some(list)).0).collect();
-        // A search may find nothing.
+        // An empty array is an empty search result and produces no entry.
         if wrapped.is_empty() && !lists.iter().any(|list| list.get().starts_with('[')) {
             return self.entries.push((location, Entry::Whole(item)));
         }
@@ -85,7 +86,7 @@ impl<'a> EntryGrouper<'a> {
         }
     }
 
-    /// Adds an attribute or object to the selection of its event.
+    /// Adds an attribute or object to the selection of its event, creating the selection if necessary.
     fn add_to_selection(
         &mut self,
         location: ItemLocation,
@@ -107,7 +108,7 @@ impl<'a> EntryGrouper<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The event, with its attributes and objects.
+    /// Parses the entry into an event with its attributes and objects.
     pub(super) fn into_event(self) -> Result<Event<'a>, ImportProblem> {
         match self {
             Entry::Invalid(problem) => Err(problem),
@@ -134,7 +135,7 @@ impl<'a> Entry<'a> {
 }
 
 impl Event<'_> {
-    /// The tags of the event. Attributes of a search may carry those that they inherit from it.
+    /// Returns the event's tags. For search results, this includes the tags that the attributes inherit from the event.
     pub(super) fn tags(&self) -> Tags {
         let mut tags = Tags::parse(&self.fields);
         if self.is_selection {
@@ -145,7 +146,8 @@ impl Event<'_> {
         tags
     }
 
-    /// When its source last changed it.
+    /// Returns the event's modification time. For search results, falls back to the latest timestamp of an attribute or
+    /// object.
     pub(super) fn modified(&self) -> Option<WallMs> {
         let parts =
             || self.attributes.iter().chain(&self.objects).filter_map(|part| parse_object(part)?.time("timestamp"));

@@ -1,4 +1,4 @@
-//! What the tags of an event or attribute say.
+//! Interpretation of the tags of a MISP event or attribute.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::sectors;
 
-/// Taxonomies of classified or otherwise restricted information, whose words are not known here.
+/// Taxonomies for classified or otherwise restricted information. Their values are treated as unrecognised markings.
 const RESTRICTIVE_TAXONOMIES: &[&str] = &[
     "cssa:sharing-class=",
     "data-classification:",
@@ -22,7 +22,7 @@ const RESTRICTIVE_TAXONOMIES: &[&str] = &[
     "nato:",
 ];
 
-/// The meaning of some tags.
+/// The information extracted from a set of tags.
 #[derive(Debug, Default)]
 pub(super) struct Tags {
     pub(super) label: Label,
@@ -30,22 +30,22 @@ pub(super) struct Tags {
     pub(super) confidence: Option<i64>,
     pub(super) sectors: BTreeSet<Sector>,
     pub(super) handling: BTreeSet<Handling>,
-    /// The tag that names an exercise.
+    /// The first tag that marks an exercise.
     pub(super) exercise: Option<String>,
-    /// All tags but labels, in order.
+    /// All tags except TLP labels and handling restrictions, in order.
     pub(super) classification: Vec<String>,
 }
 
 impl Tags {
-    /// The value of a tag that our own feed writes, such as `vatra:severity="extreme"`.
+    /// Returns the value of a tag written by Vatra's own feed, such as `vatra:severity="extreme"`.
     pub(super) fn vatra_value(&self, name: &str) -> Option<&str> {
         self.classification
             .iter()
             .find_map(|tag| tag.strip_prefix("vatra:")?.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
     }
 
-    /// Reads the tags of an event or a part of it, and those of its galaxy clusters, which usually stand among
-    /// the tags as well.
+    /// Parses the tags of an event or part, including the tags of its galaxy clusters, which usually duplicate ordinary
+    /// tags.
     pub(super) fn parse(part: &Fields<'_>) -> Tags {
         let mut tags = Tags::default();
         for (name, _) in names(part) {
@@ -59,7 +59,7 @@ impl Tags {
         tags
     }
 
-    /// Reads the tags that an attribute has from its event.
+    /// Adds the tags that an attribute inherits from its event.
     pub(super) fn add_inherited(&mut self, attribute: &Fields<'_>) {
         for (name, _) in names(attribute).into_iter().filter(|(_, inherited)| *inherited) {
             self.add(&name);
@@ -84,7 +84,7 @@ impl Tags {
         self.sectors.extend(sectors::from_tag(tag));
         self.confidence = self.confidence.or(confidence(&lower));
         if let Some(kind) = kind(&lower) {
-            // Our own word for it wins over a taxonomy's.
+            // An explicit `vatra:kind` tag takes precedence over a taxonomy tag.
             let is_vatra_tag = lower.starts_with("vatra:");
             self.kind = if is_vatra_tag { Some(kind) } else { self.kind.or(Some(kind)) };
         }
@@ -94,8 +94,9 @@ impl Tags {
     }
 }
 
-/// The names of the tags of an event or a part of it, and whether each is inherited from the event. Old exports
-/// wrap them in `EventTag` or `AttributeTag`, some programs write bare names.
+/// Returns the name of each tag of an event or part, and whether the tag is inherited from the event.
+///
+/// Old exports wrap tags in `EventTag` or `AttributeTag`, and some producers write bare names.
 fn names<'a>(part: &Fields<'a>) -> Vec<(Cow<'a, str>, bool)> {
     let mut names = Vec::new();
     for tag in ["Tag", "EventTag", "AttributeTag"].iter().flat_map(|key| part.all(key)) {
@@ -109,7 +110,7 @@ fn names<'a>(part: &Fields<'a>) -> Vec<(Cow<'a, str>, bool)> {
     names
 }
 
-/// The label of `tlp:red`, and of another taxonomy's word for it such as `iep2-policy:tlp="red"`.
+/// Parses a TLP tag such as `tlp:red`, or its equivalent in another taxonomy, such as `iep2-policy:tlp="red"`.
 fn tlp(tag: &str) -> Option<Tlp> {
     let of_other = || {
         let lower = tag.to_ascii_lowercase();
@@ -121,7 +122,7 @@ fn tlp(tag: &str) -> Option<Tlp> {
     label::parse_tlp_tag(tag).or_else(of_other)
 }
 
-/// Restrictions on use, with any blanks in them.
+/// Parses a Chatham House Rule or PAP tag, ignoring whitespace.
 fn handling(tag: &str) -> Option<Handling> {
     if label::is_chatham_house(tag) {
         return Some(Handling::ChathamHouse);
@@ -129,8 +130,8 @@ fn handling(tag: &str) -> Option<Handling> {
     label::parse_pap(tag)
 }
 
-/// `vatra:kind="outage"`, or a code of the Reference Security Incident Taxonomy: something that happened,
-/// unless it says otherwise.
+/// Infers the alert kind from a tag such as `vatra:kind="outage"` or from a Reference Security Incident Taxonomy (RSIT)
+/// tag. An RSIT tag implies an incident unless it has a more specific mapping.
 fn kind(tag: &str) -> Option<AlertKind> {
     let (machine, value) = tag.split_once('=').unwrap_or((tag, ""));
     match (machine, value.trim_matches('"')) {
@@ -143,7 +144,8 @@ fn kind(tag: &str) -> Option<AlertKind> {
     }
 }
 
-/// `misp:confidence-level` as its taxonomy counts, `osint:certainty` as it says.
+/// Returns the confidence in percent: the taxonomy's numerical value for `misp:confidence-level`, or the literal value
+/// for `osint:certainty`.
 fn confidence(tag: &str) -> Option<i64> {
     let (machine, value) = tag.split_once('=')?;
     match (machine, value.trim_matches('"')) {

@@ -1,4 +1,5 @@
-//! The objects of a file by id: what refers to what, which become alerts, and how they are marked.
+//! Object graph of a STIX file: indexes objects by ID, resolves references and markings, and selects the objects that
+//! become alerts.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -15,11 +16,11 @@ use crate::import::stix::observables;
 use crate::import::timestamps;
 use crate::import::{ImportDefaults, ImportProblem};
 
-/// Types that are alerts of their own when no container refers to them.
+/// Types that become separate alerts if no container references them.
 const STANDALONE_TYPES: &[&str] = &["incident", "campaign", "vulnerability", "indicator"];
-/// Types that are alerts of their own when there is something to look for them by.
+/// Types that become separate alerts if they are related to an indicator or observable.
 const SUBJECT_TYPES: &[&str] = &["infrastructure", "intrusion-set", "malware", "threat-actor", "tool"];
-/// Types that say something about other objects.
+/// Types that annotate other objects.
 pub(super) const ANNOTATION_TYPES: &[&str] = &[
     "language-content",
     "note",
@@ -30,67 +31,69 @@ pub(super) const ANNOTATION_TYPES: &[&str] = &[
     "x-misp-event-report",
     "x-opencti-task",
 ];
-/// Standard types that refer to other objects without gathering them into something of its own.
+/// Standard types that reference other objects but are not containers.
 const NON_CONTAINER_TYPES: &[&str] = &["malware-analysis", "observed-data", "relationship"];
-/// References to observables inside an object, such as the samples of malware, are properties with these ends.
+/// Property name suffixes that denote embedded references to observables, such as the samples of a malware object.
 const REF_SUFFIXES: &[&str] = &["_ref", "_refs"];
-/// Properties with such ends that are about something else.
+/// Properties that have such a suffix but are not embedded references to observables.
 const NOT_EMBEDDED: &[&str] = &["created_by_ref", "object_marking_refs", "object_refs"];
-/// Bytes of one object: a report that refers to 20,000 indicators has more than one MiB.
+/// Maximum size of one object, in bytes. A report that references 20,000 indicators exceeds 1 MiB.
 const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bundles around each other that are opened.
+/// Maximum number of nested bundles that are unwrapped.
 const BUNDLE_DEPTH_MAX: usize = 8;
-/// How often the text of the whole file may be read, so that a small file with endless references ends soon.
+/// Parsing budget as a multiple of the file size. Prevents a small file with very many references from consuming
+/// unbounded CPU time.
 const READ_BUDGET_FACTOR: usize = 16;
 
-/// What following one reference costs, as bytes that are read.
+/// Bytes charged to the parsing budget for following one reference.
 const REFERENCE_COST_BYTES: usize = 64;
 
-/// The objects of a file, still as JSON text, and what is known of them. Objects are named by their index.
+/// The objects of a file as unparsed JSON, with indexes over them. Objects are identified by their index in `objects`.
 pub(super) struct Bundle<'a> {
     pub(super) objects: Vec<Object<'a>>,
-    /// The newest version of each id.
+    /// Index of the newest version of each ID.
     newest: BTreeMap<Cow<'a, str>, usize>,
-    /// What containers refer to.
+    /// Objects that a container references.
     contained: BTreeSet<usize>,
-    /// What the marking definitions of the file say.
+    /// Meanings of the marking definitions in the file, by ID.
     markings: BTreeMap<Cow<'a, str>, Vec<Meaning>>,
-    /// What relationships join, both ways.
+    /// Adjacency lists of the relationship graph, in both directions.
     related: BTreeMap<usize, Vec<Related>>,
-    /// Notes, opinions, sightings and the like, by what they are about.
+    /// Annotations (notes, opinions, sightings and similar), keyed by the object that they annotate.
     annotations: BTreeMap<usize, Vec<usize>>,
-    /// What observables and malware name inside themselves, until all objects are known.
+    /// Embedded references of observables and malware, pending until all objects have been indexed.
     embedded: Vec<(usize, Cow<'a, str>)>,
-    /// Subjects that their label keeps from being alerts.
+    /// Subjects that cannot become alerts because of their label.
     rejected: BTreeSet<usize>,
     defaults: &'a ImportDefaults,
     bytes_left: Cell<usize>,
 }
 
-/// What is known of an object before it is read.
+/// An unparsed object with the metadata extracted during indexing.
 #[derive(Clone, Debug)]
 pub(super) struct Object<'a> {
     raw: &'a RawValue,
-    /// Where it stands in the file, counted from 1.
+    /// Position of the object in the file, starting at 1.
     pub(super) item_number: usize,
     pub(super) id: Cow<'a, str>,
     pub(super) kind: Cow<'a, str>,
-    /// As a time, and as written, because times are finer than ours.
+    /// Modification time and its original text. The text breaks ties, because STIX timestamps can be more precise than
+    /// milliseconds.
     modified: Option<(WallMs, Cow<'a, str>)>,
     pub(super) is_container: bool,
     pub(super) is_revoked: bool,
 }
 
-/// The other end of a relationship.
+/// The other endpoint of a relationship.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Related {
     pub(super) other: usize,
-    /// Whether it says that the other aims its attacks at this object.
+    /// Whether `other` has a `targets` relationship to this object.
     pub(super) is_target: bool,
 }
 
 impl<'a> Bundle<'a> {
-    /// Sorts the objects; gives also those that cannot be read, by their place.
+    /// Indexes `items`. Also returns the item number and problem of each unreadable object.
     pub(super) fn new(
         items: &[&'a RawValue],
         defaults: &'a ImportDefaults,
@@ -112,6 +115,7 @@ impl<'a> Bundle<'a> {
         for item in items {
             bundle.add(item, 0, &mut unreadable);
         }
+        // Resolve references in a second pass, because an object may reference one that appears later in the file.
         for index in bundle.newest.values().copied().collect::<Vec<_>>() {
             bundle.link(index);
         }
@@ -125,7 +129,7 @@ impl<'a> Bundle<'a> {
         (bundle, unreadable)
     }
 
-    /// Adds an object, or the objects of a bundle or of a TAXII envelope.
+    /// Indexes an object, or recursively the objects of a bundle or TAXII envelope.
     fn add(&mut self, raw: &'a RawValue, bundles: usize, unreadable: &mut Vec<(usize, ImportProblem)>) {
         let is_large = raw.get().len() > OBJECT_BYTES_MAX;
         let fields = match Fields::read(raw) {
@@ -141,7 +145,7 @@ impl<'a> Bundle<'a> {
             }
             return;
         }
-        // A bundle and an answer of a server may have no objects.
+        // A bundle or TAXII envelope may be empty.
         if kind.as_deref() == Some("bundle") || fields.iter().next().is_none() {
             return;
         }
@@ -154,7 +158,8 @@ impl<'a> Bundle<'a> {
         }
         let kind = kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
         if kind == "marking-definition" {
-            // Two definitions of one id: the stricter counts, whichever is newer.
+            // Keep every distinct definition of an ID, so that the most restrictive one applies regardless of which is
+            // newer.
             let (meanings, meaning) =
                 (self.markings.entry(id.clone()).or_default(), marking::parse_definition(&fields));
             if !meanings.contains(&meaning) {
@@ -181,36 +186,39 @@ impl<'a> Bundle<'a> {
         self.objects.push(Object { raw, item_number, id, kind, modified, is_container, is_revoked });
     }
 
-    /// The place of the object that is being added.
+    /// Returns the item number of the object that is being added.
     fn next_item_number(&self, unreadable: &[(usize, ImportProblem)]) -> usize {
         self.objects.len() + unreadable.len() + 1
     }
 
-    /// Keeps the place of an object that cannot be read.
+    /// Records an unreadable object with its item number.
     fn reject(&self, problem: ImportProblem, unreadable: &mut Vec<(usize, ImportProblem)>) {
         unreadable.push((self.next_item_number(unreadable), problem));
     }
 
-    /// Notes down what an object refers to.
+    /// Records the references of a container, annotation or relationship in the indexes.
     fn link(&mut self, index: usize) {
         let object = &self.objects[index];
         let is_annotation = ANNOTATION_TYPES.contains(&&*object.kind);
         let joins = is_annotation || object.kind == "relationship";
-        // What a withdrawn report gathered is withdrawn with it, not set free.
+        // A revoked container is still linked, so that its contents are withdrawn with it and do not become separate
+        // alerts.
         if !object.is_container && (!joins || object.is_revoked) {
             return;
         }
         let Ok(fields) = Fields::read(object.raw) else { return };
         let ends = |key: &str| fields.texts(key).iter().filter_map(|id| self.find(id)).collect::<Vec<_>>();
         if object.is_container {
-            // Custom containers may refer to each other; only a report takes another one in.
+            // Custom containers may reference each other. Only a report or grouping absorbs a container, and only a
+            // custom one.
             let standard = matches!(&*object.kind, "report" | "grouping");
             let mut refs = ends("object_refs");
             refs.retain(|at| !self.objects[*at].is_container || (standard && !self.is_standard_container(*at)));
             self.contained.extend(refs);
             return;
         }
-        // Who may not know that two things belong together must not see them side by side.
+        // Ignore a restricted relationship or annotation: placing its endpoints in one alert would disclose the link
+        // between them.
         if !self.label(&fields).allows_inclusion(self.defaults) {
             return;
         }
@@ -236,7 +244,8 @@ impl<'a> Bundle<'a> {
         self.related.entry(target).or_default().push(Related { other: source, is_target: targets });
     }
 
-    /// What becomes an alert, or did once: containers first, then what stands alone, in the order of the file.
+    /// Returns the objects that become alerts, including revoked ones. Containers come first, then standalone objects,
+    /// each in file order.
     pub(super) fn alerts(&self) -> Vec<usize> {
         let mut alerts: Vec<(bool, usize)> = self
             .newest
@@ -249,13 +258,14 @@ impl<'a> Bundle<'a> {
         alerts.into_iter().map(|(_, index)| index).collect()
     }
 
-    /// Whether an object gathers others into one alert.
+    /// Returns whether an object is a container that becomes its own alert.
     fn is_container(&self, index: usize) -> bool {
         let object = &self.objects[index];
         object.is_container && (self.is_standard_container(index) || self.is_uncontained(index))
     }
 
-    /// Whether it is one of the two containers of the standard, which are alerts whoever refers to them.
+    /// Returns whether an object is a `report` or `grouping`. These become alerts even if another container references
+    /// them.
     fn is_standard_container(&self, index: usize) -> bool {
         matches!(&*self.objects[index].kind, "report" | "grouping")
     }
@@ -265,8 +275,8 @@ impl<'a> Bundle<'a> {
         let related = || self.related(index).iter().map(|related| related.other);
         let subjects = || related().filter(|other| self.is_subject(*other));
         match kind {
-            // An indicator of something that is an alert, or belongs to one, belongs there too. If that one is
-            // refused for its label, the indicator must not be lost with it.
+            // An indicator belongs to the alert of its related subject. If all of its subjects are rejected because of
+            // their labels, it becomes a separate alert so that it is not lost.
             "indicator" => {
                 subjects().next().is_none()
                     || (subjects().all(|other| self.rejected.contains(&other)) && !self.is_rejected(index))
@@ -280,25 +290,25 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// Whether an object would be an alert of its own, but for its label.
+    /// Returns whether an uncontained object is rejected because of its label or because it is unreadable.
     fn is_rejected(&self, index: usize) -> bool {
         let is_open = |object: Fields<'_>| self.label(&object).decide("", self.defaults).is_ok();
         self.is_uncontained(index) && !Fields::read(self.objects[index].raw).is_ok_and(is_open)
     }
 
-    /// Whether an object may have indicators of its own.
+    /// Returns whether an object is a subject, that is, of a type that can own indicators.
     fn is_subject(&self, index: usize) -> bool {
         let kind = &*self.objects[index].kind;
         SUBJECT_TYPES.contains(&kind) || (STANDALONE_TYPES.contains(&kind) && kind != "indicator")
     }
 
-    /// Whether an object says what to look for: an indicator, an observation, an observable.
+    /// Returns whether an object is an indicator, observed data or an observable.
     pub(super) fn is_evidence(&self, index: usize) -> bool {
         let kind = &*self.objects[index].kind;
         matches!(kind, "indicator" | "observed-data") || observables::is_observable(kind)
     }
 
-    /// Whether no container refers to an object.
+    /// Returns whether no container references an object.
     pub(super) fn is_uncontained(&self, index: usize) -> bool {
         !self.contained.contains(&index)
     }
@@ -307,27 +317,27 @@ impl<'a> Bundle<'a> {
         self.related.get(&index).map_or(&[], Vec::as_slice)
     }
 
-    /// Notes, opinions, sightings and the like about an object.
+    /// Returns the notes, opinions, sightings and similar annotations of an object.
     pub(super) fn annotations(&self, index: usize) -> &[usize] {
         self.annotations.get(&index).map_or(&[], Vec::as_slice)
     }
 
-    /// The newest version of the object with this id.
+    /// Returns the index of the newest version of the object with this ID.
     pub(super) fn find(&self, id: &str) -> Option<usize> {
         self.newest.get(id).copied()
     }
 
-    /// The newest versions of all objects.
+    /// Iterates over the indexes of the newest version of every object.
     pub(super) fn current(&self) -> impl Iterator<Item = usize> {
         self.newest.values().copied()
     }
 
-    /// When the source last changed an object.
+    /// Returns the modification time of an object.
     pub(super) fn modified(&self, index: usize) -> Option<WallMs> {
         self.objects[index].modified.as_ref().map(|(at, _)| *at)
     }
 
-    /// Reads an object.
+    /// Parses an object and charges it to the parsing budget. Fails if the budget is exhausted.
     pub(super) fn read(&self, index: usize) -> Result<Fields<'a>, ImportProblem> {
         let raw = self.objects[index].raw;
         let joined = self.related(index).len() + self.annotations(index).len();
@@ -339,7 +349,7 @@ impl<'a> Bundle<'a> {
         Fields::read(raw)
     }
 
-    /// Who may read an object, by all that is said of it.
+    /// Returns the combined sharing restrictions of an object's markings, labels and extensions.
     pub(super) fn label(&self, object: &Fields<'_>) -> Label {
         let mut label = marking::inline_label(object);
         for id in marking::ids(object) {
@@ -354,7 +364,7 @@ impl<'a> Bundle<'a> {
         label
     }
 
-    /// How readers may use an object.
+    /// Returns the handling restrictions in an object's markings.
     pub(super) fn handling(&self, object: &Fields<'_>) -> BTreeSet<Handling> {
         let meanings = marking::ids(object).into_iter().flat_map(|id| self.meanings(&id));
         meanings
@@ -362,7 +372,7 @@ impl<'a> Bundle<'a> {
             .collect()
     }
 
-    /// What a marking says; one that nobody here knows may say anything.
+    /// Returns the meanings of a marking ID. A marking that is neither well-known nor defined in the file is `Unknown`.
     fn meanings(&self, id: &str) -> Vec<Meaning> {
         match (marking::well_known(id), self.markings.get(id)) {
             (Some(known), _) => vec![known],

@@ -1,5 +1,5 @@
-//! What belongs to an alert beside its own object: what a report refers to, what relationships join to it, and
-//! what others say of all this.
+//! Breadth-first traversal that collects the parts of an alert: the objects that its root references, related objects,
+//! and their annotations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,29 +12,30 @@ use crate::import::stix::observables;
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, ImportProblem, patterns, sectors};
 
-/// Objects of one alert.
+/// Maximum number of objects in one alert.
 const OBJECTS_MAX: usize = 50_000;
-/// Names of one type that the body lists.
+/// Maximum number of names of one object type that the body lists.
 const NAMES_MAX: usize = 50;
-/// Characters of a name in the body.
+/// Maximum length of a name in the body, in characters.
 const NAME_CHARS_MAX: usize = 120;
-/// Characters of what the source says of a part.
+/// Maximum length of the description of one part, in characters.
 const DESCRIPTION_CHARS_MAX: usize = 400;
-/// Bytes of all that.
+/// Maximum total size of the descriptions, in bytes.
 const DESCRIPTIONS_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of a note that stands in the timeline; longer ones stand in the body.
+/// Maximum size of a note in the timeline, in bytes. Longer notes go into the body.
 const SHORT_NOTE_BYTES_MAX: usize = 1000;
 
-/// Puts the contents of an alert into it. What is labelled too strictly is left out.
+/// Collector that adds the parts of one alert to its draft. Parts whose label is too restrictive are omitted and
+/// counted.
 pub(super) struct PartCollector<'c, 'a> {
     bundle: &'c Bundle<'a>,
     defaults: &'c ImportDefaults,
     builder: &'c mut DraftBuilder,
-    /// Objects that the alert holds, or names as left out.
+    /// Objects that the alert includes or reports as omitted.
     pub(super) consumed: BTreeSet<usize>,
     queue: VecDeque<usize>,
     root: usize,
-    /// The identity that speaks.
+    /// ID of the identity that created the root object.
     author: Option<String>,
     named: BTreeMap<String, BTreeSet<String>>,
     described: BTreeSet<String>,
@@ -65,7 +66,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
-    /// Reads everything that belongs to the object at `index`.
+    /// Adds every part of the root object at `index` to the draft.
     pub(super) fn collect(&mut self, index: usize, object: &Fields<'a>) -> Result<(), ImportProblem> {
         self.root = index;
         self.consumed.insert(index);
@@ -96,7 +97,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         Ok(())
     }
 
-    /// Indicators and observations that hang on an object and belong to no report.
+    /// Queues the indicators and observables that are related to an object and belong to no container.
     fn queue_evidence(&mut self, index: usize) {
         for related in self.bundle.related(index) {
             if self.bundle.is_uncontained(related.other) && self.bundle.is_evidence(related.other) {
@@ -124,7 +125,8 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
         self.add_part(index, &part);
         self.queue.extend(self.bundle.annotations(index));
-        // An actor who uses this malware has indicators that are not about it.
+        // Do not follow the relationships of other subjects: an actor that uses this malware also has indicators that
+        // are unrelated to it.
         if self.bundle.objects[self.root].is_container || self.bundle.is_evidence(index) {
             self.queue_evidence(index);
         }
@@ -145,11 +147,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             "location" => self.add_location(index, part),
             "observed-data" => self.add_observed_data(part, &object.id),
             "language-content" if part.text("object_ref") != Some(self.bundle.objects[self.root].id.clone()) => {
-                // The texts of a part are not in the alert, and neither are their translations.
+                // The draft does not include the texts of its parts, so their translations are skipped too.
                 self.consumed.remove(&index);
             }
             "language-content" => self.add_translations(part),
-            // Its ends are here; that is all it says without a name.
+            // A relationship has no name and adds nothing beyond its endpoints.
             "relationship" => {}
             kind if ANNOTATION_TYPES.contains(&kind) => self.annotation(kind, part),
             kind if observables::is_observable(kind) => self.add_observable(part, &object.id),
@@ -167,7 +169,8 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
-    /// A country is affected, unless relationships say only that somebody sits or comes from there.
+    /// Adds a location as an affected country if it is a target or has no relationships. Other locations, such as an
+    /// attacker's origin, are only listed in the body.
     fn add_location(&mut self, index: usize, location: &Fields<'a>) {
         let is_union = location.text("name").is_some_and(|name| name == "EU" || name == "European Union");
         let country = location.text("country").or_else(|| is_union.then(|| "EU".into()));
@@ -190,7 +193,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 None => self.missing += 1,
             }
         }
-        // STIX 2.0 has the observables inside.
+        // STIX 2.0 embeds the observables in the `objects` property.
         let objects = observed.object("objects");
         let inside: BTreeMap<&str, Fields<'a>> =
             objects.iter().filter_map(|(key, object)| Some((key, parse_object(object)?))).collect();
@@ -215,7 +218,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
-    /// What somebody says of a part: in the timeline, or in the body if it is long or has no time.
+    /// Adds an annotation to the timeline, or to the body if it is long or has no timestamp.
     fn annotation(&mut self, kind: &str, remark: &Fields<'a>) {
         let text = |key: &str| remark.text(key).unwrap_or_default();
         let content = match kind {
@@ -250,7 +253,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
-    /// The name of an identity that readers of the alert may know.
+    /// Returns the name of an identity, unless its label prevents its inclusion in the alert.
     fn name_of(&self, id: &str) -> Option<std::borrow::Cow<'a, str>> {
         let identity = self.bundle.read(self.bundle.find(id)?).ok()?;
         if self.bundle.label(&identity).allows_inclusion(self.defaults) { identity.text("name") } else { None }
@@ -266,7 +269,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
-    /// Names a part in the body.
+    /// Records the name and description of a part for listing in the body.
     fn list_in_body(&mut self, kind: &str, part: &Fields<'a>) {
         let name = observables::name(part).unwrap_or_else(|| "one without a name".into());
         let name = single_line(&name, NAME_CHARS_MAX).text;
@@ -311,7 +314,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 }
 
-/// Adds an indicator, and what the source says of it beyond its value.
+/// Adds an indicator object to the draft, with its name and description as a remark.
 pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id: &str) {
     let pattern = object.text("pattern").unwrap_or_default().into_owned();
     let language = object.text("pattern_type").unwrap_or_else(|| "stix".into());
@@ -336,7 +339,7 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
     });
 }
 
-/// Adds a vulnerability by its CVE or EUVD number, else by its name.
+/// Adds a vulnerability object by its CVE or EUVD ID, or else by its name.
 pub(super) fn add_vulnerability(builder: &mut DraftBuilder, object: &Fields<'_>) {
     let references = object.objects("external_references");
     let is_number = |reference: &&Fields<'_>| reference.text("source_name").is_some_and(|s| is_vulnerability_list(&s));
@@ -346,7 +349,7 @@ pub(super) fn add_vulnerability(builder: &mut DraftBuilder, object: &Fields<'_>)
     }
 }
 
-/// Adds an external reference; CVE and EUVD numbers are vulnerabilities.
+/// Adds an external reference. A CVE or EUVD ID without a URL is added as a vulnerability instead.
 pub(super) fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
     let text = |key: &str| reference.text(key).map(|text| text.into_owned());
     let (source, url, id) = (text("source_name"), text("url"), text("external_id"));

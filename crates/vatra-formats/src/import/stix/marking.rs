@@ -1,12 +1,12 @@
-//! What markings allow: TLP in all the ways it is written, statements, and what is not known here.
+//! Interpretation of STIX markings: the various encodings of TLP, PAP, statements and unrecognised markings.
 
 use vatra_model::schema::enums::{Handling, Tlp};
 
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 
-/// Marking definitions that everybody knows: TLP 1 (STIX 2.1 section 7.2.1.4), TLP 2.0 (FIRST) and the
-/// AMBER+STRICT of OpenCTI, which is older than that of FIRST.
+/// Well-known marking definitions: TLP 1 (STIX 2.1 section 7.2.1.4), TLP 2.0 (FIRST), and OpenCTI's AMBER+STRICT, which
+/// predates FIRST's.
 const WELL_KNOWN_MARKINGS: &[(&str, Tlp)] = &[
     ("marking-definition--613f2e26-407d-48c7-9eca-b8e91df99dc9", Tlp::Clear),
     ("marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da", Tlp::Green),
@@ -20,32 +20,34 @@ const WELL_KNOWN_MARKINGS: &[(&str, Tlp)] = &[
     ("marking-definition--826578e1-40ad-459f-bc73-ede076f81f37", Tlp::AmberStrict),
 ];
 
-/// Extensions of OpenCTI that tell how a marking is kept and shown there, not what it allows.
+/// OpenCTI extensions that describe how a marking is stored and displayed. They impose no restrictions.
 const TECHNICAL_EXTENSIONS: &[&str] = &[
     "extension-definition--ea279b3e-5c71-4632-ac08-831c66a786ba",
     "extension-definition--322b8f77-262a-4cb8-a915-1e441e00329b",
     "extension-definition--f93e2c80-4231-4f9a-af8b-95c9bd566a82",
 ];
 
-/// What a marking definition says.
+/// The meaning of a marking definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
     Tlp(Tlp),
-    /// How readers may use it.
+    /// A restriction on how recipients may use the object.
     Handling(Handling),
-    /// A text for people, such as a copyright.
+    /// Free text, such as a copyright notice.
     Statement,
-    /// Anything else. It may be stricter than every label beside it.
+    /// An unrecognised marking, which may be more restrictive than any other label on the object.
     Unknown,
 }
 
-/// The meaning of a marking that needs no definition.
+/// Returns the meaning of a well-known marking ID, which needs no definition in the file.
 pub(super) fn well_known(id: &str) -> Option<Meaning> {
     WELL_KNOWN_MARKINGS.iter().find(|(candidate, _)| *candidate == id).map(|(_, tlp)| Meaning::Tlp(*tlp))
 }
 
-/// The meaning of a marking definition. OpenCTI writes TLP with a type and a name alone, or as a statement that
-/// says "custom" with the real words in properties of its own.
+/// Interprets a `marking-definition` object.
+///
+/// OpenCTI encodes TLP either with only a type and a name, or as the statement "custom" with the actual value in its
+/// own properties.
 pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
     let extensions = marking.object("extensions");
     if let Some(word) = extensions.iter().find_map(|(_, extension)| parse_object(extension)?.text("tlp_2_0")) {
@@ -77,8 +79,9 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
     }
 }
 
-/// The ids of the markings of an object and of parts of it. What is no id is given as it stands: it is known to
-/// nobody.
+/// Returns the IDs of an object's markings, including granular markings.
+///
+/// A malformed reference is returned as raw text, so that it is treated as an unrecognised marking.
 pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     let mut ids = Vec::new();
     let mut add = |value: &serde_json::value::RawValue| {
@@ -92,7 +95,7 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     }
     for granular in object.all("granular_markings").flat_map(|list| elements(Some(list)).0) {
         match parse_object(granular) {
-            // A part may be marked with its language alone.
+            // A granular marking may specify only a language and have no `marking_ref`.
             Some(marking) => marking.all("marking_ref").for_each(&mut add),
             None => add(granular),
         }
@@ -100,8 +103,8 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     ids
 }
 
-/// What an object says about its readers without markings: labels such as `tlp:amber`, and the organisations
-/// that OpenCTI restricts it to.
+/// Returns the restrictions that an object expresses without markings: labels such as `tlp:amber`, and OpenCTI's
+/// `granted_refs`.
 pub(super) fn inline_label(object: &Fields<'_>) -> Label {
     let tlp = object.texts("labels").iter().filter_map(|text| label::parse_tlp_tag(text)).max();
     let is_granted = |fields: &Fields<'_>| fields.get("granted_refs").is_some_and(|refs| refs.get() != "[]");
@@ -110,7 +113,7 @@ pub(super) fn inline_label(object: &Fields<'_>) -> Label {
     Label { tlp, is_restricted, ..Label::default() }
 }
 
-/// `GREEN`, `TLP:GREEN`.
+/// Parses a TLP label with or without its prefix, such as `GREEN` or `TLP:GREEN`.
 fn tlp(text: &str) -> Tlp {
     label::parse_tlp_tag(text).unwrap_or_else(|| label::parse_tlp_colour(text))
 }

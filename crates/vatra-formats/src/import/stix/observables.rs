@@ -1,11 +1,11 @@
-//! Observables (STIX 2.1 section 6) and observations of them, made into what an alert's readers look for.
+//! Conversion of STIX cyber-observable objects (STIX 2.1 section 6) to indicators.
 
 use vatra_model::schema::alert_elements::Indicator;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::patterns;
 
-/// Types of observables: those of the standard and those that OpenCTI adds. Sorted.
+/// Observable types defined by the standard or by OpenCTI. Sorted for binary search.
 const TYPES: &[&str] = &[
     "artifact",
     "autonomous-system",
@@ -34,8 +34,10 @@ pub(super) fn is_observable(kind: &str) -> bool {
     TYPES.binary_search(&kind).is_ok()
 }
 
-/// What to look for by an observable; nothing if there is no value that says enough. `find` gives the
-/// observable that another one refers to.
+/// Returns one indicator for each hash of an observable and one for its main value. The result is empty if no value is
+/// specific enough.
+///
+/// `find` resolves references to other observables.
 pub(super) fn indicators<'a>(
     observable: &Fields<'a>,
     id: &str,
@@ -78,7 +80,7 @@ pub(super) fn indicators<'a>(
     converted.collect()
 }
 
-/// Address and port of the far end.
+/// Returns the indicator type and `address|port` value for the destination of a `network-traffic` object.
 fn traffic<'a>(observable: &Fields<'a>, find: impl Fn(&str) -> Option<Fields<'a>>) -> Option<(String, String)> {
     let destination = find(&observable.text("dst_ref")?)?;
     let (address, port) = (destination.text("value")?, observable.text("dst_port")?);
@@ -86,7 +88,7 @@ fn traffic<'a>(observable: &Fields<'a>, find: impl Fn(&str) -> Option<Fields<'a>
     Some((kind.to_owned(), format!("{address}|{port}")))
 }
 
-/// What an observable is called in a list of things that are nothing to look for.
+/// Returns a display name for an object that is listed in the body instead of becoming an indicator.
 pub(super) fn name<'a>(object: &Fields<'a>) -> Option<std::borrow::Cow<'a, str>> {
     let keys = ["name", "value", "account_login", "user_id", "command_line", "path", "subject", "product", "abstract"];
     keys.into_iter().find_map(|key| object.text(key))
