@@ -1,4 +1,4 @@
-//! What one commit of a store holds, its limits, and how it becomes a batch of checked rows.
+//! The contents and limits of a commit, and its conversion into an engine batch of checksummed rows.
 
 use std::collections::BTreeMap;
 
@@ -10,82 +10,82 @@ use crate::engine::{Batch, EngineError, ReadOnlyReason};
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow, entry_key, history_key, position_key, stray_key};
 use crate::space::Space;
 
-/// Changes that one commit should gather when there is a backlog: one entry's worth. Larger groups gain little.
+/// Target number of changes per group commit under load: one full entry. Larger groups gain little throughput.
 pub const GROUP_CHANGES: usize = 256;
-/// Changes that one commit may hold.
+/// Maximum number of changes in one commit.
 pub const COMMIT_CHANGES_MAX: usize = 16 * GROUP_CHANGES;
-/// Bytes of keys and values that one commit may hold.
+/// Maximum size in bytes of the keys and values in one commit.
 pub const COMMIT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Rows that become durable together or not at all.
+/// A set of row changes that becomes durable atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commit {
-    /// Entries to add, or to replace where a damaged one was fetched again.
+    /// Entries to insert, or to overwrite when a corrupt entry was fetched again.
     pub entries: Vec<EntryRow>,
-    /// What is known of logs, in the caller's encoding.
+    /// Per-log metadata, in the caller's encoding.
     pub logs: Vec<(LogId, Vec<u8>)>,
-    /// Entries past a fork.
+    /// Rows that list entries past a fork.
     pub strays: Vec<StrayRow>,
-    /// Changes in the order of their positions, which go on from [`crate::Snapshot::last_position`].
+    /// Stream rows in position order, continuing from [`crate::Snapshot::last_position`] without gaps.
     pub stream: Vec<StreamRow>,
-    /// Where records were created and last changed: a row for each record with a change in `stream`, and others that
-    /// changed.
-    /// The store keeps each record's history from both.
+    /// ID rows: one for each record that has a change in `stream`, and for any other record whose row changed.
+    ///
+    /// The store derives each record's history from `ids` and `stream`.
     pub ids: Vec<(RecordId, IdRow)>,
-    /// Edited records in the caller's encoding.
+    /// Documents of edited records, in the caller's encoding.
     pub documents: Vec<(RecordId, Vec<u8>)>,
-    /// Single values of the store as a whole.
+    /// Store-wide values.
     pub meta: Vec<(MetaKey, Vec<u8>)>,
-    /// Small auxiliary rows, put or (with `None`) deleted.
+    /// Small auxiliary rows to insert (`Some`) or delete (`None`).
     pub index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// What the nodes of the site agreed on, put or (with `None`) deleted.
+    /// Rows of the state agreed by the nodes of the site, to insert (`Some`) or delete (`None`).
     pub site: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// What is erased or pruned.
+    /// Rows removed by erasure or pruning.
     pub deleted: Deleted,
 }
 
-/// Rows that a commit deletes; see also [`IdRow::DELETED`].
+/// The rows that a commit deletes. See also [`IdRow::DELETED`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
-    /// Entries.
+    /// Entries, by log and sequence number.
     pub entries: Vec<(LogId, Seq)>,
-    /// Rows of logs.
+    /// Log rows.
     pub logs: Vec<LogId>,
-    /// Rows of the stream; their positions are not used again.
+    /// Stream rows. Their positions are never reused.
     pub stream: Vec<Position>,
-    /// Positions in the history of a record.
+    /// History rows, by record and position.
     pub history: Vec<(RecordId, Position)>,
 }
 
-/// A commit was refused. Nothing of it is shown or will be.
+/// An error returned when a commit is rejected. No part of the commit becomes visible to readers.
 #[derive(Debug, Error)]
 pub enum CommitError {
-    /// No space is left. Reads go on; writing resumes by itself when there is space. An operator must free some.
+    /// The disk is full. Reads continue, and writes resume automatically once an operator frees space.
     #[error("commit failed: the store's disk is full")]
     Full(#[source] EngineError),
-    /// The disk failed. Reads go on as far as they can; writing is tried again by itself. An operator must look
-    /// at the disk.
+    /// A disk operation failed. Reads continue where possible, and writes are retried automatically. An operator must
+    /// check the disk.
     #[error("commit failed: I/O error on the store's disk")]
     Io(#[source] EngineError),
-    /// The store takes no writes until it is opened again; an operator must check it with `vatra fsck`.
+    /// The store is corrupt and rejects writes until it is reopened. An operator must check it with `vatra fsck`.
     #[error("commit failed: the store is corrupt and read-only")]
     Poisoned(#[source] EngineError),
-    /// Our own mistake: the positions do not go on where the stream ends.
+    /// The commit's positions do not continue from the end of the stream. This is a bug in the caller.
     #[error("invalid commit: expected stream position {expected}, found {found}")]
     Position {
-        /// The position that comes next.
+        /// The next position in the stream.
         expected: Position,
-        /// The position found.
+        /// The position in the commit.
         found: Position,
     },
-    /// Our own mistake: the commit holds too much. Split it.
+    /// The commit exceeds a limit and must be split. This is a bug in the caller.
     #[error("commit is too large: {found} {unit} (maximum {limit})")]
     TooLarge {
-        /// What there is too much of.
+        /// The unit of the limit: `"changes"` or `"bytes"`.
         unit: &'static str,
-        /// How much there is.
+        /// The size of the commit.
         found: usize,
-        /// How much there may be.
+        /// The maximum size.
         limit: usize,
     },
 }
@@ -106,13 +106,13 @@ impl From<EngineError> for CommitError {
 }
 
 impl Commit {
-    /// Whether there is nothing to store.
+    /// Returns whether the commit contains no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.row_count() == 0
     }
 
-    /// The number of rows in all.
+    /// Returns the total number of rows that the commit writes or deletes.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.entries.len()
@@ -130,7 +130,7 @@ impl Commit {
             + self.deleted.history.len()
     }
 
-    /// The batch of checked rows but for the id rows, if positions and sizes are right.
+    /// Validates positions and limits, and builds the batch of checksummed rows. ID rows are added separately.
     pub(crate) fn to_batch(&self, expected: Position) -> Result<Batch, CommitError> {
         self.check_positions(expected)?;
         check_limit("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
@@ -151,6 +151,7 @@ impl Commit {
             rows.put(Space::Stream, &position_key(row.position), &row.encode());
         }
         let created: BTreeMap<RecordId, Position> = self.ids.iter().map(|(record, id)| (*record, id.created)).collect();
+        // A record's first change is recorded in its ID row, so it needs no history row.
         let changes = self.stream.iter().filter(|row| !row.is_notice());
         for row in changes.filter(|row| created.get(&row.record) != Some(&row.position)) {
             rows.put(Space::History, &history_key(row.record, row.position), &[]);
@@ -178,6 +179,7 @@ impl Commit {
             .iter()
             .filter(|(_, id)| *id == IdRow::DELETED)
             .for_each(|(record, _)| rows.0.delete(Space::Documents, &record.0));
+        // Record the current end of the stream, so that deleted positions are neither reused nor reported as gaps.
         if !stream.is_empty() {
             let end = Position(expected.0 - 1 + self.stream.len() as u64);
             rows.put(Space::Meta, MetaKey::GAPS_UP_TO.as_bytes(), &position_key(end));
@@ -201,7 +203,7 @@ fn check_limit(unit: &'static str, found: usize, limit: usize) -> Result<(), Com
     if found <= limit { Ok(()) } else { Err(CommitError::TooLarge { unit, found, limit }) }
 }
 
-/// A batch whose values get their checksums.
+/// A batch that appends a checksum to each value.
 struct ChecksummedBatch(Batch);
 
 impl ChecksummedBatch {

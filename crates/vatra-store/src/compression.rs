@@ -1,7 +1,8 @@
-//! Entries are compressed on their way into the engine, not on their way into the journal before it.
+//! Deferred compression of entries, between the write-ahead log and the engine.
 //!
-//! Compressing one small entry with cold caches takes longer than signing it. Below the journal nobody waits for it, and the
-//! entries of some seconds share the warm dictionary. Readers get either form, and unpack both.
+//! Compressing one small entry with cold CPU caches takes longer than signing it. At a checkpoint, compression is off
+//! the commit path, and several seconds' worth of entries share a warm dictionary. Readers may see either form and must
+//! decode both.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -12,10 +13,10 @@ use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Heal
 use crate::recent::put_checksummed;
 use crate::space::Space;
 
-/// Gives the bytes of an entry row in a shorter form that says the same; `None` leaves the row as it is.
+/// A function that returns an equivalent, shorter encoding of an entry row, or `None` to leave the row unchanged.
 pub type CompressEntry = fn(&mut Packer, &[u8]) -> Option<Vec<u8>>;
 
-/// An engine that compresses the entries that it is given.
+/// An engine wrapper that compresses entries as they are committed.
 #[derive(Debug)]
 pub(crate) struct CompressingEngine<E> {
     inner: E,
@@ -28,12 +29,12 @@ impl<E> CompressingEngine<E> {
         CompressingEngine { inner: below, compress, packer: Mutex::default() }
     }
 
-    /// The batch with its entries compressed.
+    /// Returns a copy of `batch` with its entries compressed.
     fn compressed(&self, batch: &Batch) -> Batch {
         let mut packer = self.packer.lock().unwrap_or_else(PoisonError::into_inner);
         let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
         for OpRef { space, key, value } in batch.sorted() {
-            // A damaged row must not get a checksum that fits it.
+            // Verify the checksum first, so that a corrupt row is never given a valid one.
             let entry =
                 value.filter(|_| space == Space::Entries).and_then(|stored| verify_checksum(space, key, stored).ok());
             match (entry.and_then(|entry| (self.compress)(&mut packer, entry)), value) {

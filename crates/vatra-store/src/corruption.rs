@@ -1,4 +1,4 @@
-//! Our own checksum on every stored value, because no engine checks its pages on read.
+//! Per-value checksums and corruption reports. The engines do not verify their pages on read, so the store does.
 
 use std::fmt;
 
@@ -7,28 +7,30 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::space::Space;
 
-/// Bytes that a checksum adds to each value.
+/// Size in bytes of the checksum appended to each value.
 pub(crate) const CHECKSUM_BYTES: usize = 8;
 
-/// A stored row is not what was written. It is never served; it can be written anew or fetched from a peer.
+/// A stored row that differs from the row that was written.
+///
+/// A corrupt row is never served. It can be rebuilt or fetched from a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub struct Corruption {
-    /// The space of the row.
+    /// The key space of the row.
     pub space: Space,
-    /// The key as found on disk.
+    /// The key as it was read from disk.
     pub key: Vec<u8>,
-    /// What is wrong.
+    /// The kind of corruption.
     pub kind: CorruptionKind,
 }
 
-/// What is wrong with a row.
+/// The way in which a row is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CorruptionKind {
-    /// Key and value do not have the checksum stored with them.
+    /// The stored checksum does not match the key and value.
     Checksum,
-    /// The key has not the length that keys of its space have.
+    /// The key has the wrong length for its key space.
     Key,
-    /// The value has not the shape that values of its space have.
+    /// The value has the wrong layout for its key space.
     Value,
 }
 
@@ -52,13 +54,13 @@ impl fmt::Display for CorruptionKind {
     }
 }
 
-/// The checksum over space, key and value, so that a row found under another key is found out too.
+/// Computes the XXH3 checksum of a row. It covers the key space and key, so a misplaced value is detected too.
 pub(crate) fn checksum(space: Space, key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let seed = xxh3_64_with_seed(key, space as u64);
     xxh3_64_with_seed(value, seed).to_le_bytes()
 }
 
-/// The value without its checksum, if it has the right one.
+/// Verifies the checksum at the end of `stored` and returns the value without it.
 pub(crate) fn verify_checksum<'a>(space: Space, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Corruption> {
     match stored.split_last_chunk::<CHECKSUM_BYTES>() {
         Some((value, sum)) if checksum(space, key, value) == *sum => Ok(value),

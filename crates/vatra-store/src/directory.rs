@@ -1,7 +1,9 @@
-//! The directory of a store: `FORMAT` (format version and engine), `LOCK` (one process at a time), `ballast`
-//! (space to open with when the disk is full) and the engine's own file or directory.
+//! Layout of a store directory.
 //!
-//! A complete store is opened without writing anything here, so that it can be served from a disk that is read-only.
+//! It contains `FORMAT` (format version and engine), `LOCK` (excludes other processes), `ballast` (reserved space that
+//! is released to open the store on a full disk) and the engine's own file or directory.
+//!
+//! Opening an initialised store requires no writes here, so a store can be served from a read-only disk.
 
 mod lock;
 
@@ -18,19 +20,19 @@ use crate::durable_file;
 use crate::engine::{EngineError, EngineKind};
 use crate::owner::create_private_dir;
 
-/// The format that this version writes.
+/// The on-disk format version that this version writes.
 pub const FORMAT_VERSION: u32 = 3;
-/// The oldest format that it reads: it has no journal, and is raised when the store is opened.
+/// The oldest readable format version. It has no write-ahead log, and is upgraded when the store is opened.
 const FORMAT_VERSION_MIN: u32 = 2;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A store could not be opened. What is on disk is unchanged.
+/// An error returned when a store cannot be opened. The data on disk is unchanged.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum OpenError {
-    /// A file of the store could not be read or written.
+    /// A file operation in the store directory failed.
     #[error("failed to {action} {}", path.display())]
     Io {
         path: PathBuf,
@@ -38,14 +40,14 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// Another process has the store open. Stop it first.
+    /// Another process has the store open and must be stopped first.
     #[error("store {} is open in another process{}", dir.display(), pid_suffix(*pid))]
     Locked {
         dir: PathBuf,
-        /// The process id, if the holder wrote it down.
+        /// The ID of that process, if it is recorded in the lock file.
         pid: Option<u32>,
     },
-    /// Another version of this program wrote the store. Use that version.
+    /// The store was written by a version with an unsupported format.
     #[error(
         "store {} has format {found}, but this version reads format {supported}; use the version that wrote it, \
              or move the directory away to start empty and resynchronise from peers",
@@ -54,35 +56,35 @@ pub enum OpenError {
     UnsupportedFormat {
         dir: PathBuf,
         found: u32,
-        /// The format that this version reads.
+        /// The format version that this version supports.
         supported: u32,
     },
-    /// The file `FORMAT` is not one of ours, or is missing beside an engine's file.
+    /// The `FORMAT` file is invalid, or is missing although engine data exists.
     #[error("invalid store format file {}: {reason}", path.display())]
     Format { path: PathBuf, reason: &'static str },
-    /// The store was made with another engine than the configuration names.
+    /// The store was created with a different engine than the configured one.
     #[error("store {} was created with engine \"{found}\", not \"{wanted}\"; set store.engine to \"{found}\"", dir.display())]
     EngineMismatch {
         dir: PathBuf,
-        /// The engine it was made with.
+        /// The engine that the store was created with.
         found: EngineKind,
-        /// The engine asked for.
+        /// The configured engine.
         wanted: EngineKind,
     },
-    /// This binary was built without the engine.
+    /// The engine is not compiled into this binary.
     #[error("this binary was built without the store engine \"{engine}\"")]
     EngineNotBuilt {
-        /// The engine asked for.
+        /// The configured engine.
         engine: EngineKind,
     },
-    /// The store was complete once, and its data is gone. Restore it, or remove the directory to start empty.
+    /// The store was initialised, but its data is missing. Restore it, or remove the directory to start empty.
     #[error("store data {} is missing; restore it, or remove the store directory to start empty", path.display())]
     DataMissing {
         /// The engine's file or directory.
         path: PathBuf,
     },
-    /// The engine could not open its data. On damage: restore a backup, or remove the store directory and let
-    /// peers send everything again.
+    /// The engine failed to open its data. If the data is corrupt, restore a backup, or remove the store directory and
+    /// resynchronise from peers.
     #[error("failed to open store {}", dir.display())]
     Engine {
         dir: PathBuf,
@@ -95,18 +97,19 @@ fn pid_suffix(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }
 
-/// The lock of a store that nobody has open, so that its files can be copied or moved as they are. The store is
-/// not opened and nothing in it is changed. Dropping it lets go of the lock.
+/// An exclusive lock on a store that is not open, so that its files can be copied or moved safely.
+///
+/// The store's data is neither opened nor modified. The lock is released on drop.
 #[derive(Debug)]
 pub struct StoreLock {
     _lock: Locks,
 }
 
 impl StoreLock {
-    /// Locks the store in a directory; `None` if there is none.
+    /// Locks the store in `dir`, or returns `None` if the directory contains no store.
     ///
     /// # Errors
-    /// [`OpenError::Locked`] while another process has it open; [`OpenError::Io`] if the lock cannot be had.
+    /// Returns [`OpenError::Locked`] if another process has the store open, or [`OpenError::Io`] if locking fails.
     pub fn acquire(dir: &Path) -> Result<Option<StoreLock>, OpenError> {
         if !dir.join("FORMAT").try_exists().map_err(io_error(dir, "access"))? {
             return Ok(None);
@@ -115,7 +118,7 @@ impl StoreLock {
     }
 }
 
-/// A store directory held by this process, until it and all clones of its lock are dropped.
+/// A locked store directory. The lock is held until this value and all clones of the lock are dropped.
 #[derive(Debug)]
 pub(crate) struct StoreDirectory {
     dir: PathBuf,
@@ -126,7 +129,7 @@ pub(crate) struct StoreDirectory {
 }
 
 impl StoreDirectory {
-    /// Makes the directory where there is none, locks it, checks its format and brings it up to date.
+    /// Creates the directory if necessary, locks it, and validates or creates its `FORMAT` file.
     pub(crate) fn acquire(dir: &Path, wanted: EngineKind) -> Result<StoreDirectory, OpenError> {
         create_directory(dir)?;
         let lock = lock(dir)?;
@@ -163,29 +166,29 @@ impl StoreDirectory {
         let data = directory.data_path();
         match (found.is_complete, data.exists()) {
             (true, false) => return Err(OpenError::DataMissing { path: data }),
-            // Making it was cut short, so nobody was told of anything in it.
+            // Creation was interrupted, so no commit in this data was ever acknowledged.
             (false, true) => remove(&data)?,
             _ => {}
         }
         Ok(directory)
     }
 
-    /// The lock, for whoever may use the engine's data longer than the writer.
+    /// Returns the lock, for readers that may use the engine's data after the writer is dropped.
     pub(crate) fn lock(&self) -> Arc<Locks> {
         Arc::clone(&self.lock)
     }
 
-    /// Where the engine keeps its data.
+    /// Returns the path of the engine's file or directory.
     pub(crate) fn data_path(&self) -> PathBuf {
         data_path(&self.dir, self.engine)
     }
 
-    /// The directory itself.
+    /// Returns the path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.dir
     }
 
-    /// Notes durably that the engine's data exists from now on, in this version's format.
+    /// Durably marks the store as initialised in the current format version.
     pub(crate) fn mark_complete(&mut self) -> Result<(), OpenError> {
         if self.is_complete && self.version == FORMAT_VERSION {
             return Ok(());
@@ -196,12 +199,12 @@ impl StoreDirectory {
         Ok(())
     }
 
-    /// Gives up the space kept for opening on a full disk. Says whether there was any.
+    /// Deletes the ballast file to free space on a full disk. Returns whether it was deleted.
     pub(crate) fn release_ballast(&self) -> bool {
         fs::remove_file(self.ballast_path()).is_ok()
     }
 
-    /// Sets space aside for opening on a full disk. Best effort: says whether it is there now.
+    /// Tries to allocate the ballast file. Returns whether it now exists.
     pub(crate) fn ensure_ballast(&self) -> bool {
         let path = self.ballast_path();
         if path.metadata().is_ok_and(|metadata| metadata.len() == BALLAST_BYTES) {
@@ -224,7 +227,7 @@ impl StoreDirectory {
     }
 }
 
-/// What the file `FORMAT` says.
+/// The contents of the `FORMAT` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Format {
     version: u32,
@@ -272,7 +275,7 @@ fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
     let engine = lines.next().and_then(|line| line.strip_prefix("engine ")).ok_or("engine line is missing")?;
     let engine = match engine.parse() {
         Ok(engine) => engine,
-        // A newer version may know more engines; it is refused by its version number.
+        // A newer format may name an unknown engine. It is rejected later by its version number.
         Err(_) if version > FORMAT_VERSION => EngineKind::default(),
         Err(_) => return Err("unknown engine"),
     };

@@ -1,4 +1,4 @@
-//! Small files that are replaced whole: after a power cut there is the old content or the new one, never a mix.
+//! Atomic replacement of small files. After a power failure, a file has either its old or its new content.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 
 use crate::owner::{inherit_owner, parent};
 
-/// Replaces the file and returns when the new content is durable. It keeps its mode; a new one is its owner's alone.
+/// Atomically replaces the file at `path`, and returns once the new content is durable.
+///
+/// An existing file keeps its mode. A new file gets mode `0600`.
 ///
 /// # Errors
-/// What the file system said; the old content is in place.
+/// Returns any file system error. The file then has either its old or its new content, never a mixture.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mode = fs::metadata(path).map_or(0o600, |before| before.mode() & 0o777);
-    // One that was left over, or a link that somebody put there, is not written to.
+    // Remove any leftover temporary file rather than write to it: it could be a symbolic link.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -28,12 +30,12 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// Makes the names in a directory durable.
+/// Calls fsync on a directory, which makes its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Makes the name of a file or directory durable.
+/// Calls fsync on the parent of `path`, which makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     sync_directory(parent(path))
 }

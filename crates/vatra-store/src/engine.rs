@@ -1,7 +1,7 @@
-//! Engines: ordered key spaces of bytes, one atomic durable batch across them, consistent snapshots.
+//! The storage engine interface: ordered key spaces, atomic and durable batches, and consistent snapshots.
 //!
-//! An engine knows nothing of logs or records, and its values carry no checksum of ours: both are the business
-//! of [`crate::Store`] and [`crate::Reader`] above it.
+//! An engine stores plain bytes. Logs, records and checksums are handled above it, by [`crate::Store`] and
+//! [`crate::Reader`].
 
 use std::fmt;
 use std::io;
@@ -31,51 +31,52 @@ mod undo;
 #[cfg(test)]
 mod conformance;
 
-/// What a store needs of an engine. One thread writes; any number of threads read.
+/// A key-value storage engine with one writer and any number of concurrent readers.
 pub trait Engine: Send + Sync + fmt::Debug {
-    /// Makes the whole batch durable, or nothing of it. `Ok` means that a power cut cannot undo it.
+    /// Commits `batch` atomically. After `Ok`, the batch survives a power failure.
     ///
-    /// After an error nothing of the batch is shown by later snapshots, and nothing of it comes back later
-    /// unless the process ends before the engine could take it back.
+    /// After an error, later snapshots show no part of the batch. The batch can only reappear if the process exits
+    /// before the engine has rolled it back.
     ///
     /// # Errors
-    /// See [`EngineError`]. The engine heals itself where it can; [`Engine::health`] says whether it did.
+    /// See [`EngineError`]. The engine recovers automatically where it can, which [`Engine::health`] reports.
     fn commit(&self, batch: &Batch) -> Result<(), EngineError>;
 
-    /// A view of everything committed so far, which later commits do not change.
+    /// Returns a view of all commits so far that is isolated from later commits.
     ///
     /// # Errors
     /// See [`EngineError`].
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError>;
 
-    /// Whether commits are accepted now.
+    /// Returns whether the engine currently accepts commits.
     fn health(&self) -> Health;
 
-    /// Which engine this is.
+    /// Returns the kind of engine.
     fn kind(&self) -> EngineKind;
 
-    /// Bytes this engine takes on disk; 0 where there is no disk.
+    /// Returns the disk usage in bytes, or 0 for an in-memory engine.
     fn disk_bytes(&self) -> u64;
 
-    /// Rewrites the engine's files without the bytes of rows that were deleted or replaced, while commits and reads go on. It
-    /// takes as long as a copy. Only redb can; the others do nothing.
+    /// Rewrites the engine's files without deleted and overwritten data, while commits and reads continue.
+    ///
+    /// This takes as long as copying the data. Only redb supports compaction; the other engines do nothing.
     ///
     /// # Errors
-    /// See [`EngineError`]; the rows are as they were.
+    /// See [`EngineError`]. The stored rows are unchanged.
     fn compact(&self) -> Result<(), EngineError> {
         Ok(())
     }
 }
 
-/// A consistent view of one moment of an engine.
+/// A consistent point-in-time view of an engine.
 pub trait EngineSnapshot: Send + Sync {
-    /// The value of a row.
+    /// Returns the value stored under `key`, if any.
     ///
     /// # Errors
     /// See [`EngineError`].
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError>;
 
-    /// Shows the rows of a range in order until the visitor breaks off.
+    /// Calls `visit` for each row of `range` in key order, until it returns `ControlFlow::Break`.
     ///
     /// # Errors
     /// See [`EngineError`].
@@ -87,30 +88,30 @@ pub trait EngineSnapshot: Send + Sync {
         visit: &mut Visitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// The number of rows of a space. Constant time except with sled, which counts them.
+    /// Returns the number of rows in `space`. Takes constant time, except with sled, which scans the rows.
     ///
     /// # Errors
     /// See [`EngineError`].
     fn len(&self, space: Space) -> Result<u64, EngineError>;
 }
 
-/// Is shown key and value of each row of a scan.
+/// A callback that receives the key and value of each row of a scan.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// The keys of a scan: `from` included, `to` included; `None` is unbounded.
+/// An inclusive range of keys. A bound of `None` is unbounded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange<'a> {
-    /// The first key, included.
+    /// The first key, inclusive.
     pub from: Option<&'a [u8]>,
-    /// The last key, included.
+    /// The last key, inclusive.
     pub to: Option<&'a [u8]>,
 }
 
 impl KeyRange<'_> {
-    /// Every key of a space.
+    /// The range of all keys.
     pub const ALL: KeyRange<'static> = KeyRange { from: None, to: None };
 
-    /// Whether no key can be in this range.
+    /// Returns whether the range cannot contain any key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!((self.from, self.to), (Some(from), Some(to)) if from > to)
@@ -120,26 +121,26 @@ impl KeyRange<'_> {
 /// The order of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// Smallest key first.
+    /// Ascending key order.
     Forward,
-    /// Greatest key first.
+    /// Descending key order.
     Reverse,
 }
 
-/// The engines there are.
+/// The available storage engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum EngineKind {
-    /// redb: the default.
+    /// redb, the default engine.
     #[default]
     Redb,
-    /// sled 0.34 with workarounds; only in binaries built with the cargo feature `sled`.
+    /// sled 0.34 with durability workarounds. Requires the Cargo feature `sled`.
     Sled,
-    /// Memory, for simulation; never on disk.
+    /// An in-memory engine for simulation.
     Memory,
 }
 
 impl EngineKind {
-    /// The name in configuration and on disk.
+    /// Returns the name used in the configuration and in the `FORMAT` file.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -156,7 +157,7 @@ impl fmt::Display for EngineKind {
     }
 }
 
-/// The text names no engine that can hold a store on disk.
+/// An error returned when a string is not the name of an on-disk engine.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("invalid store engine {found:?}: expected \"redb\" or \"sled\"")]
 pub struct ParseEngineError {
@@ -175,37 +176,37 @@ impl FromStr for EngineKind {
     }
 }
 
-/// Whether commits are accepted.
+/// Whether an engine accepts commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Health {
     /// Commits are accepted.
     Writable,
-    /// Commits are refused while reads go on.
+    /// Commits are rejected, but reads continue.
     ReadOnly {
         reason: ReadOnlyReason,
-        /// Since when, by this machine's clock.
+        /// The local time at which the engine became read-only.
         since: WallMs,
     },
 }
 
-/// Why an engine refuses commits.
+/// The reason an engine rejects commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOnlyReason {
-    /// The disk is full or a quota is used up. A commit is tried again each second, so writing resumes by
-    /// itself once there is space.
+    /// The disk is full or a quota is exhausted. One commit per second is attempted, so writes resume once space is
+    /// available.
     Full,
-    /// The disk is mounted read-only, or the store's files may not be written. A commit is tried again each second.
+    /// The disk is mounted read-only, or write permission is denied. One commit per second is attempted.
     ReadOnly,
-    /// The disk failed a read, write or flush. A commit is tried again each second.
+    /// A read, write or fsync failed. One commit per second is attempted.
     Io,
-    /// The engine's own structure is damaged, or it panicked. Nothing is tried until a restart; an operator
-    /// should check the disk and run `vatra fsck`.
+    /// The engine's data structures are corrupt, or the engine panicked. No commit is attempted until a restart. An
+    /// operator should check the disk and run `vatra fsck`.
     Corrupt,
 }
 
 impl ReadOnlyReason {
-    /// What the system's refusal of a write, to the store or to a file beside it, comes to.
+    /// Classifies the error from a failed write to the store or to a file beside it.
     #[must_use]
     pub fn from_io(error: &io::Error) -> ReadOnlyReason {
         match error.kind() {
@@ -217,7 +218,7 @@ impl ReadOnlyReason {
         }
     }
 
-    /// What an operator does about it.
+    /// Returns the action that an operator should take.
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
@@ -247,31 +248,31 @@ impl fmt::Display for ReadOnlyReason {
     }
 }
 
-/// An engine could not do what was asked. Nothing of a refused batch is shown.
+/// An error returned by an engine. No part of a rejected batch is visible to readers.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum EngineError {
-    /// No space is left. The engine is read-only and tries again by itself; an operator should free space.
+    /// The disk is full. The engine is read-only and retries automatically. An operator should free space.
     #[error("no space left on the store's disk: {0}")]
     Full(#[source] io::Error),
-    /// The disk failed. The engine was reopened, is read-only and tries again by itself; an operator should
-    /// look at the disk.
+    /// A disk operation failed. The engine was reopened, is read-only and retries automatically. An operator should
+    /// check the disk.
     #[error("I/O error on the store's disk: {0}")]
     Io(#[source] io::Error),
-    /// The engine was read-only already and it is too early to try again. The disk was not touched.
+    /// The engine is already read-only and the next retry is not due. The disk was not accessed.
     #[error("the store is read-only because {0}")]
     ReadOnly(ReadOnlyReason),
-    /// The engine found its own structure damaged, or panicked on it. An operator should run `vatra fsck`.
+    /// The engine detected corruption in its data structures, or panicked on them. An operator should run `vatra fsck`.
     #[error("the store engine detected corruption in {location}: {detail}")]
     Corrupt {
-        /// The space being read, or the whole file.
+        /// The key space that was being read, or the whole database.
         location: &'static str,
         detail: String,
     },
-    /// The engine was reopened since this snapshot was taken: take a new one.
+    /// The engine was reopened after this snapshot was taken. Take a new snapshot.
     #[error("the store was reopened after this snapshot was taken")]
     Reopened,
-    /// The engine is closed: the simulated machine crashed, or the file could not be reopened yet.
+    /// The engine is closed, because the simulated host crashed or the file could not be reopened yet.
     #[error("the store is currently closed")]
     Closed,
 }

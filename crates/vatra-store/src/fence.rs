@@ -1,7 +1,7 @@
-//! The fence: how far this node may have numbered its own entries, kept outside the store.
+//! The fence: a high-water mark for this node's sequence numbers, stored outside the store.
 //!
-//! A store that was restored, rolled back or cloned is behind its fence, and then must open a new incarnation
-//! instead of numbering entries a second time. The promise runs ahead in steps, so that it is rarely written.
+//! A store that was restored, rolled back or cloned is behind its fence. It must then open a new incarnation instead of
+//! reusing sequence numbers. Numbers are reserved in blocks, so the fence is rarely written.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,38 +14,38 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::durable_file;
 use crate::engine::ReadOnlyReason;
 
-/// How far a promise runs ahead of the seq that asked for it.
+/// Number of sequence numbers that are reserved ahead each time the fence is raised.
 pub const FENCE_STEP: u64 = 1024;
 
 const FENCE_HEADER: &str = "vatra fence 1";
-/// The file beside the fence that says what was erased and pruned.
+/// Name of the file beside the fence that lists erased and pruned changes.
 const ERASURES_FILE: &str = "erasures";
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// What the fence says.
+/// The contents of a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceMark {
-    /// The incarnation that numbered entries last.
+    /// The incarnation that last assigned sequence numbers.
     pub incarnation: Incarnation,
-    /// No entry of any log of that incarnation has a greater seq.
+    /// The upper bound on the sequence numbers in all logs of that incarnation. The file stores it as `promised`.
     pub reserved: Seq,
-    /// Starts of the node in that incarnation. A store that knows of fewer is an old copy of itself.
+    /// The number of node starts in that incarnation. A store that records fewer is a stale copy.
     pub starts: u64,
 }
 
-/// What was found where the fence should be.
+/// The result of reading a fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum FenceState {
-    /// There was no fence: a new node, or one whose directory was copied without it.
+    /// No fence exists: the node is new, or its directory was copied without the fence.
     Absent,
-    /// The fence is whole.
+    /// The fence is valid.
     Valid(FenceMark),
-    /// There is a fence, but it cannot be read. Nothing is known of earlier numbers: open a new incarnation.
+    /// The fence is corrupt. The sequence numbers already used are unknown, so a new incarnation must be opened.
     Corrupt { reason: &'static str },
 }
 
-/// The fence could not be read or written. A fence that was not raised must not be relied on: do not sign.
+/// An error returned when the fence cannot be read or written. No entry may be signed if raising the fence failed.
 #[derive(Debug, Error)]
 #[error("failed to {action} fence file {}", path.display())]
 pub struct FenceError {
@@ -56,7 +56,7 @@ pub struct FenceError {
 }
 
 impl FenceError {
-    /// Why the disk does not take it; most often it takes no commits either.
+    /// Classifies the disk failure. The same failure usually prevents commits too.
     #[must_use]
     pub fn reason(&self) -> ReadOnlyReason {
         ReadOnlyReason::from_io(&self.source)
@@ -76,12 +76,12 @@ enum FenceStorage {
     Memory(MemoryFence),
 }
 
-/// A fence in memory, for simulation; it outlives crashes. Clones are the same fence.
+/// An in-memory fence for simulation, which survives simulated crashes. Clones refer to the same fence.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFence(Arc<Mutex<Option<FenceMark>>>, Arc<Mutex<Vec<u8>>>);
 
 impl MemoryFence {
-    /// Another fence that says the same.
+    /// Returns an independent fence with the same contents.
     #[must_use]
     pub fn copy(&self) -> MemoryFence {
         let erasures = self.1.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -93,10 +93,10 @@ impl MemoryFence {
 }
 
 impl Fence {
-    /// Reads the fence file.
+    /// Loads the fence from the file at `path`.
     ///
     /// # Errors
-    /// [`FenceError`] when the file is there but cannot be read at all.
+    /// Returns [`FenceError`] if the file exists but cannot be read.
     pub fn load(path: &Path) -> Result<Fence, FenceError> {
         let state = match read(path) {
             Ok(text) => parse(&text),
@@ -106,7 +106,7 @@ impl Fence {
         Ok(Fence { storage: FenceStorage::File(path.to_path_buf()), state })
     }
 
-    /// The fence in memory.
+    /// Loads the fence from an in-memory fence.
     #[must_use]
     pub fn load_memory(fence: &MemoryFence) -> Fence {
         let mark = *fence.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -116,23 +116,24 @@ impl Fence {
         }
     }
 
-    /// What the fence says now.
+    /// Returns the current state of the fence.
     #[must_use]
     pub fn state(&self) -> &FenceState {
         &self.state
     }
 
-    /// Whether an entry of this incarnation may have this seq without raising the fence first.
+    /// Returns whether `incarnation` may use `seq` without raising the fence first.
     #[must_use]
     pub fn covers(&self, incarnation: Incarnation, seq: Seq) -> bool {
         matches!(&self.state, FenceState::Valid(mark) if mark.incarnation == incarnation && seq <= mark.reserved)
     }
 
-    /// Makes sure, durably, that the fence covers this seq; writes only when it does not yet. Call it before
-    /// an entry is signed. Another incarnation than the one held replaces it.
+    /// Durably raises the fence to cover `seq`, unless it already does. Must be called before an entry is signed.
+    ///
+    /// A different incarnation replaces the stored one.
     ///
     /// # Errors
-    /// [`FenceError`]: the fence is as it was; do not sign.
+    /// Returns [`FenceError`] if the write fails. The fence is not raised, and the entry must not be signed.
     pub fn raise(&mut self, incarnation: Incarnation, seq: Seq) -> Result<(), FenceError> {
         if self.covers(incarnation, seq) {
             return Ok(());
@@ -144,10 +145,10 @@ impl Fence {
         self.write(FenceMark { incarnation, reserved: Seq(seq.0.saturating_add(FENCE_STEP)), starts })
     }
 
-    /// Notes a start of the node, durably. Call it once the store has noted the same start.
+    /// Durably records a node start. Call this after the store has recorded the same start.
     ///
     /// # Errors
-    /// [`FenceError`]: the fence is as it was.
+    /// Returns [`FenceError`] if the write fails. The fence is unchanged.
     pub fn record_start(&mut self, incarnation: Incarnation, starts: u64) -> Result<(), FenceError> {
         let reserved = match &self.state {
             FenceState::Valid(mark) if mark.incarnation == incarnation => mark.reserved,
@@ -156,7 +157,9 @@ impl Fence {
         self.write(FenceMark { incarnation, reserved, starts })
     }
 
-    /// What [`Fence::keep_erasures`] was last given; nothing if that is not there or damaged. The store has it too.
+    /// Returns the list last passed to [`Fence::save_erasures`].
+    ///
+    /// The result is empty if the list is missing or corrupt. The store has its own copy.
     #[must_use]
     pub fn erasures(&self) -> Vec<u8> {
         let bytes = match &self.storage {
@@ -167,10 +170,10 @@ impl Fence {
         verified.map(|(body, _)| body.to_vec()).unwrap_or_default()
     }
 
-    /// Keeps the list of what was erased outside the store, durably, for an old store that is put back.
+    /// Durably saves the erasure list outside the store, so that it also applies to a restored backup.
     ///
     /// # Errors
-    /// [`FenceError`]: the list is as it was.
+    /// Returns [`FenceError`] if the write fails. The saved list is unchanged.
     pub fn save_erasures(&mut self, list: &[u8]) -> Result<(), FenceError> {
         let bytes = [list, &xxh3_64(list).to_be_bytes()].concat();
         match &self.storage {

@@ -1,6 +1,6 @@
-//! Checking a whole store: checksums, keys, order, and that rows of one space agree with those they refer to.
+//! Integrity check of a whole store: checksums, key formats, key order and references between key spaces.
 //!
-//! What an entry or a document contains is the caller's to check, through an [`Inspector`].
+//! The caller checks the contents of entries and documents through an [`Inspector`].
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -19,82 +19,82 @@ use crate::rows::{
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
 
-/// Findings that a report names; more are only counted.
+/// Maximum number of findings listed in a report. Further findings are only counted.
 pub const FINDINGS_MAX: usize = 10_000;
 
-/// Rows between two calls of [`Inspector::progress`].
+/// Number of rows between calls to [`Inspector::progress`].
 const PROGRESS_ROWS: u64 = 4096;
 
-/// Looks into what the store only keeps. Each method says what is wrong with a row, if anything is.
+/// Validates row contents that are opaque to the store. The default methods accept every row.
 pub trait Inspector {
-    /// So many rows of so many are done.
+    /// Reports that `done` of `total` rows have been checked.
     fn progress(&mut self, _done: u64, _total: u64) {}
 
     /// Checks a log row.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of the problem.
     fn log(&mut self, _log: LogId, _bytes: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// Checks an entry: its hashes and signature.
+    /// Checks the hashes and signature of an entry.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of the problem.
     fn entry(&mut self, _entry: &EntryRow) -> Result<(), String> {
         Ok(())
     }
 
-    /// Checks that a stream row tells of the change it refers to in this packed entry.
+    /// Checks that a stream row matches the change that it references in the packed entry.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of the problem.
     fn change(&mut self, _row: &StreamRow, _entry: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// Checks an edited record.
+    /// Checks the document of an edited record.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of the problem.
     fn document(&mut self, _record: RecordId, _bytes: &[u8]) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// Looks into nothing: only what the store itself knows is checked.
+/// An inspector that accepts every row, so that only the store's own structure is checked.
 impl Inspector for () {}
 
-/// What a check found.
+/// The result of an integrity check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FsckReport {
-    /// Rows looked at, by the slots of [`Space::ALL`].
+    /// The number of rows checked in each key space, in the order of [`Space::ALL`].
     pub rows: [u64; Space::COUNT],
-    /// What is wrong, at most [`FINDINGS_MAX`].
+    /// The problems found, at most [`FINDINGS_MAX`].
     pub findings: Vec<Finding>,
-    /// How many findings there are in all.
+    /// The total number of problems, including those not listed.
     pub findings_count: u64,
 }
 
-/// One thing that is wrong.
+/// One problem found by an integrity check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The space.
+    /// The affected key space.
     pub space: Space,
-    /// The key of the row; empty when it is about the space as a whole.
+    /// The key of the affected row, or empty if the problem concerns the whole key space.
     pub key: Vec<u8>,
-    /// What is wrong.
+    /// The kind of problem.
     pub kind: FindingKind,
 }
 
-/// What is wrong with a row or a space.
+/// A problem with a row or a key space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum FindingKind {
-    /// The row is not what was written.
+    /// The row differs from the row that was written.
     Corrupt(CorruptionKind),
-    /// The row comes after one with a greater or equal key.
+    /// The row follows a row with a greater or equal key.
     OutOfOrder,
     /// Stream positions are missing.
     Gap {
@@ -103,35 +103,35 @@ pub enum FindingKind {
         /// The last missing position.
         last: Position,
     },
-    /// The row refers to a row that is missing or damaged.
+    /// The row references a row that is missing or corrupt.
     Dangling {
-        /// The space of the row referred to.
+        /// The key space of the referenced row.
         space: Space,
         key: Vec<u8>,
     },
-    /// The row says something else than the row it refers to.
+    /// The row contradicts the row that it references.
     Inconsistent(&'static str),
-    /// The caller's inspector is not content with it.
+    /// The [`Inspector`] rejected the row's contents.
     Content(String),
-    /// The engine counts another number of rows than there are.
+    /// The engine's row count differs from the number of rows scanned.
     CountMismatch {
-        /// The number the engine keeps.
+        /// The count reported by the engine.
         recorded: u64,
-        /// The number of rows found.
+        /// The number of rows scanned.
         found: u64,
     },
-    /// The engine could not read on in this space.
+    /// The engine failed while scanning the key space.
     Unreadable(String),
 }
 
 impl FsckReport {
-    /// Whether nothing is wrong.
+    /// Returns whether the check found no problems.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.findings_count == 0
     }
 
-    /// Rows looked at in one space.
+    /// Returns the number of rows checked in `space`.
     #[must_use]
     pub fn rows_of(&self, space: Space) -> u64 {
         self.rows[space.slot()]
@@ -146,7 +146,9 @@ impl FsckReport {
 }
 
 impl Finding {
-    /// Whether an entry cannot be read, or is gone. A running node fetches it again; all else follows from entries.
+    /// Returns whether the finding is a corrupt or missing entry.
+    ///
+    /// A running node fetches such an entry again from peers. All other rows are derived from entries.
     #[must_use]
     pub fn concerns_entry(&self) -> bool {
         match &self.kind {
@@ -194,10 +196,10 @@ impl fmt::Display for Hex<'_> {
     }
 }
 
-/// Checks every row of a store at one moment. Reads everything once; memory stays small.
+/// Checks every row of one snapshot of the store, in a single pass with bounded memory.
 ///
 /// # Errors
-/// [`ReadError`] when no row can be read at all. Unreadable parts are findings.
+/// Returns [`ReadError`] if the store cannot be read at all. Partial read failures are reported as findings.
 pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckReport, ReadError> {
     let snapshot = reader.snapshot()?;
     let mut total = 0;
@@ -205,7 +207,7 @@ pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckRepo
         total += snapshot.raw().len(space)?;
     }
     let mut checker = Checker { total, ..Checker::new(&snapshot, inspector) };
-    // Logs first: an inspector needs to know a log's origin before it sees the entries.
+    // Check log rows first: an inspector needs a log's origin to verify its entries.
     checker.check_space(Space::Logs);
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Logs) {
         checker.check_space(space);
@@ -214,17 +216,17 @@ pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckRepo
     Ok(checker.report)
 }
 
-/// A look at rows in the order of their keys.
+/// Checks rows in key order.
 pub(crate) struct Checker<'a> {
     snapshot: &'a Snapshot,
     inspector: &'a mut dyn Inspector,
     pub(crate) report: FsckReport,
     gaps_up_to: Position,
-    /// The key before.
+    /// The key of the previous row.
     previous: Option<Vec<u8>>,
     done: u64,
     total: u64,
-    /// The entry read last, because neighbours in the stream share one.
+    /// The last entry read, cached because adjacent stream rows usually share an entry.
     entry: Option<((LogId, Seq), Vec<u8>)>,
 }
 
@@ -243,12 +245,12 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Goes on after a key.
+    /// Resumes the check after `key`.
     pub(crate) fn after(self, key: Option<&[u8]>) -> Checker<'a> {
         Checker { previous: key.map(<[u8]>::to_vec), ..self }
     }
 
-    /// Looks at the next row of a space, as it is stored.
+    /// Checks the next row of `space`. `stored` includes the checksum.
     pub(crate) fn check_stored(&mut self, space: Space, key: &[u8], stored: &[u8]) {
         if self.previous.as_deref().is_some_and(|previous| previous >= key) {
             self.report.add(space, key, FindingKind::OutOfOrder);
@@ -349,13 +351,13 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// An id row points at two stream rows of its record, or at none.
+    /// Checks that an ID row references two stream rows of its record, or none.
     fn check_id(&mut self, record: RecordId, id: IdRow) -> Result<(), FindingKind> {
         if id.latest == Position(0) && id.created == Position(0) {
             return Ok(());
         }
         if id.created <= self.gaps_up_to && self.snapshot.id(record).is_ok_and(|present| present != Some(id)) {
-            // A later row has taken its place.
+            // A later ID row supersedes this one.
             return Ok(());
         }
         if id.created > id.latest {
@@ -365,10 +367,10 @@ impl<'a> Checker<'a> {
         if id.latest == id.created { Ok(()) } else { self.check_record_at(record, id.latest) }
     }
 
-    /// A stream row points at an entry, and its record points back.
+    /// Checks that a stream row references an entry, and that its record's rows reference it.
     fn check_stream_row(&mut self, row: &StreamRow) -> Result<(), FindingKind> {
         if row.is_notice() && row.position <= self.gaps_up_to {
-            // It may have outlasted its record.
+            // A notice may outlive its record.
             return Ok(());
         }
         let id = self.require_id(row.record)?;

@@ -1,8 +1,45 @@
-//! What is on this disk: durable batches over redb, sled or memory.
+//! Durable local storage: atomic, checksummed commits on redb, sled or an in-memory engine.
 //!
-//! [`Store`] writes [`Commit`]s, [`Reader`]s see snapshots, [`Fence`] remembers outside the store how far this
-//! node numbered its entries, [`fsck`] checks everything. This is the only crate that names the engines. It does
-//! not know what an entry or a document contains.
+//! This crate stores a node's entries and the rows derived from them. Entries and documents are opaque bytes, and no
+//! other crate depends on a storage engine. Every value has a checksum that is verified on each read. With redb, small
+//! commits go to a write-ahead log and are checkpointed into the database in the background (ADR 0050).
+//!
+//! # Main types
+//!
+//! - [`Store`] is the single writer. It applies each [`Commit`] atomically and durably.
+//! - [`Reader`] is a cloneable read handle for any thread. A [`Snapshot`] gives a consistent view across several reads.
+//! - [`Fence`] records, outside the store, an upper bound on the sequence numbers that this node has used.
+//! - [`fsck::verify`] checks the integrity of a whole store.
+//! - [`engine::Engine`] is the key-value interface underneath. [`MemoryDisk`] simulates a disk, including its failures.
+//!
+//! # Call sequence
+//!
+//! 1. Open the store with [`Store::open`], or with [`Store::open_memory`] in tests.
+//! 2. Build a [`Commit`]. Its stream rows must continue from [`Store::next_position`].
+//! 3. Call [`Store::commit`], which returns once the commit is durable.
+//! 4. Read through [`Store::reader`].
+//!
+//! # Example
+//!
+//! ```
+//! use vatra_model::{LogId, Seq};
+//! use vatra_store::{Commit, EntryRow, MemoryDisk, Store};
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mut store = Store::open_memory(&MemoryDisk::new())?;
+//! let reader = store.reader();
+//! let before = reader.snapshot()?;
+//!
+//! let log = LogId([1; 16]);
+//! let entry = EntryRow { log, seq: Seq(0), bytes: b"packed entry".to_vec() };
+//! store.commit(&Commit { entries: vec![entry], ..Commit::default() })?;
+//!
+//! // New reads see the commit. The earlier snapshot does not.
+//! assert_eq!(reader.entry(log, Seq(0))?, Some(b"packed entry".to_vec()));
+//! assert_eq!(before.entry(log, Seq(0))?, None);
+//! # Ok(())
+//! # }
+//! ```
 
 mod commit;
 mod compression;

@@ -1,7 +1,7 @@
-//! Whose the files are that root makes.
+//! Ownership of files created by root.
 //!
-//! A node runs as a user of its own, and its operator gives commands as root. Files that belong to root would keep the
-//! node from starting, so what root makes is given to the owner of the directory around it.
+//! A node runs as a dedicated user, but operators often run commands as root. Files owned by root would prevent the
+//! node from starting, so they are transferred to the owner of their parent directory.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -13,10 +13,10 @@ use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, openat, sta
 use rustix::io::Errno;
 use rustix::path::Arg;
 
-/// Makes a directory and those around it that are missing, open to their owner only; one that is there is kept as it is.
+/// Creates `dir` and any missing parents with mode `0700`. Existing directories are unchanged.
 ///
 /// # Errors
-/// What the file system said.
+/// Returns any file system error.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     const OWNER_ONLY: u32 = 0o700;
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
@@ -25,19 +25,18 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     outermost.map_or(Ok(()), inherit_owner)
 }
 
-/// Gives a new file, or a directory with all that is in it, to the owner of the directory that it is in. Only root makes
-/// files for others: for any other user nothing is done.
+/// Recursively transfers `path` to the owner of its parent directory. Does nothing unless the process runs as root.
 ///
 /// # Errors
-/// What the file system said.
+/// Returns any file system error.
 pub fn inherit_owner(path: &Path) -> io::Result<()> {
     chown_like(path, parent(path))
 }
 
-/// The same, to the owner of a directory elsewhere.
+/// Recursively transfers `path` to the owner of `reference`. Does nothing unless the process runs as root.
 ///
 /// # Errors
-/// What the file system said.
+/// Returns any file system error.
 pub fn chown_like(path: &Path, reference: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -46,10 +45,11 @@ pub fn chown_like(path: &Path, reference: &Path) -> io::Result<()> {
     Ok(chown_recursive(CWD, path, (owner.uid(), owner.gid()))?)
 }
 
-/// Follows no link: the owner of the directory could have put one there that leads to a file of the system.
+/// Changes the owner recursively without following symbolic links, which the directory's owner could point at system
+/// files.
 fn chown_recursive(dir: BorrowedFd<'_>, name: impl Arg + Copy, owner: (u32, u32)) -> Result<(), Errno> {
     let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    // Not every file system knows owners; where nothing is to be changed, nothing can fail.
+    // Skip the call if the owner is already correct: some file systems do not support ownership.
     if (stat.st_uid, stat.st_gid) != owner {
         let (user, group) = (Uid::from_raw(owner.0), Gid::from_raw(owner.1));
         chownat(dir, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
@@ -69,7 +69,7 @@ fn chown_recursive(dir: BorrowedFd<'_>, name: impl Arg + Copy, owner: (u32, u32)
     Ok(())
 }
 
-/// The directory that a file is in.
+/// Returns the parent directory of `path`, or `.` for a bare file name.
 pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// Nobody's on most systems, and in any case not root's.
+    /// The ID of `nobody` on most systems. Any ID other than root's works.
     const OTHER: u32 = 65_534;
 
     #[test]

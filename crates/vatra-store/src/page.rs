@@ -1,4 +1,4 @@
-//! Pages: some rows of a range, with limits, and the damaged ones named.
+//! Pagination of range reads, with size limits and reporting of corrupt rows.
 
 use std::collections::BTreeMap;
 
@@ -7,38 +7,38 @@ use vatra_model::RecordId;
 use crate::corruption::Corruption;
 use crate::rows::IdRow;
 
-/// Rows that one page may hold; greater limits are cut to this.
+/// Maximum number of rows in a page. Larger limits are clamped to this value.
 pub const PAGE_ROWS_MAX: usize = 65_536;
-/// Damaged rows that one page names; more are only counted.
+/// Maximum number of corrupt rows that a page lists.
 pub const PAGE_CORRUPT_MAX: usize = 1024;
 
-/// Where a page ends: whichever limit is met first. A page holds at least one row where there is one.
+/// The size limits of a page. The page ends when either is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimits {
-    /// Rows at most.
+    /// Maximum number of rows.
     pub rows_max: usize,
-    /// Bytes of values at most; the first row may exceed it.
+    /// Size in bytes of values after which no further row is added. The first row is returned regardless of its size.
     pub bytes_max: usize,
 }
 
 impl PageLimits {
-    /// So many rows of any size.
+    /// Returns limits of `rows_max` rows of any size.
     #[must_use]
     pub const fn rows(rows_max: usize) -> PageLimits {
         PageLimits { rows_max, bytes_max: usize::MAX }
     }
 }
 
-/// Some rows of a range, in order.
+/// One page of a range, in scan order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T, K> {
-    /// The whole rows.
+    /// The intact rows.
     pub rows: Vec<T>,
-    /// Rows that are damaged, at most [`PAGE_DAMAGED_MAX`].
+    /// The corrupt rows, at most [`PAGE_CORRUPT_MAX`].
     pub corrupt: Vec<Corruption>,
-    /// The last key looked at, whole or damaged; the next page goes on after it.
+    /// The last key scanned, whether intact or corrupt. The next page starts after it.
     pub last: Option<K>,
-    /// Whether a limit ended the page, so that there may be more.
+    /// Whether the page ended at a limit, so that more rows may follow.
     pub has_more: bool,
 }
 
@@ -48,13 +48,13 @@ impl<T, K> Page<T, K> {
     }
 }
 
-/// A page of settled id rows with the recent ones among them, which are newer.
+/// Merges a page of the `ids` key space with the buffered ID rows, which are newer and take precedence.
 pub(crate) fn merge_recent(
     stored: Page<(RecordId, IdRow), RecordId>,
     recent: impl Iterator<Item = (RecordId, IdRow)>,
     limit: usize,
 ) -> Page<(RecordId, IdRow), RecordId> {
-    // Past the last settled row of a cut page there may be settled rows that were not read.
+    // Stop at the end of a truncated page: stored rows beyond it have not been read.
     let end = if stored.has_more { stored.last } else { None };
     let mut keys: BTreeMap<RecordId, Option<IdRow>> =
         stored.rows.into_iter().map(|(record, id)| (record, Some(id))).collect();
@@ -72,7 +72,7 @@ pub(crate) fn merge_recent(
     page
 }
 
-/// A page being filled up to its limits.
+/// Fills a page up to its limits.
 pub(crate) struct PageBuilder<'a, T, K> {
     page: &'a mut Page<T, K>,
     limits: PageLimits,
@@ -86,7 +86,7 @@ impl<'a, T, K> PageBuilder<'a, T, K> {
         PageBuilder { page, limits: PageLimits { rows_max, ..limits }, keys_seen: 0, bytes_seen: 0 }
     }
 
-    /// Called when there is a further row: whether it has to wait for the next page.
+    /// Returns whether the page is full, and sets `has_more` accordingly. Call this only when another row exists.
     pub(crate) fn is_full(&mut self) -> bool {
         let by_bytes = self.keys_seen > 0 && self.bytes_seen >= self.limits.bytes_max;
         self.page.has_more = self.keys_seen >= self.limits.rows_max || by_bytes;

@@ -1,4 +1,4 @@
-//! Readers: from any thread, never in the writer's way.
+//! Concurrent read access to a store. Readers work on snapshots, in parallel with the writer.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -15,17 +15,17 @@ use crate::scrub::{CorruptionTracker, ScrubReport};
 use crate::snapshot::{Counts, ReadError, SmallRows, Snapshot};
 use crate::space::Space;
 
-/// What readers and the writer of a store share.
+/// The state shared by the readers and the writer of a store.
 #[derive(Debug)]
 pub(crate) struct OpenStore {
     pub(crate) engine: Box<dyn Engine>,
     pub(crate) recent: RecentVersions,
     pub(crate) corruption: Arc<CorruptionTracker>,
-    /// Let go of after the engine, so that who finds the store unlocked can open it.
+    /// Declared last so that it is dropped after the engine: a process that finds the store unlocked can open it.
     _lock: Option<Arc<Locks>>,
 }
 
-/// How often a reader that was overtaken by very many commits starts again.
+/// Maximum number of attempts to take a snapshot while rapid commits keep evicting its ID buffer version.
 const SNAPSHOT_TRIES_MAX: usize = 100;
 
 impl OpenStore {
@@ -33,7 +33,7 @@ impl OpenStore {
         OpenStore { engine, recent: RecentVersions::new(recent), corruption: Arc::default(), _lock: lock }
     }
 
-    /// A snapshot of the engine with the recent id rows that go with it.
+    /// Returns an engine snapshot and the matching version of the ID buffer.
     fn snapshot(&self) -> Result<(Box<dyn EngineSnapshot>, Arc<RecentIds>), EngineError> {
         for _ in 0..SNAPSHOT_TRIES_MAX {
             let snapshot = self.engine.snapshot()?;
@@ -45,7 +45,7 @@ impl OpenStore {
     }
 }
 
-/// The number of the last commit that a snapshot shows and that held id rows.
+/// Returns the stage of `snapshot`: the number of its last commit that contained ID rows.
 fn last_stage(snapshot: &dyn EngineSnapshot) -> Result<u64, EngineError> {
     let mut stage = 0;
     snapshot.scan(Space::Recent, KeyRange::ALL, Direction::Reverse, &mut |key, _| {
@@ -55,8 +55,9 @@ fn last_stage(snapshot: &dyn EngineSnapshot) -> Result<u64, EngineError> {
     Ok(stage)
 }
 
-/// Reads a store from any thread; clones are cheap. Each method sees one moment; take a [`Snapshot`] to see the
-/// same moment several times.
+/// A read handle that can be used from any thread and is cheap to clone.
+///
+/// Each method reads from a new snapshot. Use a [`Snapshot`] to make several consistent reads.
 #[derive(Clone, Debug)]
 pub struct Reader {
     pub(crate) shared: Arc<OpenStore>,
@@ -75,7 +76,7 @@ macro_rules! delegate_to_snapshot {
 }
 
 impl Reader {
-    /// A view of this moment.
+    /// Takes a snapshot of the store.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -85,100 +86,103 @@ impl Reader {
     }
 
     delegate_to_snapshot! {
-        /// [`Snapshot::entry`] of this moment.
+        /// Calls [`Snapshot::entry`] on a new snapshot.
         entry(log: LogId, seq: Seq) -> Option<Vec<u8>>;
-        /// [`Snapshot::entries`] of this moment.
+        /// Calls [`Snapshot::entries`] on a new snapshot.
         entries(log: LogId, from: Seq, to: Seq, limits: PageLimits) -> Page<EntryRow, Seq>;
-        /// [`Snapshot::entries_reverse`] of this moment.
+        /// Calls [`Snapshot::entries_reverse`] on a new snapshot.
         entries_reverse(log: LogId, from: Seq, to: Seq, limits: PageLimits) -> Page<EntryRow, Seq>;
-        /// [`Snapshot::log_row`] of this moment.
+        /// Calls [`Snapshot::log_row`] on a new snapshot.
         log_row(log: LogId) -> Option<Vec<u8>>;
-        /// [`Snapshot::log_rows`] of this moment.
+        /// Calls [`Snapshot::log_rows`] on a new snapshot.
         log_rows() -> Page<(LogId, Vec<u8>), LogId>;
-        /// [`Snapshot::strays`] of this moment.
+        /// Calls [`Snapshot::strays`] on a new snapshot.
         strays(log: LogId, limits: PageLimits) -> Page<StrayRow, (LogId, Seq, EntryHash)>;
-        /// [`Snapshot::id`] of this moment.
+        /// Calls [`Snapshot::id`] on a new snapshot.
         id(record: RecordId) -> Option<IdRow>;
-        /// [`Snapshot::ids_after`] of this moment.
+        /// Calls [`Snapshot::ids_after`] on a new snapshot.
         ids_after(after: Option<RecordId>, limit: usize) -> Page<(RecordId, IdRow), RecordId>;
-        /// [`Snapshot::document`] of this moment.
+        /// Calls [`Snapshot::document`] on a new snapshot.
         document(record: RecordId) -> Option<Vec<u8>>;
-        /// [`Snapshot::documents_after`] of this moment.
+        /// Calls [`Snapshot::documents_after`] on a new snapshot.
         documents_after(after: Option<RecordId>, limits: PageLimits) -> Page<(RecordId, Vec<u8>), RecordId>;
-        /// [`Snapshot::last_position`] of this moment.
+        /// Calls [`Snapshot::last_position`] on a new snapshot.
         last_position() -> Position;
-        /// [`Snapshot::stream_row`] of this moment.
+        /// Calls [`Snapshot::stream_row`] on a new snapshot.
         stream_row(position: Position) -> Option<StreamRow>;
-        /// [`Snapshot::stream_after`] of this moment.
+        /// Calls [`Snapshot::stream_after`] on a new snapshot.
         stream_after(after: Position, limit: usize) -> Page<StreamRow, Position>;
-        /// [`Snapshot::stream_before`] of this moment.
+        /// Calls [`Snapshot::stream_before`] on a new snapshot.
         stream_before(before: Option<Position>, limit: usize) -> Page<StreamRow, Position>;
-        /// [`Snapshot::history`] of this moment.
+        /// Calls [`Snapshot::history`] on a new snapshot.
         history(record: RecordId, after: Position, limit: usize) -> Vec<Position>;
-        /// [`Snapshot::meta`] of this moment.
+        /// Calls [`Snapshot::meta`] on a new snapshot.
         meta(key: MetaKey) -> Option<Vec<u8>>;
-        /// [`Snapshot::index`] of this moment.
+        /// Calls [`Snapshot::index`] on a new snapshot.
         index(key: &[u8]) -> Option<Vec<u8>>;
-        /// [`Snapshot::index_with_prefix`] of this moment.
+        /// Calls [`Snapshot::index_with_prefix`] on a new snapshot.
         index_with_prefix(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> SmallRows;
-        /// [`Snapshot::site_rows`] of this moment.
+        /// Calls [`Snapshot::site_rows`] on a new snapshot.
         site_rows() -> SmallRows;
-        /// [`Snapshot::scrub`] of this moment.
+        /// Calls [`Snapshot::scrub`] on a new snapshot.
         scrub(space: Space, after: Option<&[u8]>, limits: PageLimits) -> ScrubReport;
-        /// [`Snapshot::counts`] of this moment.
+        /// Calls [`Snapshot::counts`] on a new snapshot.
         counts() -> Counts;
     }
 
-    /// Bytes the store's data takes on disk.
+    /// Returns the store's disk usage in bytes.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.shared.engine.disk_bytes()
     }
 
-    /// See [`Engine::compact`].
+    /// Compacts the store. See [`Engine::compact`].
     ///
     /// # Errors
-    /// The disk has no room for the copy, or fails; the store is as it was.
+    /// Fails if the disk has no space for the copy or an I/O error occurs. The stored rows are unchanged.
     pub fn compact(&self) -> Result<(), EngineError> {
         self.shared.engine.compact()
     }
 
-    /// The caller has found rows that do not follow from the entries; see [`Reader::is_damaged_beyond_entries`].
+    /// Reports that the caller found derived rows that do not match the entries. See [`Reader::needs_rebuild`].
     pub fn report_inconsistency(&self) {
         self.shared.corruption.record_inconsistency();
     }
 
-    /// Whether the store takes writes.
+    /// Returns whether the store currently accepts commits.
     #[must_use]
     pub fn health(&self) -> Health {
         self.shared.engine.health()
     }
 
-    /// The engine under the store.
+    /// Returns the kind of engine that backs the store.
     #[must_use]
     pub fn engine(&self) -> EngineKind {
         self.shared.engine.kind()
     }
 
-    /// How many rows are known to be damaged: met so since the store was opened, and not written since. At most
-    /// [`DAMAGED_ROWS_MAX`](crate::DAMAGED_ROWS_MAX).
+    /// Returns the number of rows found corrupt since the store was opened and not rewritten since.
+    ///
+    /// The count is at most [`CORRUPT_ROWS_MAX`](crate::CORRUPT_ROWS_MAX).
     #[must_use]
     pub fn corrupt_count(&self) -> u64 {
         self.shared.corruption.len() as u64
     }
 
-    /// Whether more than entries was met damaged since the store was opened. All else follows from entries: only a store that
-    /// is made anew from them gives right answers again.
+    /// Returns whether a row other than an entry was found corrupt or inconsistent since the store was opened.
+    ///
+    /// Such rows are derived from entries, so queries are only reliable again after the store is rebuilt from its
+    /// entries.
     #[must_use]
     pub fn needs_rebuild(&self) -> bool {
         self.shared.corruption.needs_rebuild()
     }
 
-    /// Places of entries that were met damaged since the last call and still are, and places between entries that have
-    /// none.
+    /// Returns the entries found corrupt since the last call that are still corrupt, and those missing from gaps
+    /// between stored entries.
     ///
     /// # Errors
-    /// See [`ReadError`]; what was not told is told by the next call.
+    /// See [`ReadError`]. The entries are then returned by the next call.
     pub fn take_corrupt_entries(&self) -> Result<BTreeSet<(LogId, Seq)>, ReadError> {
         let reported = self.shared.corruption.take_entries();
         if reported.is_empty() {
@@ -191,7 +195,7 @@ impl Reader {
         corrupt
     }
 
-    /// Reads at one moment, and once more when the engine was reopened just then.
+    /// Runs `read` on a new snapshot, and retries once if the engine was reopened concurrently.
     fn with_snapshot<T>(&self, read: impl Fn(&Snapshot) -> Result<T, ReadError>) -> Result<T, ReadError> {
         match self.snapshot().and_then(|snapshot| read(&snapshot)) {
             Err(ReadError::Engine(EngineError::Reopened)) => read(&self.snapshot()?),

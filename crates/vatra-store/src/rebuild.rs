@@ -1,4 +1,4 @@
-//! Making id and history rows anew from the stream, where they were damaged.
+//! Rebuilding of corrupt ID and history rows from the stream.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,17 +11,17 @@ use crate::rows::{IdRow, StreamRow, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
 
-/// Records whose id rows can be made anew at once.
+/// Maximum number of ID rows that one pass rebuilds.
 pub const REBUILD_RECORDS_MAX: usize = 1_000_000;
 
-/// Id rows that are missing, damaged or behind the stream, as they should be, and the positions of their records.
+/// Replacements for ID rows that are missing, corrupt or behind the stream, and the history rows of their records.
 #[derive(Debug, Default)]
 pub(crate) struct MissingRows {
     pub(crate) ids: BTreeMap<RecordId, IdRow>,
     pub(crate) history: Vec<(RecordId, Position)>,
 }
 
-/// Compares every stream and document row with the id rows.
+/// Compares every stream row and document row with the ID rows, and returns the rows to rewrite.
 pub(crate) fn missing_ids(snapshot: &Snapshot) -> Result<MissingRows, ReadError> {
     let mut missing = MissingRows::default();
     snapshot.raw().scan(Space::Stream, KeyRange::ALL, Direction::Forward, &mut |key, stored| {

@@ -1,12 +1,14 @@
-//! Id rows that were written lately and not yet put where they belong.
+//! Write buffer for ID rows, which reduces write amplification.
 //!
-//! Record ids are hashes: each new id row lies on another page of the `ids` space, and writing those pages costs
-//! more than all the rest of a commit. So a commit writes its id rows side by side into one row of the `recent`
-//! space, and memory knows them. Once there are many, a sweep through the ids in order moves some at a time,
-//! neighbours together, into `ids`. Reopening replays the `recent` rows.
+//! Record IDs are hashes, so each new ID row falls on a different page of the `ids` key space, and writing those pages
+//! costs more than the rest of a commit. Instead, a commit writes all its ID rows into one row of the `recent` key
+//! space and keeps them in memory. Once the buffer is large, an incremental sweep spills them into `ids` in key order,
+//! so that neighbouring rows are written together. The `recent` rows are replayed on open.
 //!
-//! What must stay true: `recent` rows replayed in order give the rows in memory; a `recent` row is deleted only
-//! after a whole sweep has passed since it was written; for each id, memory is newer than the `ids` space.
+//! Invariants:
+//! - Replaying the `recent` rows in order yields the rows in memory.
+//! - A `recent` row is deleted only after a complete sweep has run since it was written.
+//! - For each ID, the row in memory is newer than the row in `ids`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,48 +20,50 @@ use crate::engine::Batch;
 use crate::rows::{FieldReader, ID_VALUE_BYTES, IdRow};
 use crate::space::Space;
 
-/// Id rows in memory before the sweep begins to move some: 48 bytes each.
+/// Number of buffered ID rows, at 48 bytes each, above which the sweep spills some.
 pub(crate) const RECENT_ROWS_MAX: usize = 64 * 1024;
-/// Id rows that the sweep moves at least, when it moves any.
+/// Minimum number of ID rows to spill when the buffer is over its limit.
 const SPILL_ROWS_MIN: usize = 512;
-/// `recent` rows that one commit deletes at most.
+/// Maximum number of `recent` rows that one commit deletes.
 const DELETED_ROWS_MAX: u64 = 4;
-/// Rows are kept by the first 12 bits of their id.
+/// Number of buckets. Rows are bucketed by the first 12 bits of their ID.
 const BUCKETS: u16 = 1 << 12;
-/// How many states back a reader may still find its own; a slower one takes another snapshot. In a bulk import each
-/// state holds a megabyte of buckets that no other shares.
+/// Number of buffer versions kept for readers. A slower reader must take a new snapshot.
+///
+/// During a bulk import, each version holds about a megabyte of unshared buckets.
 const VERSIONS_MAX: usize = 8;
 
-/// Buckets are the leaves of a tree of three levels, each node with so many children: a commit of one change copies three nodes.
+/// Fan-out of the three-level tree whose leaves are the buckets. A single-change commit copies only three nodes.
 const FAN_OUT: usize = 1 << 4;
 const _: () = assert!(FAN_OUT.pow(3) == BUCKETS as usize);
 
 type Bucket = Vec<(RecordId, IdRow)>;
 type Node<T> = [Arc<T>; FAN_OUT];
 
-/// The recent id rows after one commit. Cloning shares the buckets.
+/// The buffered ID rows as of one commit. Clones share their buckets.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentIds {
-    /// Numbers the commits that held id rows, from 1; the key of their `recent` row.
+    /// The number of the last commit that contained ID rows, counted from 1. It is the key of that commit's `recent`
+    /// row.
     stage: u64,
-    /// Records that have a position.
+    /// The number of records that have a stream position.
     record_count: u64,
     buckets: Node<Node<Node<Bucket>>>,
     row_count: usize,
-    /// The bucket that the sweep comes to next.
+    /// The next bucket to spill.
     next_bucket: u16,
-    /// The last stage before the present sweep began.
+    /// The last commit number before the current sweep began.
     sweep_stage: u64,
-    /// `recent` rows up to this stage are no longer needed.
+    /// The commit number (see `stage`) up to which `recent` rows have been spilled into `ids` and can be deleted.
     obsolete_stage: u64,
-    /// The oldest `recent` row on disk.
+    /// The commit number of the oldest `recent` row on disk.
     oldest_stage: u64,
 }
 
-/// What a `recent` row says.
+/// The contents of a `recent` row.
 struct StageRow {
     record_count: u64,
-    /// The buckets that were moved into `ids`: from the first to before the second.
+    /// The half-open range of buckets that the commit spilled into `ids`.
     spilled: (u16, u16),
     ids: Vec<(RecordId, IdRow)>,
 }
@@ -78,26 +82,27 @@ impl RecentIds {
         }
     }
 
-    /// Records that have a position.
+    /// Returns the number of records that have a stream position.
     pub(crate) fn record_count(&self) -> u64 {
         self.record_count
     }
 
-    /// The recent row of a record.
+    /// Returns the buffered ID row of `record`, if any.
     pub(crate) fn id(&self, record: RecordId) -> Option<IdRow> {
         let bucket = self.bucket(bucket_of(record));
         let index = bucket.binary_search_by_key(&record, |(record, _)| *record).ok()?;
         Some(bucket[index].1)
     }
 
-    /// Recent rows by id from one id on.
+    /// Returns the buffered rows in ID order, starting at `record`.
     pub(crate) fn iter_from(&self, record: RecordId) -> impl Iterator<Item = (RecordId, IdRow)> {
         let buckets = (bucket_of(record)..BUCKETS).map(|bucket| self.bucket(bucket));
         buckets.flatten().copied().skip_while(move |(id, _)| *id < record)
     }
 
-    /// The state after a commit with these id rows, and what it writes. `first` is the first position of the
-    /// commit: records created from there on are new.
+    /// Returns the buffer after a commit of `ids`, and adds the necessary writes to `batch`.
+    ///
+    /// `first` is the commit's first stream position. Records created at or after it are counted as new.
     pub(crate) fn staged(&self, ids: &[(RecordId, IdRow)], first: Position, batch: &mut Batch) -> RecentIds {
         let mut next = self.clone();
         if ids.is_empty() {
@@ -115,14 +120,15 @@ impl RecentIds {
         next
     }
 
-    /// Knows these rows, in memory alone, in place of damaged stages up to the last one.
+    /// Inserts `ids` in memory only, as a substitute for corrupt stages up to `last_stage`.
     pub(crate) fn insert_unpersisted(&mut self, ids: &[(RecordId, IdRow)], last_stage: u64) {
         self.insert(ids);
         self.stage = self.stage.max(last_stage);
     }
 
-    /// Repeats what a commit did. Stages come in order; one that is damaged is left out. `None`: the row is
-    /// malformed, and nothing changed.
+    /// Replays one `recent` row. Stages must be replayed in order, and corrupt ones may be skipped.
+    ///
+    /// Returns `None`, without changing the buffer, if the row is malformed.
     pub(crate) fn replay(&mut self, stage: u64, value: &[u8]) -> Option<()> {
         let row = StageRow::decode(value)?;
         if self.stage == 0 {
@@ -142,10 +148,10 @@ impl RecentIds {
         Some(())
     }
 
-    /// Writes rows from the next bucket on to where they belong, if there are too many; says up to which bucket.
+    /// Spills buckets into `ids` if necessary, starting at `next_bucket`. Returns the first bucket not spilled.
     fn spill(&mut self, incoming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
         let from = self.next_bucket;
-        // A deleted row takes room until the sweep has passed, so deleting moves the sweep on.
+        // A tombstone occupies the buffer until it is swept, so deletions also advance the sweep.
         let deleted = incoming.iter().filter(|(_, id)| *id == IdRow::DELETED).count();
         let wanted = if self.row_count + incoming.len() > RECENT_ROWS_MAX {
             SPILL_ROWS_MIN.max(2 * incoming.len())
@@ -168,7 +174,7 @@ impl RecentIds {
         to
     }
 
-    /// The sweep passed these buckets; at the end it begins anew.
+    /// Advances the sweep past the buckets `from..to`, wrapping around at the end.
     fn advance_sweep(&mut self, from: u16, to: u16) {
         if from == to {
             return;
@@ -179,7 +185,7 @@ impl RecentIds {
         self.next_bucket = to;
         if to == BUCKETS {
             self.next_bucket = 0;
-            // Everything written before this sweep began was passed by it.
+            // Every row written before this sweep began has now been spilled.
             self.obsolete_stage = self.sweep_stage;
         }
     }
@@ -199,7 +205,7 @@ impl RecentIds {
             match bucket.binary_search_by_key(record, |(record, _)| *record) {
                 Ok(index) => bucket[index].1 = *id,
                 Err(index) => {
-                    // A copy has no room to spare, and would double its memory for one row.
+                    // A cloned bucket has no spare capacity, and would otherwise double in size for one row.
                     bucket.reserve_exact(1);
                     bucket.insert(index, (*record, *id));
                     self.row_count += 1;
@@ -218,7 +224,7 @@ impl RecentIds {
         &mut Arc::make_mut(&mut Arc::make_mut(&mut self.buckets[top])[middle])[leaf]
     }
 
-    /// A few at a time: a commit of one change must not pay for thousands.
+    /// Deletes a few obsolete `recent` rows, so that a single-change commit never pays for thousands.
     fn delete_obsolete(&mut self, batch: &mut Batch) {
         for _ in 0..DELETED_ROWS_MAX {
             if self.oldest_stage > self.obsolete_stage {
@@ -260,7 +266,7 @@ impl StageRow {
     }
 }
 
-/// The id rows that a `recent` row holds.
+/// Decodes the ID rows in a `recent` row.
 pub(crate) fn ids_of(value: &[u8]) -> Option<Vec<(RecordId, IdRow)>> {
     StageRow::decode(value).map(|row| row.ids)
 }
@@ -269,7 +275,7 @@ pub(crate) fn put_checksummed(batch: &mut Batch, space: Space, key: &[u8], value
     batch.put_parts(space, key, &[value, &checksum(space, key, value)]);
 }
 
-/// Which child leads to a bucket, on each level.
+/// Returns the child index at each tree level on the path to `bucket`.
 fn path_to(bucket: u16) -> [usize; 3] {
     let bucket = usize::from(bucket);
     [bucket / FAN_OUT / FAN_OUT, bucket / FAN_OUT % FAN_OUT, bucket % FAN_OUT]
@@ -279,7 +285,7 @@ fn bucket_of(record: RecordId) -> u16 {
     u16::from_be_bytes([record.0[0], record.0[1]]) >> 4
 }
 
-/// The latest states, so that each reader finds the one that its engine snapshot goes with.
+/// The latest versions of the buffer, from which each reader picks the one that matches its engine snapshot.
 #[derive(Debug)]
 pub(crate) struct RecentVersions {
     versions: Mutex<VecDeque<Arc<RecentIds>>>,
@@ -290,17 +296,17 @@ impl RecentVersions {
         RecentVersions { versions: Mutex::new(VecDeque::from([Arc::new(first)])) }
     }
 
-    /// The state after the last commit.
+    /// Returns the version after the last commit.
     pub(crate) fn latest(&self) -> Arc<RecentIds> {
         Arc::clone(self.lock().back().expect("at least one version should exist"))
     }
 
-    /// The state after the commit of a stage, unless that is long ago.
+    /// Returns the version for `stage`, unless it has been evicted.
     pub(crate) fn of_stage(&self, stage: u64) -> Option<Arc<RecentIds>> {
         self.lock().iter().rev().find(|version| version.stage == stage).map(Arc::clone)
     }
 
-    /// Adds the state after a commit that is about to be made, so that it is there when its rows are.
+    /// Adds the version for an upcoming commit. It must be available before the commit's rows become visible.
     pub(crate) fn add(&self, next: RecentIds) {
         let mut versions = self.lock();
         if versions.len() == VERSIONS_MAX {
@@ -309,7 +315,7 @@ impl RecentVersions {
         versions.push_back(Arc::new(next));
     }
 
-    /// The commit of the latest state failed.
+    /// Removes the latest version after its commit failed.
     pub(crate) fn roll_back(&self) {
         let mut versions = self.lock();
         versions.pop_back();

@@ -1,107 +1,110 @@
-//! The rows of a store: their keys and their fixed layouts, big-endian throughout.
+//! Row types and their fixed on-disk key and value layouts. All integers are big-endian.
 
 use vatra_model::view::SUMMARY_BYTES;
 use vatra_model::{EntryHash, LogId, Position, RecordId, Seq, WallMs};
 
-/// A stored entry: the packed bytes as the caller made them.
+/// A stored entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryRow {
     /// The log of the entry.
     pub log: LogId,
-    /// Its place in the log.
+    /// The entry's sequence number.
     pub seq: Seq,
-    /// The entry, packed by the caller.
+    /// The entry, in the caller's encoding.
     pub bytes: Vec<u8>,
 }
 
-/// An entry past a fork in the list of its log's. The entry itself is stored under
-/// [`vatra_model::fork::stray_log`], so that a stream row can refer to it as to any other.
+/// A row that lists an entry past a fork under its log.
+///
+/// The entry itself is stored under [`vatra_model::fork::stray_log`], so that stream rows can reference it like any
+/// other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StrayRow {
     /// The forked log.
     pub log: LogId,
-    /// The place in the log that the entry claims.
+    /// The sequence number that the entry claims.
     pub seq: Seq,
-    /// The hash of the entry; several entries may claim one place.
+    /// The entry's hash. Several entries may claim the same sequence number.
     pub hash: EntryHash,
-    /// The caller's own bytes about it.
+    /// Metadata in the caller's encoding.
     pub bytes: Vec<u8>,
 }
 
-/// Which change was stored at a position.
+/// A row of the stream, which maps a local position to a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamRow {
-    /// The position, counted from 1.
+    /// The stream position, counted from 1.
     pub position: Position,
-    /// The log of the change's entry.
+    /// The log that contains the change.
     pub log: LogId,
-    /// The entry's place in its log.
+    /// The sequence number of the entry.
     pub seq: Seq,
-    /// The change's place in the entry.
+    /// The index of the change in the entry.
     pub change_index: u16,
-    /// The record that the change is about.
+    /// The record that the change belongs to.
     pub record: RecordId,
-    /// What kind of change it is, in the caller's numbers; [`StreamRow::NOTICE`] means the same to both.
+    /// The event kind, defined by the caller. The store interprets only the [`StreamRow::NOTICE`] bit.
     pub kind: u8,
-    /// The caller's own bytes, for filters.
+    /// Filter data in the caller's encoding.
     pub summary: [u8; SUMMARY_BYTES],
-    /// When this node stored it, by this node's clock.
+    /// The local time at which this node stored the change.
     pub received: WallMs,
-    /// What `summary` was before, where the change altered it.
+    /// The previous `summary`, if the change altered it.
     pub before: Option<[u8; SUMMARY_BYTES]>,
 }
 
 impl StreamRow {
-    /// The bit of `kind` that says that the row tells something of its record without a change of it, and refers to an
-    /// earlier one. It stands in no history, and the record's id row does not know of it.
+    /// Flag in `kind` that marks a notice: an event for a record that has not changed.
+    ///
+    /// A notice references an earlier change. It is not part of the record's history and does not affect its ID row.
     pub const NOTICE: u8 = 0x80;
 
-    /// Whether the row tells of its record without a change of it.
+    /// Returns whether the row is a notice rather than a change.
     #[must_use]
     pub fn is_notice(&self) -> bool {
         self.kind & StreamRow::NOTICE != 0
     }
 }
 
-/// Where a record was created and last changed in this store.
+/// The stream positions of a record's first and latest change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdRow {
-    /// The position of the record's first change here; 0 while nothing of it is in the stream.
+    /// The position of the record's first change, or 0 if it has no stream row yet.
     pub created: Position,
-    /// The position of its latest change here; 0 while nothing of it is in the stream.
+    /// The position of the record's latest change, or 0 if it has no stream row yet.
     pub latest: Position,
-    /// The caller's own bytes, except that [`IdRow::HAS_DOCUMENT`] means the same to both.
+    /// Flags defined by the caller. The store interprets only [`IdRow::HAS_DOCUMENT`].
     pub flags: [u8; 8],
 }
 
 impl IdRow {
-    /// The bit of `flags[0]` that says that the record has a document row. It is the only one that survives
-    /// [`crate::Store::rebuild_ids`].
+    /// Flag in `flags[0]`: the record has a document row. It is the only flag that [`crate::Store::rebuild_ids`]
+    /// restores.
     pub const HAS_DOCUMENT: u8 = 1;
-    /// In a commit: deletes the record's id row and its document.
+    /// A tombstone. In a commit, it deletes the record's ID row and document.
     pub const DELETED: IdRow = IdRow { created: Position(0), latest: Position(0), flags: [0xff; 8] };
 }
 
-/// The name of a single value of the store as a whole.
+/// The key of a store-wide value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MetaKey(&'static str);
 
 impl MetaKey {
-    /// The store's own random id, the first half of every cursor.
+    /// The store's random ID, which forms the first half of every cursor.
     pub const STORE_ID: MetaKey = MetaKey("store id");
-    /// The incarnation that this node writes under.
+    /// The incarnation in which this node writes.
     pub const INCARNATION: MetaKey = MetaKey("incarnation");
-    /// The digest over all views.
+    /// The digest of all views.
     pub const DIGEST: MetaKey = MetaKey("digest");
-    /// The charter in force.
+    /// The current charter.
     pub const CHARTER: MetaKey = MetaKey("charter");
 
-    /// Why [`crate::Reader::compact`] may be due, in the caller's encoding. Compacting removes it.
+    /// Indicates, in the caller's encoding, that [`crate::Reader::compact`] may be due. Compaction deletes this value.
     pub const GARBAGE: MetaKey = MetaKey("garbage");
-    /// The end of the stream when rows of it were last deleted: up to there it may have gaps.
+    /// The end of the stream at the time of the last deletion of stream rows. Gaps up to this position are expected.
     pub(crate) const GAPS_UP_TO: MetaKey = MetaKey("thinned to");
 
-    /// A key of the caller's own.
+    /// Creates a caller-defined key. The name is part of the disk format.
     #[must_use]
     pub const fn new(name: &'static str) -> MetaKey {
         MetaKey(name)
@@ -115,7 +118,7 @@ impl MetaKey {
 pub(crate) const ENTRY_KEY_BYTES: usize = LogId::LEN + 8;
 const STRAY_KEY_BYTES: usize = ENTRY_KEY_BYTES + EntryHash::LEN;
 const HISTORY_KEY_BYTES: usize = RecordId::LEN + 8;
-/// Without what was before.
+/// Size of a stream row's value without the optional previous summary.
 const STREAM_VALUE_BYTES: usize = 16 + 8 + 2 + 16 + 1 + SUMMARY_BYTES + 8;
 pub(crate) const ID_VALUE_BYTES: usize = 8 + 8 + 8;
 
@@ -203,7 +206,7 @@ impl IdRow {
     }
 }
 
-/// The parts one after another; they fill the array by construction of the callers above.
+/// Concatenates `parts`, which must fill the array exactly.
 fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
     let mut bytes = [0; N];
     let mut rest = &mut bytes[..];
@@ -216,7 +219,7 @@ fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
     bytes
 }
 
-/// Fixed-width fields read from the front.
+/// A cursor that reads fixed-width fields from the front of a slice.
 pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
 impl FieldReader<'_> {
@@ -226,7 +229,7 @@ impl FieldReader<'_> {
         Some(*field)
     }
 
-    /// Rows of version 0.1 have 16 bytes less; they say nothing there.
+    /// Reads a summary. Rows from version 0.1 have a 16-byte summary, which is padded with zeros.
     fn summary(&mut self) -> Option<[u8; SUMMARY_BYTES]> {
         const OLD_BYTES: usize = 16;
         let is_old = self.0.len() < SUMMARY_BYTES + 8;

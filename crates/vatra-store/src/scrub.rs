@@ -1,4 +1,4 @@
-//! Reading rows only to see whether they are whole, and what is known of those that are not.
+//! Scrubbing: incremental verification of stored rows, and tracking of the corruption found.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -14,31 +14,31 @@ use crate::rows::{entry_key, parse_entry_key};
 use crate::snapshot::{ReadError, Snapshot, successor};
 use crate::space::Space;
 
-/// Damaged rows that are kept in mind; more are met again when they are read again.
+/// Maximum number of corrupt rows that are tracked. Others are detected again when they are next read.
 pub const CORRUPT_ROWS_MAX: usize = 4096;
 
-/// Places of one gap between entries that are told, the highest: gaps are filled from above.
+/// Maximum number of missing entries reported per gap. The highest are reported, because gaps are filled from the top.
 const GAP_MAX: usize = 64;
 
-/// Damaged rows that were met and not written since.
+/// The rows that were found corrupt and have not been rewritten since.
 #[derive(Debug, Default)]
 pub(crate) struct CorruptionTracker(Mutex<TrackerState>);
 
 #[derive(Debug, Default)]
 struct TrackerState {
     rows: BTreeSet<(Space, Vec<u8>)>,
-    /// Entries that were met since they were last asked for.
+    /// Corrupt or missing entries that were found since the last `take_entries` call.
     unreported: BTreeSet<(LogId, Seq)>,
-    /// A row that is no entry was met.
+    /// Whether a row other than an entry was found corrupt or inconsistent.
     needs_rebuild: bool,
 }
 
 impl CorruptionTracker {
-    /// A damaged row was met; `true` if that is news.
+    /// Records a corrupt row. Returns `true` if it was added to the tracked rows.
     pub(crate) fn record(&self, corruption: &Corruption) -> bool {
         let mut state = self.lock();
         state.needs_rebuild |= corruption.space != Space::Entries;
-        // Told each time, as whoever heard of it before may have forgotten it.
+        // Report the entry every time, because the consumer of an earlier report may have discarded it.
         let entry = parse_entry_key(&corruption.key).filter(|_| corruption.space == Space::Entries);
         if let Some(entry) = entry.filter(|_| state.unreported.len() < CORRUPT_ROWS_MAX) {
             state.unreported.insert(entry);
@@ -46,15 +46,15 @@ impl CorruptionTracker {
         state.rows.len() < CORRUPT_ROWS_MAX && state.rows.insert((corruption.space, corruption.key.clone()))
     }
 
-    /// Between two neighbouring rows of a log some places have none. Whether there should be any is for others to say.
+    /// Records that the entries `from..to` of `log` are missing. The consumer decides whether they should exist.
     fn record_gap(&self, log: LogId, from: Seq, to: Seq) {
         let mut state = self.lock();
-        // Pruning leaves many gaps, which must not crowd out real damage.
+        // Pruning leaves many gaps. Limit them to half the capacity, so that they cannot crowd out real corruption.
         let capacity = (CORRUPT_ROWS_MAX / 2).saturating_sub(state.unreported.len()).min(GAP_MAX);
         state.unreported.extend((from.0..to.0).rev().map(|seq| (log, Seq(seq))).take(capacity));
     }
 
-    /// These rows were written.
+    /// Stops tracking the rows that `batch` has rewritten.
     pub(crate) fn mark_written(&self, batch: &Batch) {
         let mut state = self.lock();
         if state.rows.is_empty() {
@@ -65,7 +65,7 @@ impl CorruptionTracker {
         }
     }
 
-    /// Rows were found that do not agree with those that they refer to.
+    /// Records that some rows contradict the rows that they reference.
     pub(crate) fn record_inconsistency(&self) {
         self.lock().needs_rebuild = true;
     }
@@ -82,19 +82,19 @@ impl CorruptionTracker {
         std::mem::take(&mut self.lock().unreported)
     }
 
-    /// These could not be looked at again.
+    /// Requeues entries that could not be rechecked.
     pub(crate) fn requeue(&self, entries: BTreeSet<(LogId, Seq)>) {
         let mut state = self.lock();
         let capacity = CORRUPT_ROWS_MAX.saturating_sub(state.unreported.len());
         state.unreported.extend(entries.into_iter().take(capacity));
     }
 
-    /// The row is whole: whoever noted it saw a moment before it was written.
+    /// Stops tracking an intact row, which was reported from a snapshot taken before it was rewritten.
     pub(crate) fn mark_intact(&self, space: Space, key: &[u8]) {
         self.lock().rows.remove(&(space, key.to_vec()));
     }
 
-    /// All rows of a space after one key, up to another, were looked at; these alone are damaged.
+    /// Updates the tracker after a scan of the keys in `(after, last]`, of which only `corrupt` were corrupt.
     fn mark_scanned(&self, space: Space, after: Option<&[u8]>, last: Option<&[u8]>, corrupt: &[Corruption]) {
         let mut state = self.lock();
         if state.rows.is_empty() {
@@ -106,33 +106,34 @@ impl CorruptionTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackerState> {
-        // Nothing in here can be left half done.
+        // Ignore poisoning: no operation can leave the state inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// How far a look at rows went.
+/// The result of one scrub step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubReport {
-    /// The last key looked at; the next look goes on after it.
+    /// The last key checked. The next step starts after it.
     pub last: Option<Vec<u8>>,
-    /// Whether a limit ended the look, so that there may be more.
+    /// Whether the step ended at a limit, so that more rows may follow.
     pub has_more: bool,
-    /// Rows looked at.
+    /// The number of rows checked.
     pub rows: u64,
-    /// Bytes of their values.
+    /// The total size of their values in bytes.
     pub bytes: u64,
-    /// Damaged rows among them; they are known from now on.
+    /// The number of corrupt rows found. They are tracked from now on.
     pub corrupt: u64,
-    /// What is wrong with them beside entries that cannot be read: rows that are damaged, missing, or say something else than
-    /// those that they refer to. All that follows from entries, and can be made anew from them.
+    /// The number of problems other than unreadable entries: derived rows that are corrupt, missing or inconsistent.
+    /// All of these can be rebuilt from the entries.
     pub inconsistent: u64,
 }
 
 impl Snapshot {
-    /// Looks at rows of a space after a key, or from the first, until a limit is met: whether they are whole, and whether
-    /// they agree with those that they refer to. Places between entries of a log that have no row are told with the
-    /// damaged entries.
+    /// Verifies the checksums and references of the rows in `space`, starting after `after` and stopping at `limits`.
+    ///
+    /// Gaps between the entries of a log are reported together with corrupt entries, by
+    /// [`crate::Reader::take_corrupt_entries`].
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -175,13 +176,13 @@ impl Snapshot {
         let corrupt: Vec<Corruption> = corrupt.collect();
         progress.corrupt = corrupt.len() as u64;
         self.record_corruption(&corrupt);
-        // A look that was not cut went to the end of the space.
+        // A step that did not hit a limit reached the end of the key space.
         let last = progress.last.as_deref().filter(|_| progress.has_more);
         self.corruption.mark_scanned(space, after, last, &corrupt);
         Ok(progress)
     }
 
-    /// Those of some entries that are damaged, or not there, at this moment.
+    /// Returns the subset of `entries` that is corrupt or missing in this snapshot.
     pub(crate) fn filter_corrupt(
         &self,
         mut entries: BTreeSet<(LogId, Seq)>,

@@ -1,4 +1,4 @@
-//! One moment of a store, every value checked.
+//! Point-in-time reads of a store, with checksum verification of every value.
 
 mod stream;
 
@@ -16,13 +16,13 @@ use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, entry_key, parse_entry_key
 use crate::scrub::CorruptionTracker;
 use crate::space::Space;
 
-/// A row could not be read.
+/// An error returned when a row cannot be read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// The row is not what was written, and is not served. Fetch it from a peer, or rebuild it.
+    /// The row is corrupt and is not served. It must be fetched from a peer or rebuilt.
     #[error("{0}")]
     Corrupt(#[from] Corruption),
-    /// The engine could not read.
+    /// The engine failed to read.
     #[error("{0}")]
     Engine(#[from] EngineError),
 }
@@ -30,24 +30,26 @@ pub enum ReadError {
 /// The number of rows of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Entries held.
+    /// The number of entries.
     pub entries: u64,
-    /// Logs known.
+    /// The number of logs.
     pub logs: u64,
-    /// Entries past forks.
+    /// The number of entries past forks.
     pub strays: u64,
-    /// Records of which something is or was in the stream.
+    /// The number of records that have, or once had, a stream row.
     pub records: u64,
-    /// Records that were edited.
+    /// The number of edited records.
     pub documents: u64,
-    /// Changes in the stream.
+    /// The number of stream rows.
     pub changes: u64,
 }
 
-/// Small rows by key.
+/// A page of small key-value rows.
 pub type SmallRows = Page<(Vec<u8>, Vec<u8>), Vec<u8>>;
 
-/// One moment of a store. Holding it keeps space on disk from being used again: let go of it soon.
+/// A consistent point-in-time view of a store.
+///
+/// An open snapshot prevents disk space from being reused, so drop it promptly.
 pub struct Snapshot {
     pub(crate) engine: Box<dyn EngineSnapshot>,
     pub(crate) recent: Arc<RecentIds>,
@@ -55,7 +57,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The packed bytes of an entry.
+    /// Returns the packed bytes of an entry, or `None` if it is not stored.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -63,7 +65,7 @@ impl Snapshot {
         self.value(Space::Entries, &entry_key(log, seq))
     }
 
-    /// Entries of a log from one seq to another, both included, smallest first; gaps are skipped.
+    /// Returns the entries of `log` in `from..=to`, in ascending order. Gaps are skipped.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -77,7 +79,7 @@ impl Snapshot {
         self.entry_page(log, from, to, limits, Direction::Forward)
     }
 
-    /// The same entries, greatest seq first.
+    /// Returns the entries of `log` in `from..=to`, in descending order. Gaps are skipped.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -91,7 +93,7 @@ impl Snapshot {
         self.entry_page(log, from, to, limits, Direction::Reverse)
     }
 
-    /// What is known of a log, in the caller's encoding.
+    /// Returns the metadata of `log`, in the caller's encoding.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -99,7 +101,7 @@ impl Snapshot {
         self.value(Space::Logs, &log.0)
     }
 
-    /// What is known of all logs (their number is bounded by the model).
+    /// Returns the metadata of all logs in one page. The data model bounds their number.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -110,7 +112,7 @@ impl Snapshot {
         })
     }
 
-    /// The entries kept past a log's fork.
+    /// Returns the rows that list the entries past the fork of `log`.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -123,7 +125,7 @@ impl Snapshot {
         })
     }
 
-    /// Where a record was created and last changed; `None` if this store does not know it.
+    /// Returns the ID row of `record`, or `None` if the record is unknown.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -135,7 +137,7 @@ impl Snapshot {
         self.decoded(Space::Ids, &record.0, IdRow::decode(&value)).map(Some)
     }
 
-    /// Records by id after one id, or from the first.
+    /// Returns up to `limit` ID rows in ID order, starting after `after` or at the first record.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -163,7 +165,7 @@ impl Snapshot {
         Ok(merge_recent(stored, self.recent.iter_from(start), limit.min(PAGE_ROWS_MAX)))
     }
 
-    /// An edited record in the caller's encoding; `None` if it was never edited.
+    /// Returns the document of `record` in the caller's encoding, or `None` if the record was never edited.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -171,7 +173,7 @@ impl Snapshot {
         self.value(Space::Documents, &record.0)
     }
 
-    /// Edited records by id after one id, or from the first.
+    /// Returns documents in record ID order, starting after `after` or at the first document.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -187,7 +189,7 @@ impl Snapshot {
         })
     }
 
-    /// A single value of the store as a whole.
+    /// Returns a store-wide value.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -195,7 +197,7 @@ impl Snapshot {
         self.value(Space::Meta, key.as_bytes())
     }
 
-    /// A small auxiliary row.
+    /// Returns the value of an auxiliary index row.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -203,7 +205,7 @@ impl Snapshot {
         self.value(Space::Index, key)
     }
 
-    /// Small auxiliary rows whose keys start alike, as (key, value), after one key or from the first.
+    /// Returns up to `limit` index rows whose keys start with `prefix`, in ascending order, starting after `after`.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -212,7 +214,7 @@ impl Snapshot {
         self.small_rows((Space::Index, prefix), KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
     }
 
-    /// Small auxiliary rows whose keys start alike, from one key back, the greatest key first.
+    /// Returns up to `limit` index rows whose keys start with `prefix`, in descending order, starting at `last`.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -243,7 +245,7 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// All rows of the site: there are some hundreds.
+    /// Returns all rows of the site state in one page. There are a few hundred.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -251,7 +253,7 @@ impl Snapshot {
         self.small_rows((Space::Site, &[]), KeyRange::ALL, Direction::Forward, PAGE_ROWS_MAX)
     }
 
-    /// The number of rows of each kind. Constant time except with sled, which counts them.
+    /// Returns the number of rows of each kind. Takes constant time, except with sled, which scans the rows.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -266,12 +268,12 @@ impl Snapshot {
         })
     }
 
-    /// A view of an engine whose recent id rows are being loaded.
+    /// Wraps an engine snapshot during startup, while the ID buffer is still being loaded.
     pub(crate) fn while_loading(engine: Box<dyn EngineSnapshot>, recent: RecentIds) -> Snapshot {
         Snapshot { engine, recent: Arc::new(recent), corruption: Arc::default() }
     }
 
-    /// The engine's view, for checks that need the raw rows.
+    /// Returns the engine snapshot, for checks that need unverified rows.
     pub(crate) fn raw(&self) -> &dyn EngineSnapshot {
         &*self.engine
     }
@@ -292,7 +294,7 @@ impl Snapshot {
         })
     }
 
-    /// Reads rows of a range until a limit is met. Damaged rows are named and passed over.
+    /// Reads the rows of `range` up to `limits`. Corrupt rows are listed separately and skipped.
     fn page<T, K: Copy>(
         &self,
         space: Space,
@@ -350,7 +352,7 @@ impl Snapshot {
     }
 }
 
-/// The next key after a key.
+/// Returns the smallest key greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     let mut next = key.to_vec();
     next.push(0);

@@ -1,40 +1,40 @@
-//! The key spaces of a store: what kind of row lives where. Keys are big-endian, so that a range is in order.
+//! The key spaces of a store. Integers in keys are big-endian, so that byte order matches numeric order.
 
 use std::fmt;
 
-/// One ordered key space of an engine. The numbers and names are part of the disk format.
+/// An ordered key space (table) of an engine. The numbers and names are part of the disk format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Space {
-    /// Entries by (log, seq).
+    /// Entries, keyed by log and sequence number.
     Entries = 1,
-    /// What is known of a log, by log.
+    /// Log metadata, keyed by log.
     Logs = 2,
-    /// Entries past a fork, by (log, seq, hash).
+    /// Entries past a fork, keyed by log, sequence number and hash.
     Strays = 3,
-    /// Where a record was created and last changed, by record.
+    /// The positions of each record's first and latest change, keyed by record.
     Ids = 4,
-    /// Positions of a record's later changes, by (record, position).
+    /// The positions of each record's changes after the first, keyed by record and position.
     History = 5,
-    /// Edited records, by record.
+    /// Documents of edited records, keyed by record.
     Documents = 6,
-    /// Which change was stored at which position, by position.
+    /// The stream of changes, keyed by position.
     Stream = 7,
-    /// Small auxiliary rows of the caller, such as idempotency keys.
+    /// Small caller-defined rows, such as idempotency keys.
     Index = 8,
-    /// Single values of the store as a whole, by name.
+    /// Store-wide values, keyed by name.
     Meta = 9,
-    /// What the nodes of one site agreed on.
+    /// State agreed by the nodes of the site.
     Site = 10,
-    /// Id rows of the latest commits that are not yet in [`Space::Ids`], by a running number.
+    /// ID rows of recent commits that are not yet in [`Space::Ids`], keyed by a running number.
     Recent = 11,
 }
 
 impl Space {
-    /// How many spaces there are.
+    /// The number of key spaces.
     pub const COUNT: usize = 11;
 
-    /// Every space, in the order of its number.
+    /// All key spaces, in numeric order.
     pub const ALL: [Space; Space::COUNT] = [
         Space::Entries,
         Space::Logs,
@@ -49,7 +49,7 @@ impl Space {
         Space::Recent,
     ];
 
-    /// The name of the space on disk and in messages.
+    /// Returns the name used on disk and in messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -67,7 +67,7 @@ impl Space {
         }
     }
 
-    /// The place of the space in [`Space::ALL`].
+    /// Returns the index of this key space in [`Space::ALL`].
     #[must_use]
     pub(crate) const fn slot(self) -> usize {
         self as usize - 1

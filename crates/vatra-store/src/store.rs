@@ -1,4 +1,4 @@
-//! The one writer of a store.
+//! The single writer of a store: opening, recovery and commits.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -22,17 +22,18 @@ use crate::rows::{IdRow, history_key, parse_position_key};
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
 
-/// Memory that the engine may use as a cache unless the configuration says otherwise. The system caches the file too.
+/// Default size of the engine's cache in bytes. The operating system's page cache also holds the file.
 pub const CACHE_BYTES_DEFAULT: usize = 8 * 1024 * 1024;
 
-/// How to open a store.
+/// Options for [`Store::open`].
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
-    /// The engine; a store stays with the one it was made with.
+    /// The storage engine. It must be the engine that the store was created with.
     pub engine: EngineKind,
-    /// Memory for the engine's cache, in bytes. Too little makes reads slow; all of it may be resident.
+    /// The size of the engine's cache in bytes. A small cache slows reads; a large one may be fully resident in memory.
     pub cache_bytes: usize,
-    /// Compresses entries as the engine takes them in, which for small commits is after they were answered.
+    /// Compresses entries as they are written to the engine. For journaled commits, that is after they are
+    /// acknowledged.
     pub compress_entry: CompressEntry,
 }
 
@@ -42,21 +43,21 @@ impl Default for OpenOptions {
     }
 }
 
-/// Whether a store takes writes.
+/// Whether a store accepts commits.
 pub type StoreHealth = Health;
 
-/// Writes a store. There is one for each store, in one process.
+/// The writer of a store. Each store has exactly one, in one process.
 #[derive(Debug)]
 pub struct Store {
     shared: Arc<OpenStore>,
     next_position: Position,
-    /// `None` in memory.
+    /// The store directory, or `None` for an in-memory store.
     directory: Option<StoreDirectory>,
     ballast_is_missing: bool,
 }
 
 impl Store {
-    /// Opens the store in a directory, or makes one there.
+    /// Opens the store in `dir`, creating it if necessary.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -70,6 +71,7 @@ impl Store {
             Ok(engine) => matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }),
             Err(error) => matches!(error, OpenError::Engine { source: EngineError::Full(_), .. }),
         };
+        // Recovery may need to write. On a full disk, release the reserved space and try once more.
         if is_full && directory.release_ballast() {
             drop(engine);
             engine = open_engine(&directory, options);
@@ -84,12 +86,12 @@ impl Store {
     /// Opens the store on a simulated disk.
     ///
     /// # Errors
-    /// None at present: a memory disk can always be opened.
+    /// Does not currently fail: a simulated disk can always be opened.
     pub fn open_memory(disk: &MemoryDisk) -> Result<Store, EngineError> {
         Store::from_engine(Box::new(disk.open()), None, false)
     }
 
-    /// A store on any engine, for engines of the caller's own.
+    /// Opens a store on a caller-provided engine.
     ///
     /// # Errors
     /// See [`EngineError`].
@@ -110,19 +112,19 @@ impl Store {
         Ok(Store { shared, next_position: Position(last.0 + 1), directory, ballast_is_missing })
     }
 
-    /// A reader of this store.
+    /// Returns a reader of this store.
     #[must_use]
     pub fn reader(&self) -> Reader {
         Reader { shared: Arc::clone(&self.shared) }
     }
 
-    /// The position that the next change gets.
+    /// Returns the stream position that the next change must use.
     #[must_use]
     pub fn next_position(&self) -> Position {
         self.next_position
     }
 
-    /// Stores all of a commit durably, or nothing of it. Returns after the flush.
+    /// Writes `commit` atomically, and returns once it is durable.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -133,8 +135,9 @@ impl Store {
         Ok(())
     }
 
-    /// Makes id and history rows anew where they are missing, damaged or behind the stream, and says how many id
-    /// rows. Of their flags only [`crate::IdRow::HAS_DOCUMENT`] comes back. Reads the whole stream.
+    /// Rebuilds the ID and history rows that are missing, corrupt or behind the stream. Returns the number of ID rows.
+    ///
+    /// Reads the whole stream. Of the ID row flags, only [`crate::IdRow::HAS_DOCUMENT`] is restored.
     ///
     /// # Errors
     /// See [`RebuildError`].
@@ -166,7 +169,8 @@ impl Store {
             if !ids.is_empty() {
                 recent.roll_back();
             }
-            // The space set aside may have been used up by the time there is space again.
+            // The ballast may be gone by the time space is available again, so check it after the next successful
+            // commit.
             self.ballast_is_missing = true;
             return Err(error.into());
         }
@@ -177,16 +181,16 @@ impl Store {
         Ok(())
     }
 
-    /// The engine below, whose rows end with their checksums: for whoever injects faults.
+    /// Returns the underlying engine, for fault injection. Its values end with their checksums.
     #[must_use]
     pub fn engine(&self) -> &dyn Engine {
         &*self.shared.engine
     }
 
-    /// Fills this store, which is new, with every row of one moment of another, and closes it.
+    /// Copies every row of `source` into this store, which must be empty, and closes it.
     ///
     /// # Errors
-    /// One of the two disks fails, or this one is full.
+    /// Fails on an I/O error on either disk, or if the destination is full.
     pub fn fill_from(self, source: &Snapshot) -> Result<(), EngineError> {
         const BATCH_BYTES: usize = 4 << 20;
         let (mut batch, mut written) = (Batch::new(), Ok(()));
@@ -202,20 +206,20 @@ impl Store {
         written.and_then(|()| self.engine().commit(&batch))
     }
 
-    /// Whether commits are accepted now.
+    /// Returns whether the store currently accepts commits.
     #[must_use]
     pub fn health(&self) -> StoreHealth {
         self.shared.engine.health()
     }
 }
 
-/// Id rows could not be made anew.
+/// An error returned by [`Store::rebuild_ids`].
 #[derive(Debug, Error)]
 pub enum RebuildError {
-    /// The stream could not be read. Nothing was changed.
+    /// Reading the stream failed. The store is unchanged.
     #[error("failed to read the stream: {0}")]
     Read(#[from] ReadError),
-    /// Rows could not be written. Some may have been; trying again goes on from there.
+    /// Writing rows failed. Some may have been written, and a retry continues from there.
     #[error("failed to write ID rows: {0}")]
     Commit(#[from] CommitError),
 }
@@ -226,7 +230,7 @@ fn put_history(batch: &mut Batch, positions: &[(RecordId, Position)]) {
     }
 }
 
-/// Replays the id rows of the latest commits. Where some of them are damaged, they are made anew from the stream.
+/// Replays the `recent` rows into the ID buffer. If any is corrupt, its ID rows are rebuilt from the stream.
 fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
     let snapshot = engine.snapshot()?;
     let mut recent = RecentIds::new();

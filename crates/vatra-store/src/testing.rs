@@ -1,4 +1,4 @@
-//! What tests of several modules share: commits as the node makes them.
+//! Shared test fixtures: commits shaped like those of a node.
 
 use vatra_model::view::SUMMARY_BYTES;
 use vatra_model::{LogId, Position, RecordId, Seq, WallMs};
@@ -7,20 +7,20 @@ use crate::{Commit, EntryRow, IdRow, MetaKey, StreamRow};
 
 pub(crate) const LOG: LogId = LogId([9; 16]);
 
-/// The record created by the change at a position.
+/// Returns the ID of the record that is created at `position`.
 pub(crate) fn record(position: u64) -> RecordId {
     let mut id = [0xab; 16];
     id[..8].copy_from_slice(&position.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes());
     RecordId(id)
 }
 
-/// The packed bytes of an entry in tests: recognisable, and of a size that depends on its number.
+/// Returns recognisable entry bytes whose size depends on `seq`.
 pub(crate) fn entry_bytes(seq: u64) -> Vec<u8> {
     let size = 200 + usize::try_from(seq % 7).expect("remainder should fit in usize") * 900;
     seq.to_be_bytes().into_iter().cycle().take(size).collect()
 }
 
-/// One entry that creates so many records.
+/// Returns a commit with one entry that creates `changes` records.
 pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
     let mut commit = Commit {
         entries: vec![EntryRow { log: LOG, seq: Seq(seq), bytes: entry_bytes(seq) }],
@@ -36,7 +36,7 @@ pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
     commit
 }
 
-/// One entry that edits the record created at a position.
+/// Returns a commit with one entry that edits the record created at `created`.
 pub(crate) fn edit_commit(seq: u64, position: Position, created: Position) -> Commit {
     let record = record(created.0);
     Commit {

@@ -1,4 +1,4 @@
-//! One process at a time: the locks of a store's directory, which a read-only disk gives as well.
+//! Exclusive locking of a store directory, which also works on a read-only disk.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -8,17 +8,19 @@ use std::path::Path;
 use super::{OpenError, io_error};
 use crate::owner::inherit_owner;
 
-/// The locked directory and, where there is one, the locked file `LOCK`.
+/// The locked directory and, if it exists, the locked `LOCK` file.
 pub(crate) type Locks = (File, Option<File>);
 
-/// Locks the file `LOCK`, which other machines see too where they share the disk, and which names the holder; and the
-/// directory itself, because a read-only disk without that file takes no new one.
+/// Locks both the `LOCK` file and the directory.
+///
+/// The file lock is visible to other hosts that share the disk, and the file records the holder's process ID. The
+/// directory lock covers read-only disks, where a missing `LOCK` file cannot be created.
 pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
     let path = dir.join("LOCK");
     let mut file = open_lock_file(&path).map_err(io_error(&path, "open"))?;
     let directory = File::open(dir).map_err(io_error(dir, "open"))?;
     let is_taken = match &file {
-        // Some file systems lock no directories.
+        // Some file systems cannot lock directories, so ignore errors from the second lock.
         Some(file) => is_taken(file).map_err(io_error(&path, "lock"))? || is_taken(&directory).unwrap_or(false),
         None => is_taken(&directory).map_err(io_error(dir, "lock"))?,
     };
@@ -29,7 +31,7 @@ pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
         return Err(OpenError::Locked { dir: dir.to_path_buf(), pid });
     }
     if let Some(file) = &mut file {
-        // The number is for people; where the disk takes no writes, that of an earlier process stays.
+        // The process ID is informational. On a read-only disk, the ID of an earlier process remains.
         let _ = file.set_len(0).and_then(|()| file.rewind()).and_then(|()| writeln!(file, "{}", std::process::id()));
     }
     Ok((directory, file))
@@ -40,7 +42,7 @@ fn is_running(pid: u32) -> bool {
     pid.is_some_and(|pid| rustix::process::test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
 }
 
-/// Locks a file, unless another process has.
+/// Tries to lock `file`. Returns `true` if it is already locked elsewhere.
 fn is_taken(file: &File) -> io::Result<bool> {
     match file.try_lock() {
         Ok(()) => Ok(false),
@@ -49,7 +51,7 @@ fn is_taken(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Opens the file, and makes it where there is none; `None` if there is none and none can be made.
+/// Opens or creates the lock file. Returns `None` if it does not exist and cannot be created.
 fn open_lock_file(path: &Path) -> io::Result<Option<File>> {
     const OWNER_ONLY: u32 = 0o600;
     let mut options = fs::OpenOptions::new();

@@ -22,7 +22,7 @@ fn new_directory_is_initialised_and_reopens() {
     assert_eq!(format_of(&dir), "vatra store format 3\nengine redb\nstate complete\n");
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(fs::read(dir.join("store.redb")).unwrap(), b"data");
-    // One of the format before is raised when it is opened.
+    // The previous format version is upgraded on open.
     fs::write(dir.join("FORMAT"), "vatra store format 2\nengine redb\nstate complete\n").unwrap();
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap().mark_complete().unwrap();
     assert_eq!(format_of(&dir), "vatra store format 3\nengine redb\nstate complete\n");

@@ -1,10 +1,10 @@
-//! A batch: puts and deletes across spaces that become durable together or not at all.
+//! Write batches: puts and deletes across key spaces that are committed atomically.
 
 use std::ops::Range;
 
 use crate::space::Space;
 
-/// Puts and deletes for one atomic commit. All keys and values lie in one buffer.
+/// The puts and deletes of one atomic commit. All keys and values share one buffer.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -18,67 +18,67 @@ struct Op {
     value: Option<Range<usize>>,
 }
 
-/// One put (`value` is there) or delete (it is not) of a batch.
+/// A borrowed put or delete of a [`Batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpRef<'a> {
-    /// The space of the row.
+    /// The key space of the row.
     pub space: Space,
     /// The key of the row.
     pub key: &'a [u8],
-    /// The new value; `None` deletes the row.
+    /// The new value, or `None` to delete the row.
     pub value: Option<&'a [u8]>,
 }
 
 impl Batch {
-    /// An empty batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Batch {
         Batch::default()
     }
 
-    /// An empty batch with room for this many operations and bytes.
+    /// Creates an empty batch with capacity for `ops` operations and `bytes` bytes of keys and values.
     #[must_use]
     pub fn with_capacity(ops: usize, bytes: usize) -> Batch {
         Batch { bytes: Vec::with_capacity(bytes), ops: Vec::with_capacity(ops) }
     }
 
-    /// Adds or replaces a row.
+    /// Inserts or overwrites a row.
     pub fn put(&mut self, space: Space, key: &[u8], value: &[u8]) {
         self.put_parts(space, key, &[value]);
     }
 
-    /// Adds or replaces a row whose value is these parts one after another.
+    /// Inserts or overwrites a row whose value is the concatenation of the slices in `value`.
     pub fn put_parts(&mut self, space: Space, key: &[u8], value: &[&[u8]]) {
         let key = self.append(&[key]);
         let value = Some(self.append(value));
         self.ops.push(Op { space, key, value });
     }
 
-    /// Removes a row; a missing row is no error.
+    /// Deletes a row. Deleting a missing row is not an error.
     pub fn delete(&mut self, space: Space, key: &[u8]) {
         let key = self.append(&[key]);
         self.ops.push(Op { space, key, value: None });
     }
 
-    /// The number of operations.
+    /// Returns the number of operations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// Whether there is nothing to do.
+    /// Returns whether the batch has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// The bytes of all keys and values.
+    /// Returns the total size in bytes of all keys and values.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The operations by (space, key), one for each row: the last one given wins.
+    /// Returns the operations sorted by key space and key. Only the last operation on each row is kept.
     #[must_use]
     pub fn sorted(&self) -> Vec<OpRef<'_>> {
         let mut ops: Vec<OpRef<'_>> = self
@@ -90,6 +90,7 @@ impl Batch {
                 value: op.value.as_ref().map(|value| &self.bytes[value.clone()]),
             })
             .collect();
+        // The sort must be stable, so that the last operation on a row stays last.
         ops.sort_by_key(|op| (op.space, op.key));
         let mut unique: Vec<OpRef<'_>> = Vec::with_capacity(ops.len());
         for op in ops {

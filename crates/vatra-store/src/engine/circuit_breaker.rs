@@ -1,4 +1,4 @@
-//! The gate in front of an engine's commits: shut after a failed one, tried again at most once per second.
+//! Circuit breaker for commits. It trips after a failed commit and then admits at most one attempt per second.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,10 +7,10 @@ use vatra_model::WallMs;
 
 use crate::engine::{Health, ReadOnlyReason};
 
-/// How long commits are refused after a failed one before the next is tried.
+/// Time for which commits are rejected after a failure, before the next attempt is admitted.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Open, or shut with a reason.
+/// A circuit breaker that either admits commits or is tripped for a reason.
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
     tripped: Mutex<Option<Trip>>,
@@ -24,7 +24,7 @@ struct Trip {
 }
 
 impl CircuitBreaker {
-    /// Whether a commit may be tried now.
+    /// Admits a commit attempt, or returns the reason for rejecting it. Corruption is never retried.
     pub(crate) fn admit(&self) -> Result<(), ReadOnlyReason> {
         match *self.lock() {
             Some(trip) if trip.reason == ReadOnlyReason::Corrupt || Instant::now() < trip.next_probe => {
@@ -34,7 +34,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// Shuts the gate after a failed commit, or keeps it shut. Says whether it was open before.
+    /// Trips the breaker after a failed commit. Returns `true` if it was not already tripped.
     pub(crate) fn trip(&self, reason: ReadOnlyReason) -> bool {
         let mut tripped = self.lock();
         let was_healthy = tripped.is_none();
@@ -43,12 +43,12 @@ impl CircuitBreaker {
         was_healthy
     }
 
-    /// Opens the gate after a commit. Says whether it was shut before.
+    /// Resets the breaker after a successful commit. Returns whether it was tripped.
     pub(crate) fn reset(&self) -> bool {
         self.lock().take().is_some()
     }
 
-    /// Lets the next commit be tried at once.
+    /// Admits the next attempt immediately.
     #[cfg(test)]
     pub(crate) fn probe_now(&self) {
         if let Some(trip) = self.lock().as_mut() {
@@ -56,7 +56,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// What to tell operators.
+    /// Returns the health status for operators.
     pub(crate) fn health(&self) -> Health {
         match *self.lock() {
             None => Health::Writable,
@@ -65,7 +65,7 @@ impl CircuitBreaker {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Trip>> {
-        // Nothing panics while the lock is held, and the state is a plain value.
+        // Poisoning is harmless: no code panics under the lock, and the state is a plain value.
         self.tripped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! What every engine must do, run against each of them.
+//! Conformance tests that run against every engine.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,7 +12,7 @@ use super::*;
 
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
-/// Opens the engine whose data is at a path, again and again.
+/// Opens or reopens the engine whose data is at a path.
 type Opener = dyn Fn(&Path) -> Box<dyn Engine>;
 
 fn redb(path: &Path) -> Box<dyn Engine> {
@@ -28,7 +28,7 @@ fn sled(path: &Path) -> Box<dyn Engine> {
     Box::new(super::sled_engine::SledEngine::open(&path.join("sled"), CACHE_BYTES).unwrap())
 }
 
-/// Runs a check against every engine, each with data of its own.
+/// Runs `check` once for each engine.
 fn with_each_engine(check: impl Fn(&Opener)) {
     check(&redb);
     check(&journaled);
@@ -209,7 +209,7 @@ fn concurrent_readers_see_only_complete_batches() {
                     (Space::Logs, b"n", std::slice::from_ref(&number)),
                     (Space::Meta, b"n", std::slice::from_ref(&number)),
                 ];
-                // Some are large: they may take another way than small ones.
+                // Include large batches, which bypass the write-ahead log.
                 let large = vec![number; 200 * 1024];
                 if number % 3 == 0 {
                     rows.push((Space::Documents, b"large", &large));

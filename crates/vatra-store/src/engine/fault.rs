@@ -1,4 +1,4 @@
-//! What an engine's failures mean: a full disk, a failing one, or damage.
+//! Classification of engine failures as a full disk, an I/O error or corruption.
 
 use std::cell::Cell;
 use std::io;
@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::engine::{EngineError, ReadOnlyReason};
 
-/// Why commits are refused after this error.
+/// Returns the reason that commits are rejected after `error`.
 pub(crate) fn reason(error: &EngineError) -> ReadOnlyReason {
     match error {
         EngineError::Full(_) => ReadOnlyReason::Full,
@@ -17,7 +17,7 @@ pub(crate) fn reason(error: &EngineError) -> ReadOnlyReason {
     }
 }
 
-/// Tells a full disk from a failing one.
+/// Converts an I/O error, distinguishing a full disk from other failures.
 pub(crate) fn from_io(error: io::Error) -> EngineError {
     match ReadOnlyReason::from_io(&error) {
         ReadOnlyReason::Full => EngineError::Full(error),
@@ -25,7 +25,7 @@ pub(crate) fn from_io(error: io::Error) -> EngineError {
     }
 }
 
-/// Runs engine code whose panic on a damaged file must become an error.
+/// Runs engine code and converts a panic into a corruption error. Engines may panic on corrupt files.
 pub(crate) fn guarded<T>(
     location: &'static str,
     run: impl FnOnce() -> Result<T, EngineError>,
@@ -33,7 +33,7 @@ pub(crate) fn guarded<T>(
     catch_engine_panic(run).unwrap_or_else(|panic| Err(from_panic(location, &*panic)))
 }
 
-/// Runs engine code and catches its panic, of which the panic hook then need not tell: see [`panics_are_errors`].
+/// Runs engine code and catches any panic. The panic hook can detect this with [`panics_are_errors`].
 pub(crate) fn catch_engine_panic<T>(run: impl FnOnce() -> T) -> std::thread::Result<T> {
     let before = CAUGHT.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
@@ -45,8 +45,9 @@ thread_local! {
     static CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a panic of this thread becomes an error of the store, now: engines panic on damaged files. A program's panic
-/// hook asks, so that people see the error alone.
+/// Returns whether a panic on this thread would currently be converted into a store error.
+///
+/// Engines may panic on corrupt files. A panic hook can call this to stay silent, so that users see only the error.
 #[must_use]
 pub fn panics_are_errors() -> bool {
     CAUGHT.get()

@@ -1,15 +1,19 @@
-//! A journal before an engine: a small commit is durable as soon as it is appended to a file, which costs one flush of a
-//! page or two. The engine gets the rows of many such commits together, a moment later.
+//! Write-ahead log (the journal) in front of an engine (ADR 0050).
 //!
-//! Two files take turns: while commits go to one, the engine takes in what stands in the other, which is then cleared. Rows
-//! that the engine lacks are held in memory as well, above it, for readers ([`Memtable`]). Opening replays both files.
+//! A small commit is durable as soon as it is appended to a journal file, which costs one fsync of a page or two. A
+//! background checkpoint later writes the rows of many commits to the engine in one transaction.
 //!
-//! What must stay true, whenever the power fails:
-//! - A commit is answered once its rows are durable, in a file or in the engine.
-//! - A file is cleared only after the engine has all of it, and takes commits only after it was cleared. So the files hold
-//!   the latest commits without a gap, and replaying them over an engine that has some of them gives the latest rows.
-//! - Large commits, and all while a disk fails, go to the engine itself. Before the first of them the engine gets every row of
-//!   the files, and both are cleared: replaying them would bring back older rows.
+//! Two files alternate: while commits are appended to one, the other is checkpointed and then cleared. Rows that are
+//! not yet checkpointed are also kept in a [`Memtable`], which readers overlay on the engine. Both files are replayed
+//! on open.
+//!
+//! Invariants, which hold whenever the power fails:
+//! - A commit is acknowledged only once its rows are durable, in a journal file or in the engine.
+//! - A file is cleared only after all of it is checkpointed, and is reused only after it is cleared. The files
+//!   therefore hold the latest commits without a gap, and replaying them over a partly checkpointed engine yields the
+//!   latest rows.
+//! - Large commits, and all commits while the disk is failing, go directly to the engine. Both files are checkpointed
+//!   and cleared first, because replaying them later would restore older rows.
 
 mod file;
 mod memtable;
@@ -28,17 +32,17 @@ use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Heal
 use self::file::{JOURNAL_BYTES, JournalFile, Record};
 use self::memtable::{Memtable, MemtableSnapshot};
 
-/// Names of the two files, beside the engine's.
+/// Names of the two journal files in the store directory.
 const FILE_NAMES: [&str; 2] = ["journal-a", "journal-b"];
-/// Bytes of a batch above which it goes to the engine itself: flushing it once costs less than writing it twice.
+/// Maximum size in bytes of a journaled batch. A larger batch is cheaper to commit directly than to write twice.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
-/// Bytes in a file at which the engine takes it in at once.
+/// Size in bytes of the active file that triggers an immediate checkpoint.
 const CHECKPOINT_BYTES: u64 = JOURNAL_BYTES / 4;
-/// Time that commits are gathered before the engine takes them in. That costs three flushes, and an alert that comes just then
-/// shares the disk with them.
+/// Time for which commits accumulate before a checkpoint. A checkpoint costs three fsyncs, which compete for the disk
+/// with any alert that arrives meanwhile.
 const CHECKPOINT_DELAY: Duration = if cfg!(test) { Duration::from_millis(3) } else { Duration::from_secs(5) };
 
-/// An engine with a journal before it.
+/// An engine with a write-ahead log in front of it.
 pub(crate) struct JournaledEngine {
     inner: Arc<Inner>,
     checkpointer: Option<JoinHandle<()>>,
@@ -46,14 +50,14 @@ pub(crate) struct JournaledEngine {
 
 struct Inner {
     engine: Box<dyn Engine>,
-    /// Held by the one commit at work. Whoever needs `merging` too takes this first.
+    /// Held for the duration of a commit. Lock order: `writer` before `standby`.
     writer: Mutex<Writer>,
-    /// The file that the engine takes in, or that waits for its turn. Held while the engine takes rows in.
+    /// The file that is being checkpointed, or is clear and ready for reuse. Held for the duration of a checkpoint.
     standby: Mutex<JournalFile>,
-    /// Held by whoever has the files change places, so that nobody waits for `merging` with `writer` in hand.
+    /// Held while the files are rotated, so that a rotation never waits for `standby` while it holds `writer`.
     rotation: Mutex<()>,
     recent: Mutex<MemtableState>,
-    /// Shut after a failure of a file, as the engine's own is after one of it.
+    /// Trips after a journal file fails. The engine has its own breaker for its own failures.
     breaker: CircuitBreaker,
     signal: Mutex<Signal>,
     signalled: Condvar,
@@ -61,21 +65,21 @@ struct Inner {
 
 struct Writer {
     file: JournalFile,
-    /// Number of the last commit.
+    /// The number of the last commit.
     last: u64,
-    /// The file may end with a commit that was refused: nothing is appended before it is cleared.
+    /// Whether the file may end with a rejected commit. If so, it must be cleared before the next append.
     is_broken: bool,
 }
 
-/// What the engine lacks.
+/// The rows that are not yet checkpointed.
 #[derive(Default)]
 struct MemtableState {
     rows: Memtable,
-    /// Raised each time that the engine has taken rows in.
+    /// Incremented after every write to the engine.
     generation: u64,
 }
 
-/// What the merging thread is told.
+/// Wake-up conditions of the checkpoint thread.
 #[derive(Default)]
 struct Signal {
     has_rows: bool,
@@ -84,7 +88,7 @@ struct Signal {
 }
 
 impl JournaledEngine {
-    /// Opens the files in a directory, or makes them, and gives the engine what they hold.
+    /// Opens or creates the journal files in `dir`, and replays them into the engine.
     pub(crate) fn open(engine: Box<dyn Engine>, dir: &Path) -> Result<JournaledEngine, EngineError> {
         let [(file, first), (standby, second)] = [open_file(dir, FILE_NAMES[0])?, open_file(dir, FILE_NAMES[1])?];
         let mut rows = Memtable::default();
@@ -111,7 +115,7 @@ impl JournaledEngine {
             signalled: Condvar::new(),
         });
         if is_broken && let Err(error) = inner.checkpoint_all(&mut inner.writer()) {
-            // They are served from memory, and come before the next commit.
+            // The rows are served from the memtable, and the checkpoint is retried before the next commit.
             tracing::error!(%error, "failed to checkpoint the write-ahead log during recovery");
         }
         let checkpointer = std::thread::Builder::new().name("store-merge".into()).spawn({
@@ -122,7 +126,9 @@ impl JournaledEngine {
     }
 }
 
-/// A file that cannot be read now may be read later, over newer rows: the store is not opened without it.
+/// Opens one journal file.
+///
+/// An unreadable file is fatal: if it became readable later, its replay would overwrite newer rows.
 fn open_file(dir: &Path, name: &str) -> Result<(JournalFile, Vec<Record>), EngineError> {
     let path = dir.join(name);
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
@@ -146,13 +152,14 @@ impl Inner {
         self.signal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends a batch to the journal, or gives it to the engine itself.
+    /// Appends `batch` to the journal, or commits it directly to the engine.
     fn write(&self, writer: &mut Writer, batch: &Batch) -> Result<(), EngineError> {
         let is_small = batch.byte_len() <= BATCH_BYTES_MAX && writer.file.has_capacity(batch);
         if !is_small || writer.is_broken || self.engine.health() != Health::Writable {
             self.checkpoint_all(writer)?;
             let committed = self.engine.commit(batch);
-            // A reader that began before has a snapshot without it: later rows must not stand above that.
+            // A concurrent reader's engine snapshot may lack this commit. Force a retry, so that later memtable rows
+            // are never overlaid on that snapshot.
             self.recent().generation += 1;
             return committed;
         }
@@ -172,10 +179,10 @@ impl Inner {
         Ok(())
     }
 
-    /// The engine takes in all that it lacks, and both files are cleared.
+    /// Checkpoints all journaled commits and clears both files.
     fn checkpoint_all(&self, writer: &mut Writer) -> Result<(), EngineError> {
         let mut standby = self.standby();
-        // Whatever fails on the way is done before anything is appended.
+        // Set the flag first, so that after any failure below the checkpoint is repeated before the next append.
         writer.is_broken = true;
         self.checkpoint(writer.last)?;
         standby.clear().and_then(|()| writer.file.clear()).map_err(from_io)?;
@@ -183,7 +190,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The engine takes in all commits up to one.
+    /// Writes the memtable to the engine, and evicts the rows of commits up to `last`.
     fn checkpoint(&self, last: u64) -> Result<(), EngineError> {
         let rows = self.recent().rows.clone();
         if rows.is_empty() {
@@ -217,18 +224,18 @@ impl Inner {
         }
     }
 
-    /// The engine takes in the file that commits went to, while they go to the other.
+    /// Swaps the two files and checkpoints the previously active one, while commits continue in the other.
     fn rotate_and_checkpoint(&self) -> Result<(), EngineError> {
         let mut writer = self.writer();
         let mut standby = self.standby();
         if writer.is_broken || !standby.is_clear() {
-            // After a failure: the next commit brings both files in order.
+            // An earlier failure left a file uncleared. The next commit checkpoints and clears both.
             writer.is_broken = true;
             return Ok(());
         }
         std::mem::swap(&mut writer.file, &mut *standby);
         let last = writer.last;
-        // Later commits wait for nothing but the file: what of them is taken in too does no harm.
+        // Let commits continue. It is harmless if the checkpoint includes some of them.
         drop(writer);
         self.checkpoint(last)?;
         standby.clear().map_err(from_io)
@@ -247,7 +254,7 @@ impl Engine for JournaledEngine {
                     tracing::info!("write-ahead log is writable again");
                 }
             }
-            // The engine has a gate of its own, and says by itself why it is shut.
+            // Trip only on journal failures. The engine has its own breaker and reports its own failures.
             Err(error) if inner.engine.health() == Health::Writable => {
                 if inner.breaker.trip(reason(error)) {
                     tracing::error!(%error, "failed to write to the write-ahead log; rejecting commits until the disk recovers");
@@ -263,7 +270,7 @@ impl Engine for JournaledEngine {
             let before = self.inner.recent().generation;
             let base = self.inner.engine.snapshot()?;
             let recent = self.inner.recent();
-            // Rows that the engine took in since are perhaps in neither of the two.
+            // Retry after a concurrent checkpoint: its rows may be in neither the snapshot nor the memtable.
             if recent.generation == before {
                 return Ok(Box::new(MemtableSnapshot { base, rows: recent.rows.clone() }));
             }
@@ -272,6 +279,7 @@ impl Engine for JournaledEngine {
 
     fn compact(&self) -> Result<(), EngineError> {
         let rotation = self.inner.rotation.lock().unwrap_or_else(PoisonError::into_inner);
+        // Cleared files still contain old rows, which may include erased data. Overwrite both.
         for _ in FILE_NAMES {
             self.inner.rotate_and_checkpoint()?;
             self.inner.standby().wipe().map_err(from_io)?;
@@ -301,11 +309,11 @@ impl Drop for JournaledEngine {
         self.inner.signal().is_stopped = true;
         self.inner.signalled.notify_one();
         if let Some(checkpointer) = self.checkpointer.take() {
-            // One that panicked has said so.
+            // A panic in the thread has already been reported.
             let _ = checkpointer.join();
         }
         if self.inner.engine.health() != Health::Writable {
-            // Trying again opens the engine's file by its name, where another store may be by now.
+            // A retry would reopen the engine's file by path, which may refer to another store by now.
             return;
         }
         if let Err(error) = self.inner.checkpoint_all(&mut self.inner.writer()) {

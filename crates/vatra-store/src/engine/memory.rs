@@ -1,5 +1,7 @@
-//! The memory engine and the disk under it, for simulation: what a crash, a rollback, a full disk or a flipped
-//! bit does to a store. No clock and no randomness: the caller decides which writes survive.
+//! In-memory engine and simulated disk.
+//!
+//! Simulates crashes, rollbacks, a full disk and bit flips. It uses no clock and no randomness: the caller decides
+//! which writes survive.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -15,43 +17,43 @@ use crate::space::Space;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A disk in memory. It outlives the stores opened on it; clones are the same disk.
+/// A simulated disk. It outlives the stores opened on it, and clones refer to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<DiskState>>,
 }
 
-/// What a disk holds durably at one moment, for [`MemoryDisk::restore`].
+/// A point-in-time copy of a disk, for [`MemoryDisk::restore`].
 #[derive(Clone, Debug)]
 pub struct DiskImage {
     spaces: [Arc<Rows>; Space::COUNT],
 }
 
-/// One operation of a batch that was not synced when the machine crashed.
+/// Identifies one operation of a batch that was not synced at the time of a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnsyncedOp {
-    /// The batch, counted from the oldest unsynced one.
+    /// The index of the batch, counted from the oldest unsynced one.
     pub batch_index: usize,
-    /// The operation in the batch, by (space, key).
+    /// The index of the operation in the batch, ordered by key space and key.
     pub op_index: usize,
-    /// Operations in the batch.
+    /// The number of operations in the batch.
     pub op_count: usize,
 }
 
 #[derive(Debug, Default)]
 struct DiskState {
-    /// What snapshots show: the durable rows and the unsynced batches.
+    /// The visible rows: the durable rows with the unsynced batches applied.
     spaces: [Arc<Rows>; Space::COUNT],
     unsynced: Vec<UnsyncedBatch>,
-    /// Raised by each crash, so that handles of the crashed process are dead.
+    /// Incremented by each crash, which invalidates the engines opened before it.
     generation: u64,
     fault: Option<ReadOnlyReason>,
-    /// Commits that failed because of it.
+    /// Number of commits rejected because of an injected fault.
     rejected: u64,
     sync_is_held: bool,
 }
 
-/// A batch that a crash may lose, with what its rows were before.
+/// A batch that a crash may lose, with the previous values of its rows.
 #[derive(Debug)]
 struct UnsyncedBatch {
     ops: Vec<OwnedOp>,
@@ -66,47 +68,49 @@ struct OwnedOp {
 }
 
 impl MemoryDisk {
-    /// An empty disk on which every commit is durable at once.
+    /// Creates an empty disk on which every commit is immediately durable.
     #[must_use]
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// An engine on this disk; dead after the next crash.
+    /// Opens an engine on this disk. The engine is closed by the next crash.
     #[must_use]
     pub fn open(&self) -> MemoryEngine {
         let generation = self.lock().generation;
         MemoryEngine { disk: self.clone(), generation }
     }
 
-    /// While held, commits return before they are durable, as on a disk that lies about flushes.
+    /// Sets whether commits return before they are durable, as on a disk that ignores fsync.
     pub fn hold_sync(&self, held: bool) {
         self.lock().sync_is_held = held;
     }
 
-    /// Commits a batch that stays at risk until [`MemoryDisk::sync`].
+    /// Commits a batch that a crash may lose until [`MemoryDisk::sync`] is called.
     pub fn commit_unsynced(&self, batch: &Batch) {
         self.lock().apply(batch);
     }
 
-    /// Makes everything committed so far durable.
+    /// Makes all commits so far durable.
     pub fn sync(&self) {
         self.lock().unsynced.clear();
     }
 
-    /// How many committed batches a crash could lose now.
+    /// Returns the number of committed batches that a crash could lose.
     #[must_use]
     pub fn unsynced_count(&self) -> usize {
         self.lock().unsynced.len()
     }
 
-    /// The machine loses power. Open engines are dead; of each unsynced operation the caller says whether it
-    /// reached the disk. Keeping all or none of a batch's operations models a careful engine, anything else a
-    /// torn batch.
+    /// Simulates a power failure, which closes all open engines.
+    ///
+    /// `keep` decides for each unsynced operation whether it reached the disk. Keeping all or none of a batch's
+    /// operations models an atomic engine. Any other choice models a torn write.
     pub fn crash(&self, keep: &mut dyn FnMut(UnsyncedOp) -> bool) {
         let mut state = self.lock();
         state.generation += 1;
         let unsynced = std::mem::take(&mut state.unsynced);
+        // Undo all unsynced operations, newest first, then redo those that survive.
         for op in unsynced.iter().rev().flat_map(|batch| batch.ops.iter().rev()) {
             state.set(op.space, &op.key, op.before.as_deref());
         }
@@ -119,18 +123,18 @@ impl MemoryDisk {
         }
     }
 
-    /// The machine loses power and with it every unsynced batch.
+    /// Simulates a power failure that loses every unsynced batch.
     pub fn crash_losing_unsynced(&self) {
         self.crash(&mut |_| false);
     }
 
-    /// Copies what the disk holds, as a backup or a cloned machine would.
+    /// Copies the disk's contents, as a backup or a cloned host would.
     #[must_use]
     pub fn image(&self) -> DiskImage {
         DiskImage { spaces: self.lock().spaces.clone() }
     }
 
-    /// Puts the disk back to an image. Open engines are dead.
+    /// Restores the disk to `image` and closes all open engines.
     pub fn restore(&self, image: &DiskImage) {
         let mut state = self.lock();
         state.generation += 1;
@@ -138,28 +142,28 @@ impl MemoryDisk {
         state.spaces = image.spaces.clone();
     }
 
-    /// Empties the disk, as a replaced one. Open engines are dead.
+    /// Empties the disk, as if it had been replaced, and closes all open engines.
     pub fn wipe(&self) {
         self.restore(&DiskImage { spaces: Default::default() });
     }
 
-    /// From now on commits fail for this reason; `None` ends the trouble.
+    /// Makes all further commits fail with the given reason. `None` clears the fault.
     pub fn set_fault(&self, fault: Option<ReadOnlyReason>) {
         self.lock().fault = fault;
     }
 
-    /// Commits that failed for such a reason so far.
+    /// Returns the number of commits that were rejected because of an injected fault.
     #[must_use]
     pub fn rejected_count(&self) -> u64 {
         self.lock().rejected
     }
 
-    /// Flips one bit of a stored entry. Says whether there is such a row.
+    /// Flips one bit of a stored entry. Returns whether the entry exists.
     pub fn flip_entry(&self, log: LogId, seq: Seq, bit: usize) -> bool {
         self.flip_bit(Space::Entries, &entry_key(log, seq), bit)
     }
 
-    /// Flips one bit of a stored value, counted modulo its length. Says whether there is such a row.
+    /// Flips one bit of a stored value. `bit` is taken modulo the value's length. Returns whether the row exists.
     pub fn flip_bit(&self, space: Space, key: &[u8], bit: usize) -> bool {
         let mut state = self.lock();
         let rows = Arc::make_mut(&mut state.spaces[space.slot()]);
@@ -173,20 +177,20 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses a row. Says whether there was one.
+    /// Deletes a row, as if the disk had lost it. Returns whether the row existed.
     pub fn lose_row(&self, space: Space, key: &[u8]) -> bool {
         let mut state = self.lock();
         Arc::make_mut(&mut state.spaces[space.slot()]).remove(key).is_some()
     }
 
-    /// The keys of a space, to choose one for [`MemoryDisk::flip_bit`].
+    /// Returns the keys of `space`, for example to choose one for [`MemoryDisk::flip_bit`].
     #[must_use]
     pub fn keys(&self, space: Space) -> Vec<Vec<u8>> {
         self.lock().spaces[space.slot()].keys().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        // A panic inside a simulation ends it; the state is only looked at for its report.
+        // Ignore poisoning: a panic ends the simulation, and the state is then only read for the report.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -235,7 +239,7 @@ impl Engine for MemoryEngine {
             state.apply(batch);
             return Ok(());
         }
-        // Once durable there is nothing to take back, so no copies are kept.
+        // A durable commit is never rolled back, so no undo data is kept.
         state.unsynced.clear();
         for op in batch.sorted() {
             state.set(op.space, op.key, op.value);
@@ -297,7 +301,7 @@ impl EngineSnapshot for MemorySnapshot {
     }
 }
 
-/// An optional key as an included bound.
+/// Converts an optional key into an inclusive bound.
 pub(crate) fn bound(key: Option<&[u8]>) -> Bound<&[u8]> {
     key.map_or(Bound::Unbounded, Bound::Included)
 }

@@ -1,13 +1,12 @@
-//! The redb engine: one file, copy-on-write trees, quick repair on.
+//! The redb engine: copy-on-write B-trees in a single file, with quick repair enabled.
 //!
-//! After any I/O error a redb handle refuses everything. Readers then get one that never writes the file
-//! ([`overlay`]), so that they see all that is on the disk for as long as it can be read. Commits are refused and
-//! tried again at most once per second; the file is opened for writing by a commit alone. A panic of redb on a
-//! damaged file becomes an error.
+//! After any I/O error, a redb handle rejects all operations. Readers then get a handle that never writes the file (see
+//! [`overlay`]), so they can see all data for as long as the disk is readable. Commits are rejected and retried at most
+//! once per second, and only a commit reopens the file for writing. A redb panic on a corrupt file becomes an error.
 //!
-//! What a failed flush leaves in the system's cache may look written and not be on the disk. It is never relied on:
-//! a commit writes anew whatever it refers to, but for what an earlier flush has made durable, and opening for
-//! writing first writes the header that was read and waits until it is durable.
+//! After a failed fsync, the page cache may hold data that is not on disk. The engine never relies on that data: a
+//! commit rewrites every page that it references unless an earlier fsync made it durable, and opening for writing first
+//! rewrites and syncs the header.
 
 mod compaction;
 mod handle;
@@ -35,23 +34,23 @@ use crate::space::Space;
 use self::handle::{Access, Opener, RedbFile};
 use self::overlay::Overlay;
 
-/// An engine in one redb file.
+/// An engine backed by one redb file.
 pub(crate) struct RedbEngine {
     shared: Arc<RedbFile>,
     path: Option<PathBuf>,
     breaker: CircuitBreaker,
-    /// Held by the one commit at work. While the file is compacted, it has the commits that the copy lacks.
+    /// Held for the duration of a commit. During compaction, it collects the commits that the copy is missing.
     writer: Mutex<Option<Vec<Batch>>>,
     cache_bytes: usize,
 }
 
 type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-/// A commit failed.
+/// A failed commit.
 struct CommitFailure {
     error: EngineError,
-    /// What the rows were before, by the batch's sorted order, when the failure came so late that the batch may
-    /// be on the disk nevertheless.
+    /// The previous values of the rows, in the batch's sorted order. Set if the failure came so late that the batch may
+    /// be on disk anyway.
     before: Option<Vec<Option<Vec<u8>>>>,
 }
 
@@ -60,7 +59,7 @@ const fn table(space: Space) -> TableDefinition<'static, &'static [u8], &'static
 }
 
 impl RedbEngine {
-    /// Opens the file, or creates it. Where the disk takes no writes, the file is served as it is.
+    /// Opens or creates the file. Falls back to read-only access if the disk rejects writes.
     pub(crate) fn open(path: &Path, cache_bytes: usize) -> Result<RedbEngine, EngineError> {
         let file = path.to_path_buf();
         let open = move |access| {
@@ -75,7 +74,7 @@ impl RedbEngine {
         Ok(RedbEngine { cache_bytes, ..RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))? })
     }
 
-    /// Opens a database by any means; tests bring a disk that fails.
+    /// Opens a database through `open`. Tests use this to inject a faulty disk.
     pub(crate) fn open_with(open: Opener, path: Option<PathBuf>) -> Result<RedbEngine, EngineError> {
         let breaker = CircuitBreaker::default();
         let shared = RedbFile::open(open, Access::Write).or_else(|(open, error)| {
@@ -83,7 +82,7 @@ impl RedbEngine {
             if reason == ReadOnlyReason::Corrupt {
                 return Err(error);
             }
-            // What kept the file from being written tells more than what then kept it from being read.
+            // Report the write error, which is more informative than the subsequent read error.
             let Ok(shared) = RedbFile::open(open, Access::Read) else { return Err(error) };
             breaker.trip(reason);
             tracing::error!(%error, "store opened read-only; writes resume when the disk recovers");
@@ -92,13 +91,13 @@ impl RedbEngine {
         Ok(RedbEngine { shared: Arc::new(shared), path, breaker, writer: Mutex::default(), cache_bytes: 0 })
     }
 
-    /// One try; on failure the handle is dead afterwards.
+    /// Makes one commit attempt. A failure invalidates the current handle.
     fn attempt(&self, batch: &Batch) -> Result<(), EngineError> {
         let handle = self.shared.writable()?;
         let failed = match catch_engine_panic(|| handle.write(batch)) {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failed)) => failed,
-            // A panic may have come at any point; it shuts the gate for good, so nothing needs taking back.
+            // A panic can occur at any point. It trips the breaker permanently, so no rollback is needed.
             Err(panic) => CommitFailure { error: from_panic("the database file", &*panic), before: None },
         };
         self.shared.fail(&handle, failed.before.map(|before| inverse(batch, &before)));
@@ -120,7 +119,7 @@ impl Engine for RedbEngine {
         if self.breaker.trip(reason(&error)) {
             tracing::error!(%error, "commit failed; store is read-only until the disk recovers");
         }
-        // Readers need a live handle now, not when the next of them comes.
+        // Reopen the file for readers now, rather than on the next read.
         if let Err(error) = self.shared.readable() {
             tracing::error!(%error, "failed to reopen the store for reading after a failed commit");
         }
@@ -168,7 +167,7 @@ impl fmt::Debug for RedbEngine {
     }
 }
 
-/// A read transaction with the tables that were opened in it. Snapshots between two commits share one.
+/// A read transaction and the tables opened in it. All snapshots between two commits share one.
 struct ReadView {
     transaction: ReadTransaction,
     tables: [OnceLock<Table>; Space::COUNT],
@@ -182,14 +181,14 @@ struct RedbSnapshot {
 }
 
 impl RedbSnapshot {
-    /// Runs a read. An error that leaves the handle unusable makes the next reader or writer open it again.
+    /// Runs a read. After an error that invalidates the handle, the next reader or writer reopens the file.
     fn run<T>(&self, space: Space, read: impl FnOnce(&Table) -> Result<T, redb::Error>) -> Result<T, EngineError> {
         let result = catch_engine_panic(|| read(self.table(space)?));
         let (error, handle_is_usable) = match result {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(redb::Error::Corrupted(detail))) => (EngineError::Corrupt { location: space.name(), detail }, true),
             Ok(Err(error)) => (classify(error), false),
-            // redb's own locks may be poisoned by now.
+            // The panic may have poisoned redb's internal locks.
             Err(panic) => (from_panic(space.name(), &*panic), false),
         };
         if !handle_is_usable {
@@ -244,12 +243,12 @@ impl EngineSnapshot for RedbSnapshot {
     }
 }
 
-/// Writes the batch in one transaction. Errors come with the rows' old values once the commit itself began.
+/// Writes `batch` in one transaction. A failure of the final commit step also returns the rows' previous values.
 fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
     let early = |error: redb::Error| CommitFailure { error: classify(error), before: None };
     let mut transaction = database.begin_write().map_err(|error| early(error.into()))?;
     transaction.set_durability(Durability::Immediate).map_err(|error| early(error.into()))?;
-    // Saves the allocator in the commit: opening after a kill takes a millisecond, not a walk of the whole file.
+    // Persist the allocator state, so that recovery after a crash takes a millisecond instead of a full file scan.
     transaction.set_quick_repair(true);
     let ops = batch.sorted();
     let mut before = Vec::with_capacity(ops.len());
@@ -266,7 +265,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
     transaction.commit().map_err(|error| CommitFailure { error: classify(error), before: Some(before) })
 }
 
-/// The batch that restores what was before a batch.
+/// Returns the batch that undoes `batch`, given the previous values of its rows.
 fn inverse(batch: &Batch, before: &[Option<Vec<u8>>]) -> Batch {
     let mut inverse = Batch::new();
     for (op, before) in batch.sorted().into_iter().zip(before) {

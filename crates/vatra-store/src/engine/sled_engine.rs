@@ -1,10 +1,12 @@
-//! The sled 0.34.7 engine, for those who asked for it, with what it needs to keep its word.
+//! The optional sled 0.34.7 engine, with workarounds for durability and isolation.
 //!
-//! `flush` of sled only asks for write-back (`sync_file_range`), so each commit also syncs the log file itself;
-//! sled never syncs its configuration file, its directories, or the blob files that large nodes spill into. sled
-//! has no snapshots: [`Undo`] keeps what rows were before. It can neither read reliably nor open on a full disk,
-//! so commits are refused while some space is left. After another failure the old handle goes on reading, as far
-//! as sled lets it, until the next commit is tried: then it is opened again.
+//! sled's `flush` only requests write-back (`sync_file_range`), so each commit also calls fsync on the log file. sled
+//! never syncs its configuration file, its directories or the blob files that hold large nodes, so those are synced
+//! here too. sled has no snapshots, which are emulated with an [`UndoLog`].
+//!
+//! On a full disk, sled can neither read reliably nor open, so commits are rejected while some space remains. After any
+//! other failure, the old handle serves reads as far as sled allows, until the next commit attempt reopens the
+//! database.
 
 mod files;
 
@@ -21,34 +23,34 @@ use crate::engine::undo::UndoLog;
 use crate::engine::{Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor};
 use crate::space::Space;
 
-/// Rows read at a time, so that a long scan does not hold up a commit.
+/// Number of rows that a scan reads per lock acquisition, so that a long scan does not block commits.
 const SCAN_CHUNK_ROWS: usize = 256;
 
-/// An engine in one sled directory.
+/// An engine backed by one sled directory.
 pub(crate) struct SledEngine {
     shared: Arc<Mutex<SledState>>,
     breaker: CircuitBreaker,
     writer: Mutex<Writer>,
 }
 
-/// What readers and the writer look at together.
+/// State shared by the readers and the writer.
 struct SledState {
-    /// `None` while it could not be opened again.
+    /// The database, or `None` while it cannot be reopened.
     database: Option<sled::Db>,
     undo: UndoLog,
 }
 
-/// What only the one commit at work uses.
+/// State used only by the commit in progress.
 struct Writer {
     path: PathBuf,
     cache_bytes: usize,
     files: SyncedFiles,
-    /// After a failure: the database has to be opened again, and what may be left of a commit taken back.
+    /// Whether a commit failed, so that the database must be reopened and the commit rolled back.
     is_broken: bool,
 }
 
 impl SledEngine {
-    /// Opens the directory, or creates it.
+    /// Opens or creates the database directory.
     pub(crate) fn open(path: &Path, cache_bytes: usize) -> Result<SledEngine, EngineError> {
         let (database, files) = open_database(path, cache_bytes)?;
         Ok(SledEngine {
@@ -62,11 +64,11 @@ impl SledEngine {
         lock(&self.shared)
     }
 
-    /// Opens the database again after a failure and takes back what a failed commit may have left.
+    /// Reopens the database after a failure and rolls back the failed commit.
     fn recover(&self, writer: &mut Writer) -> Result<(), EngineError> {
         let old = self.lock().database.take();
-        // Closing makes sled write and possibly panic. Readers are told meanwhile that it is closed: nobody has to wait
-        // for what may take seconds.
+        // Closing makes sled write, may panic and can take seconds. Do it outside the lock, so that readers get
+        // `Closed` instead of blocking.
         let _ = catch_engine_panic(move || drop(old));
         let (database, files) = open_database(&writer.path, writer.cache_bytes)?;
         writer.files = files;
@@ -163,7 +165,7 @@ impl fmt::Debug for SledEngine {
 }
 
 impl Writer {
-    /// Waits until everything applied so far has reached the disk.
+    /// Blocks until all applied batches are durable.
     fn make_durable(&mut self, database: &sled::Db) -> Result<(), EngineError> {
         guarded("the database directory", || database.flush().map(|_| ()).map_err(classify))?;
         self.files.sync(&self.path).map_err(from_io)
@@ -189,7 +191,7 @@ impl SledSnapshot {
         guarded(space.name(), || read(database, &shared.undo))
     }
 
-    /// The next rows of a range, in its order, and the key up to which they go; `None` when it is done.
+    /// Reads the next chunk of `range`. Also returns the last key covered, or `None` if the range is exhausted.
     fn chunk(
         &self,
         space: Space,
@@ -222,6 +224,7 @@ impl SledSnapshot {
                 (Some(end), Direction::Forward) => (range.0.clone(), Bound::Included(end.clone())),
                 (Some(end), Direction::Reverse) => (Bound::Included(end.clone()), range.1.clone()),
             };
+            // Revert the rows that changed after the snapshot was taken.
             for (key, old) in undo.old_range(seen, self.generation) {
                 match old {
                     Some(value) => rows.insert(key.to_vec(), value.to_vec()),
@@ -256,7 +259,7 @@ impl EngineSnapshot for SledSnapshot {
             return Ok(());
         }
         let from = Bound::Included(tagged(space, range.from.unwrap_or_default()));
-        // The next space's tag alone is greater than every key of this space.
+        // The tag of the next key space is greater than every key of this one.
         let to =
             range.to.map_or_else(|| Bound::Excluded(vec![space as u8 + 1]), |to| Bound::Included(tagged(space, to)));
         let mut remaining = (from, to);
@@ -306,6 +309,6 @@ fn classify(error: sled::Error) -> EngineError {
 }
 
 fn lock(shared: &Mutex<SledState>) -> MutexGuard<'_, SledState> {
-    // Everything that may panic under the lock is sled's and guarded.
+    // Ignore poisoning: only sled can panic under the lock, and those panics are caught.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,26 +1,26 @@
-//! Old values of rows, so that an engine without snapshots can show one moment of the past.
+//! Undo log that provides snapshot isolation for an engine without snapshots.
 //!
-//! Each commit notes what its rows were before it. A snapshot of generation g sees, for each row, what it was
-//! before the first commit after g, or the present value. A commit is published only once it is durable, so
-//! nobody sees rows that a power cut could take away.
+//! Each commit records the previous values of its rows. A snapshot of generation g sees each row as it was before the
+//! first commit after g, or its current value if there is none. A commit is published only once it is durable, so
+//! readers never see rows that a power failure could lose.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Old values kept at most; past it the oldest snapshots are given up.
+/// Maximum number of previous values. Beyond it, the oldest snapshots are invalidated.
 pub(crate) const UNDO_ROWS_MAX: usize = 1_000_000;
 
-/// The old values that open snapshots may need.
+/// The previous values that open snapshots may need.
 #[derive(Debug, Default)]
 pub(crate) struct UndoLog {
-    /// The generation that new snapshots see: that of the last durable commit.
+    /// The generation of the last durable commit, which new snapshots see.
     published: u64,
-    /// Snapshots below this generation were given up.
+    /// Snapshots below this generation are invalid.
     floor: u64,
-    /// By key: what the row was before the commit of that generation, oldest first.
+    /// The previous values of each row, oldest first, each tagged with the generation that overwrote it.
     rows: BTreeMap<Vec<u8>, Vec<PreviousValue>>,
     row_count: usize,
-    /// How many snapshots see each generation.
+    /// The number of open snapshots of each generation.
     open: BTreeMap<u64, usize>,
 }
 
@@ -31,8 +31,10 @@ struct PreviousValue {
 }
 
 impl UndoLog {
-    /// Notes what a row is before the next commit changes it. Noting it again has no effect until the commit is
-    /// published, so a commit that failed half-way can be followed by another.
+    /// Records the value of a row before the next commit changes it.
+    ///
+    /// Further calls for the same row are ignored until the commit is published, so a partly failed commit can be
+    /// retried.
     pub(crate) fn record(&mut self, key: &[u8], value: Option<Vec<u8>>) {
         let generation = self.published + 1;
         let olds = self.rows.entry(key.to_vec()).or_default();
@@ -42,7 +44,7 @@ impl UndoLog {
         }
     }
 
-    /// The rows that the unpublished commit may have changed, as they were before it.
+    /// Returns the previous values of the rows that the unpublished commit may have changed.
     pub(crate) fn unpublished(&self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let changed = self.rows.iter().filter_map(|(key, olds)| {
             let last = olds.last().filter(|last| last.generation > self.published)?;
@@ -51,19 +53,19 @@ impl UndoLog {
         changed.collect()
     }
 
-    /// The next commit is durable: from now on snapshots see it.
+    /// Makes the next commit visible to new snapshots. Call this once it is durable.
     pub(crate) fn publish(&mut self) {
         self.published += 1;
         self.prune();
     }
 
-    /// Begins a snapshot of the present generation.
+    /// Opens a snapshot and returns its generation.
     pub(crate) fn begin(&mut self) -> u64 {
         *self.open.entry(self.published).or_default() += 1;
         self.published
     }
 
-    /// Ends a snapshot.
+    /// Closes a snapshot of `generation`.
     pub(crate) fn end(&mut self, generation: u64) {
         if let Some(count) = self.open.get_mut(&generation) {
             *count -= 1;
@@ -74,17 +76,17 @@ impl UndoLog {
         self.prune();
     }
 
-    /// Whether a snapshot of this generation was given up.
+    /// Returns whether snapshots of `generation` were invalidated.
     pub(crate) fn is_invalidated(&self, generation: u64) -> bool {
         generation < self.floor
     }
 
-    /// What a row was at a generation, if it changed since: `Some(None)` when it did not exist.
+    /// Returns the value of a row at `generation`, if it has changed since. `Some(None)` means that it did not exist.
     pub(crate) fn old(&self, key: &[u8], generation: u64) -> Option<Option<&[u8]>> {
         first_after(self.rows.get(key)?, generation)
     }
 
-    /// The rows of a range that changed since a generation, as they were then.
+    /// Returns the rows in `range` that have changed since `generation`, with their values at that generation.
     pub(crate) fn old_range(
         &self,
         range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
@@ -95,7 +97,7 @@ impl UndoLog {
             .filter_map(move |(key, olds)| Some((key.as_slice(), first_after(olds, generation)?)))
     }
 
-    /// Drops old values that no open snapshot can ask for.
+    /// Discards the previous values that no open snapshot needs.
     fn prune(&mut self) {
         if self.row_count > UNDO_ROWS_MAX {
             self.floor = self.published;

@@ -2,7 +2,7 @@ use super::*;
 use crate::testing::{create_commit, edit_commit, entry_bytes, record};
 use crate::{MemoryDisk, Store};
 
-/// A store of six records, one of them edited, on a memory disk.
+/// Returns an in-memory store with six records, one of which is edited.
 fn populated_store() -> (MemoryDisk, Store) {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();

@@ -8,7 +8,7 @@ fn id_row(number: u64) -> IdRow {
     IdRow { created: Position(0), latest: Position(0), flags: number.to_be_bytes() }
 }
 
-/// Everything that a store over this disk and state would find.
+/// Returns all ID rows visible through `disk` and `recent`.
 fn all(disk: &MemoryDisk, recent: &RecentIds) -> Vec<(RecordId, IdRow)> {
     let mut rows = std::collections::BTreeMap::new();
     let snapshot = disk.open().snapshot().unwrap();
@@ -47,7 +47,7 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
     let mut recent = RecentIds::new();
     let mut model = std::collections::BTreeMap::new();
     let mut most_stages = 0;
-    // Groups of 2,000 rows: new ones and some written before, until the sweep has gone round several times.
+    // Commit groups of 2,000 new and updated rows, until the sweep has wrapped around several times.
     for group in 0..250_u64 {
         let numbers = group * 1500..group * 1500 + 2000;
         let ids: Vec<_> = numbers.map(|number| (scattered(number), id_row(group))).collect();
@@ -103,7 +103,7 @@ fn malformed_stage_rows_are_rejected() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// A reader pages through ids the same whether they are spilled or recent.
+    /// Paging returns the same rows whether they are spilled or buffered.
     #[test]
     fn paging_merges_spilled_and_buffered_rows(
         spilled in proptest::collection::btree_set(0..60_u8, 0..40),

@@ -1,4 +1,4 @@
-//! The stream and the histories of records, as they were at one moment.
+//! Snapshot reads of the stream and of record histories.
 
 use std::ops::ControlFlow;
 
@@ -12,13 +12,13 @@ use crate::rows::{StreamRow, history_key, parse_history_key, parse_position_key,
 use crate::space::Space;
 
 impl Snapshot {
-    /// The position of the latest change; 0 in an empty store.
+    /// Returns the last assigned stream position, or 0 for an empty store.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub fn last_position(&self) -> Result<Position, ReadError> {
-        // Keys beyond the last whole row count only where they go on without a gap, so that a damaged key
-        // cannot make positions jump.
+        // Count corrupt rows after the last intact one only while their keys are contiguous, so that a corrupt key
+        // cannot make the position jump.
         let mut corrupt_positions = Vec::new();
         let mut last_intact = Position(0);
         self.engine.scan(Space::Stream, KeyRange::ALL, Direction::Reverse, &mut |key, stored| {
@@ -42,16 +42,16 @@ impl Snapshot {
         Ok(last)
     }
 
-    /// Up to where rows may have been deleted.
+    /// Returns the position up to which stream rows may have been deleted.
     pub(crate) fn gaps_up_to(&self) -> Result<Position, ReadError> {
         match self.meta(crate::MetaKey::GAPS_UP_TO) {
-            // It is noted, and the store is made anew.
+            // The read has recorded the corruption, which triggers a rebuild of the store.
             Err(ReadError::Corrupt(_)) => Ok(Position(0)),
             row => Ok(row?.as_deref().and_then(parse_position_key).unwrap_or_default()),
         }
     }
 
-    /// The change stored at a position.
+    /// Returns the stream row at `position`, if any.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -61,7 +61,7 @@ impl Snapshot {
         self.decoded(Space::Stream, &key, StreamRow::decode(position, &value)).map(Some)
     }
 
-    /// Changes after a position, oldest first.
+    /// Returns up to `limit` stream rows after `after`, oldest first.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -71,7 +71,7 @@ impl Snapshot {
         self.stream_page(KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
     }
 
-    /// Changes before a position, or from the latest, newest first.
+    /// Returns up to `limit` stream rows before `before`, or from the end of the stream, newest first.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -89,7 +89,7 @@ impl Snapshot {
         self.stream_page(range, Direction::Reverse, limit)
     }
 
-    /// The positions of a record's changes after a position, oldest first, its creation included.
+    /// Returns the positions of up to `limit` changes of `record` after `after`, oldest first, including its create.
     ///
     /// # Errors
     /// See [`ReadError`].

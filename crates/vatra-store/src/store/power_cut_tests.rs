@@ -1,8 +1,10 @@
-//! Power cuts under real stores: a writing process is recorded at the level of system calls, disks as a cut at any
-//! moment could have left them are made from the record, and every store on them must open and be whole.
+//! Power-failure tests on real stores.
 //!
-//! What was synced is there; of what was not, each 4 KiB page is there or not. Names and lengths of files are
-//! taken as journalled in order, which ext4 does.
+//! The system calls of a writing process are recorded. From that trace, the test builds the files that a power failure
+//! at a random point could have left, and checks that the store opens and is intact.
+//!
+//! Synced data always survives. Each unsynced 4 KiB page either survives or is lost. File names and lengths are assumed
+//! to be journalled in order, as on ext4.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,8 +19,9 @@ const CHILD_ENGINE: &str = "VATRA_STORE_TEST_RECORDED_ENGINE";
 const COMMITS: u64 = 50;
 const PAGE_BYTES: usize = 4096;
 
-/// Not a test of its own: the process that is recorded. It notes each acknowledged commit in a file beside the
-/// store, so that acknowledgements stand between the writes.
+/// The child process that is recorded. Does nothing when run as an ordinary test.
+///
+/// It writes each acknowledgement to a file beside the store, so that the trace orders acknowledgements and writes.
 #[test]
 fn child_process_records_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
@@ -27,7 +30,7 @@ fn child_process_records_commits() {
     for seq in 0..COMMITS {
         commit_numbered(&mut store, seq).unwrap();
         if seq % 16 == 8 {
-            // Large enough for sled to put it into a file of its own.
+            // Large enough for sled to store it in a blob file.
             let large = vec![seq as u8; 1536 * 1024];
             store.commit(&Commit { documents: vec![(record(1), large)], ..Commit::default() }).unwrap();
         }
@@ -43,7 +46,7 @@ struct Event {
     data: Vec<u8>,
 }
 
-/// Runs the child under the recorder; `None` where it cannot be built.
+/// Runs the child process under the recorder. Returns `None` if the recorder cannot be compiled.
 fn record_trace(dir: &Path, engine: EngineKind) -> Option<Vec<Event>> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
@@ -102,12 +105,12 @@ struct FileState {
     len: usize,
 }
 
-/// The files after the first events, and the number of commits acknowledged by then.
+/// Replays `events`. Returns the resulting file states and the number of acknowledged commits.
 fn replay(events: &[Event], obey_sync: impl Fn(&Path) -> bool) -> (BTreeMap<PathBuf, FileState>, u64) {
     let mut files: BTreeMap<PathBuf, FileState> = BTreeMap::new();
     let mut acknowledged = 0;
     for event in events {
-        // Directories are synced too; they are no files.
+        // Ignore syncs of directories.
         if event.kind == b'S' && !files.contains_key(&event.path) {
             continue;
         }
@@ -165,7 +168,7 @@ impl Random {
     }
 }
 
-/// Writes the files as a cut could have left them.
+/// Writes the files as a power failure could have left them.
 fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut Random) {
     let keep = [0, 30, 70, 100][rng.below(4)];
     for (path, file) in files {
@@ -187,7 +190,7 @@ fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut 
     }
 }
 
-/// Opens the store as a cut left it. Says what is wrong, if anything is.
+/// Simulates a power failure after `events`, opens the store and verifies it.
 fn check_power_cut(
     events: &[Event],
     engine: EngineKind,
@@ -214,7 +217,7 @@ fn power_failure_preserves_acknowledged_commits() {
         assert_eq!(spilled, engine == EngineKind::Sled);
         let mut rng = Random(0x1234_5678_9abc_def1);
         for cut in 0..CUTS {
-            // A quarter of the cuts hit the making of the store.
+            // A quarter of the failures target the creation of the store.
             let range = if cut % 4 == 0 { events.len() / 10 } else { events.len() };
             let at = rng.below(range) + 1;
             if let Err(error) = check_power_cut(&events[..at], engine, &mut rng, |_| true) {
@@ -224,7 +227,7 @@ fn power_failure_preserves_acknowledged_commits() {
     }
 }
 
-/// The test above can fail: on a disk that lies about flushing the data, acknowledged commits are lost.
+/// Shows that the test above can fail: a disk that ignores fsync loses acknowledged commits.
 #[test]
 fn ignored_fsync_is_detected() {
     for engine in engines() {

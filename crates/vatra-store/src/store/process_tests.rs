@@ -1,4 +1,4 @@
-//! Stores of real processes: killed at any moment, opened twice, on a full disk, with flipped bits at rest.
+//! Tests with real processes and files: `SIGKILL` at any point, concurrent opens, a full disk and bit flips at rest.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub(super) fn open(dir: &Path, engine: EngineKind) -> Result<Store, OpenError> {
     Store::open(dir, OpenOptions { engine, ..OpenOptions::default() })
 }
 
-/// Entry `seq` creates 1, 16 or 64 records; each third also edits the record it created first.
+/// Writes commit `seq`, which creates 1, 16 or 64 records. Every third commit also edits its first record.
 pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitError> {
     let first = store.next_position();
     let changes = [1, 16, 64][usize::try_from(seq % 3).expect("remainder should be below 3")];
@@ -42,7 +42,7 @@ pub(super) fn commit_numbered(store: &mut Store, seq: u64) -> Result<(), CommitE
     store.commit(&commit)
 }
 
-/// The numbered commits that are there; each must be whole.
+/// Returns the number of stored commits, and asserts that each is intact and that none acknowledged is missing.
 pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
     let report = fsck::verify(&store.reader(), &mut ()).unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
@@ -58,7 +58,7 @@ pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
     present
 }
 
-/// Not a test of its own: the process that the tests below start, kill and lock out.
+/// The child process that the tests below start and kill. Does nothing when run as an ordinary test.
 #[test]
 fn child_process_writes_commits() {
     let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
@@ -98,7 +98,7 @@ impl WriterProcess {
         WriterProcess { child, lines }
     }
 
-    /// Lets it acknowledge so many commits, kills it, and says how many are acknowledged in all.
+    /// Kills the child after it has acknowledged `acknowledgements` commits. Returns the total number acknowledged.
     fn kill_after(mut self, acknowledgements: u64) -> Option<u64> {
         let mut text = String::new();
         for _ in 0..acknowledgements {
@@ -106,7 +106,7 @@ impl WriterProcess {
         }
         self.child.kill().unwrap();
         self.child.wait().unwrap();
-        // Acknowledgements that were on their way count too; the last line may be torn.
+        // Count acknowledgements that are still in the pipe. The last line may be incomplete.
         self.lines.read_to_string(&mut text).unwrap();
         let whole_lines = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let last = whole_lines.lines().last()?;
@@ -145,14 +145,14 @@ fn second_process_is_rejected_with_holder_pid() {
     }
 }
 
-/// A small file system of its own, gone with the value.
+/// A small tmpfs that is unmounted on drop.
 struct SmallDisk {
     mount: PathBuf,
     _dir: tempfile::TempDir,
 }
 
 impl SmallDisk {
-    /// `None` where this process may not mount.
+    /// Mounts the file system, or returns `None` if this process is not allowed to.
     fn mount(size: &str) -> Option<SmallDisk> {
         let dir = tempfile::tempdir().unwrap();
         let mount = dir.path().join("disk");
@@ -180,7 +180,7 @@ impl Drop for SmallDisk {
 #[test]
 fn full_disk_rejects_writes_serves_reads_and_recovers() {
     for engine in engines() {
-        // sled's files are large from the start, and it is stopped before the last 8 MiB.
+        // sled needs more space: its files start large, and it rejects commits below 8 MiB of free space.
         let (size, filler_bytes) = if engine == EngineKind::Sled { ("56m", 24 << 20) } else { ("16m", 8 << 20) };
         let Some(disk) = SmallDisk::mount(size) else { return };
         let filler = disk.mount.join("filler");

@@ -54,7 +54,7 @@ fn committed_rows_are_readable_after_reopen() {
     }
 }
 
-/// Who finds the store unlocked must be able to open it.
+/// A process that finds the store unlocked must be able to open it.
 #[test]
 fn store_stays_locked_while_reader_exists() {
     for engine in engines() {
@@ -178,7 +178,7 @@ fn corrupt_rows_are_counted_and_never_served() {
     );
     assert_eq!(reader.corrupt_count(), 2);
     assert_eq!(reader.take_corrupt_entries().unwrap().into_iter().collect::<Vec<_>>(), [(LOG, Seq(1))]);
-    // Looking through a space knows all that is damaged in it, and in pieces too.
+    // A scrub finds every corrupt row of a key space, regardless of its step size.
     for rows_max in [1, 2, 100] {
         let (mut after, mut rows, mut corrupt) = (None::<Vec<u8>>, 0, 0);
         loop {
@@ -192,12 +192,12 @@ fn corrupt_rows_are_counted_and_never_served() {
         }
         assert_eq!((rows, corrupt, reader.corrupt_count()), (4, 1, 2), "step size {rows_max}");
     }
-    // So does one that is gone.
+    // A scrub also reports missing entries.
     assert!(disk.lose_row(Space::Entries, &crate::rows::entry_key(LOG, Seq(2))));
     reader.scrub(Space::Entries, None, PageLimits::rows(100)).unwrap();
     let entries: Vec<_> = reader.take_corrupt_entries().unwrap().into_iter().collect();
     assert_eq!(entries, [(LOG, Seq(1)), (LOG, Seq(2))]);
-    // Fetched again from a peer, the entry is written anew.
+    // Rewrite the entry, as after fetching it from a peer.
     let mut again = Commit::default();
     again.entries.push(crate::EntryRow { log: LOG, seq: Seq(1), bytes: entry_bytes(1) });
     store.commit(&again).unwrap();

@@ -1,8 +1,7 @@
-//! One file of the journal: commits one after another, each with its number and a checksum.
+//! A write-ahead log file: a sequence of commit records, each with a number and a checksum.
 //!
-//! The file is filled with zeros once, so that appending to it changes no more than bytes: a flush then writes these alone.
-//! What is left of earlier turns past the end is not taken for commits, because each turn has a salt of its own in its
-//! checksums.
+//! The file is zero-filled once, so that an append changes no metadata and its fsync writes only the data. Each reuse
+//! of the file mixes a new salt into the checksums, so stale records past the end are never mistaken for commits.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -18,35 +17,35 @@ use crate::owner::inherit_owner;
 use crate::rows::FieldReader;
 use crate::space::Space;
 
-/// Bytes of a file.
+/// Size of a journal file in bytes.
 pub(super) const JOURNAL_BYTES: u64 = 1024 * 1024;
 
-/// With what a file begins that holds commits; the salt follows.
+/// Magic bytes at the start of a file that contains commits. The salt follows.
 const MAGIC: &[u8; 8] = b"vatra-j1";
 const FILE_HEADER_BYTES: usize = MAGIC.len() + 8;
-/// Length of the rows, number and checksum.
+/// Size of a record header: payload length, commit number and checksum.
 const RECORD_HEADER_BYTES: usize = 4 + 8 + 8;
-/// Space, whether there is a value, lengths of key and value.
+/// Size of an operation header: key space, value flag, key length and value length.
 const OP_HEADER_BYTES: usize = 1 + 1 + 4 + 4;
 
-/// A file that commits are appended to.
+/// A preallocated file to which commits are appended.
 pub(super) struct JournalFile {
     path: PathBuf,
-    /// `None`: it cannot be written at present.
+    /// The write handle, or `None` if the file is currently not writable.
     file: Option<File>,
-    /// Where the next commit goes; 0 in a cleared file.
+    /// The offset of the next record, or 0 if the file is clear.
     len: u64,
     salt: u64,
 }
 
-/// A commit as a file has it.
+/// One commit as stored in a journal file.
 pub(super) struct Record {
     pub(super) number: u64,
     rows: Vec<u8>,
 }
 
 impl JournalFile {
-    /// Opens a file, or makes it, and reads the commits in it. One that cannot be written takes none.
+    /// Opens or creates the file and reads its commits. An unwritable file opens successfully but accepts no appends.
     pub(super) fn open(path: &Path) -> io::Result<(JournalFile, Vec<Record>)> {
         let mut bytes = Vec::new();
         match File::open(path).and_then(|file| file.take(JOURNAL_BYTES).read_to_end(&mut bytes)) {
@@ -74,7 +73,7 @@ impl JournalFile {
         self.file.is_some() && self.len + needed as u64 <= JOURNAL_BYTES
     }
 
-    /// Appends a commit, durably. After an error it may be there or not, until the file is cleared.
+    /// Appends a commit and calls fsync. After an error, the commit may be on disk until the file is cleared.
     pub(super) fn append(&mut self, number: u64, batch: &Batch) -> io::Result<()> {
         let file = self.file.as_ref().ok_or(io::ErrorKind::ReadOnlyFilesystem)?;
         let mut bytes = Vec::with_capacity(
@@ -100,7 +99,7 @@ impl JournalFile {
         let head = [&len.to_be_bytes()[..], &number.to_be_bytes(), &sum.to_be_bytes()].concat();
         bytes[begin..begin + RECORD_HEADER_BYTES].copy_from_slice(&head);
         let at = self.len;
-        // It is not clear any more, whatever comes of this.
+        // Mark the file as not clear before writing, because a failed write may leave data behind.
         self.len = at.max(FILE_HEADER_BYTES as u64);
         file.write_all_at(&bytes, at)?;
         file.sync_data()?;
@@ -108,21 +107,21 @@ impl JournalFile {
         Ok(())
     }
 
-    /// Overwrites what earlier turns have left in a cleared file.
+    /// Overwrites the stale records in a cleared file with zeros.
     pub(super) fn wipe(&mut self) -> io::Result<()> {
         if !self.is_clear() {
             return Err(io::Error::other("the write-ahead log contains commits that are not checkpointed"));
         }
-        // After a failure it is opened anew.
+        // Drop the handle first, so that the file is reopened after a failure.
         self.file = None;
         self.file = Some(prepare(&self.path, 0)?);
         Ok(())
     }
 
-    /// Takes everything out of the file, durably.
+    /// Durably discards all commits by zeroing the file header.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         if self.len == 0 {
-            // There may be room for it by now.
+            // Retry an earlier failed allocation: disk space may be available now.
             self.file = self.file.take().or_else(|| prepare(&self.path, 0).ok());
             return Ok(());
         }
@@ -130,7 +129,7 @@ impl JournalFile {
             Some(file) => file,
             None => prepare(&self.path, JOURNAL_BYTES)?,
         };
-        // After a failure it is opened anew.
+        // The handle is only restored on success, so that the file is reopened after a failure.
         file.write_all_at(&[0; FILE_HEADER_BYTES], 0)?;
         file.sync_data()?;
         (self.file, self.len) = (Some(file), 0);
@@ -139,7 +138,7 @@ impl JournalFile {
 }
 
 impl Record {
-    /// Its rows, up to the first that no version of this program has written.
+    /// Returns the operations of the commit, stopping at the first malformed one.
     pub(super) fn ops(&self) -> impl Iterator<Item = OpRef<'_>> {
         let mut fields = FieldReader(&self.rows);
         std::iter::from_fn(move || {
@@ -154,7 +153,7 @@ impl Record {
     }
 }
 
-/// The commits that a file holds, and where the last one ends.
+/// Parses the valid records of a file, stopping at a torn or corrupt one. Also returns their end offset.
 fn read_records(bytes: &[u8]) -> (Vec<Record>, u64) {
     let mut records = Vec::new();
     let mut fields = FieldReader(bytes);
@@ -181,21 +180,22 @@ fn checksum(salt: u64, number: u64, rows: &[u8]) -> u64 {
     xxh3_64_with_seed(rows, salt ^ number)
 }
 
-/// Another number for each turn of a file.
+/// Returns a random salt.
 fn new_salt() -> u64 {
-    // A hasher of the standard library begins with keys of its own, by chance.
+    // `RandomState` is randomly keyed, so even the hash of empty input is random.
     RandomState::new().build_hasher().finish()
 }
 
-/// The file, open for writing and of its whole length.
+/// Opens the file for writing, and zero-fills it from offset `len` to its full size.
 fn prepare(path: &Path, len: u64) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     if len < JOURNAL_BYTES {
-        // Page by page: of one large write the kernel makes large pages, and each flush has to go through a whole one.
+        // Write page by page. One large write makes the kernel allocate large folios, and each fsync would have to
+        // process a whole one.
         let zeros = [0; 4096];
         let fill = |at| file.write_all_at(&zeros[..zeros.len().min((JOURNAL_BYTES - at) as usize)], at);
         let filled = (len..JOURNAL_BYTES).step_by(zeros.len()).try_for_each(fill);
-        // What there is no room for takes none.
+        // On failure, release the partial allocation.
         filled.and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(len)))?;
         inherit_owner(path)?;
         sync_parent(path)?;
@@ -229,7 +229,7 @@ mod tests {
             let written = batch(number);
             assert!(record.ops().eq(written.sorted()), "{number}");
         }
-        // The next turn is shorter, and what lies past it is of the same shape.
+        // Reuse the file for fewer commits, so that well-formed stale records follow them.
         let len = file.len();
         file.clear().unwrap();
         assert_eq!(numbers(), [0_u64; 0]);
@@ -237,7 +237,7 @@ mod tests {
         file.append(7, &batch(2)).unwrap();
         assert_eq!(numbers(), [6, 7]);
         assert_eq!(std::fs::metadata(&path).unwrap().len(), JOURNAL_BYTES);
-        // A flipped bit ends it there.
+        // A flipped bit ends the replay at that record.
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[(file.len() - 1) as usize] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
@@ -252,11 +252,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let (mut file, _) = JournalFile::open(&path).unwrap();
-        // It cannot be written.
+        // Make writes fail with a read-only handle.
         file.file = Some(File::open(&path).unwrap());
         assert!(file.append(1, &batch(1)).is_err() && !file.is_clear(), "a failed append may have left data");
         assert!(file.clear().is_err() && !file.is_clear());
-        // Once it can be, it is opened again.
+        // The next attempt reopens the file and succeeds.
         file.clear().unwrap();
         file.append(1, &batch(2)).unwrap();
         let (_, found) = JournalFile::open(&path).unwrap();

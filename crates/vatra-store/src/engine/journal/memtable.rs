@@ -1,4 +1,4 @@
-//! Rows of the latest commits, above an engine that lacks them.
+//! The memtable: rows of recent commits that are not yet checkpointed into the engine.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -10,19 +10,19 @@ use crate::engine::memory::bound;
 use crate::engine::{Batch, Direction, EngineError, EngineSnapshot, KeyRange, OpRef, Visitor};
 use crate::space::Space;
 
-/// The latest rows by space and key. Clones share them, and each stays as it was.
+/// A persistent map of the latest rows by key space and key. Clones share structure and are isolated from each other.
 #[derive(Clone, Default)]
 pub(super) struct Memtable {
     spaces: Arc<[RedBlackTreeMapSync<Vec<u8>, Row>; Space::COUNT]>,
-    /// Number of the last commit with rows here.
+    /// The number of the last commit inserted.
     last: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Row {
-    /// The commit that put or deleted it.
+    /// The number of the commit that wrote or deleted the row.
     number: u64,
-    /// `None`: it was deleted.
+    /// The value, or `None` for a tombstone.
     value: Option<Vec<u8>>,
 }
 
@@ -31,7 +31,7 @@ impl Memtable {
         self.spaces.iter().all(RedBlackTreeMapSync::is_empty)
     }
 
-    /// Adds the rows of a commit.
+    /// Inserts the operations of commit `number`.
     pub(super) fn insert<'a>(&mut self, number: u64, ops: impl IntoIterator<Item = OpRef<'a>>) {
         self.last = number;
         let spaces = Arc::make_mut(&mut self.spaces);
@@ -41,7 +41,7 @@ impl Memtable {
         }
     }
 
-    /// Forgets the rows that no later commit than this one has written.
+    /// Evicts the rows that were last written by commit `number` or an earlier one.
     pub(super) fn evict_through(&mut self, number: u64) {
         if self.last <= number {
             *self = Memtable { last: self.last, ..Memtable::default() };
@@ -53,7 +53,7 @@ impl Memtable {
         }
     }
 
-    /// All rows as one batch.
+    /// Returns all rows and tombstones as one batch.
     pub(super) fn to_batch(&self) -> Batch {
         let mut batch = Batch::new();
         for (space, rows) in Space::ALL.into_iter().zip(self.spaces.iter()) {
@@ -68,7 +68,7 @@ impl Memtable {
     }
 }
 
-/// A snapshot of the engine with the rows that it lacked.
+/// An engine snapshot with the memtable overlaid on it.
 pub(super) struct MemtableSnapshot {
     pub(super) base: Box<dyn EngineSnapshot>,
     pub(super) rows: Memtable,
@@ -100,6 +100,7 @@ impl EngineSnapshot for MemtableSnapshot {
         };
         let mut head = next();
         let mut is_stopped = false;
+        // Merge the two sorted sequences. On equal keys, the memtable row replaces the engine's.
         self.base.scan(space, range, direction, &mut |key, value| {
             while let Some((recent_key, row)) = head {
                 let order = recent_key.as_slice().cmp(key);

@@ -1,5 +1,7 @@
-//! Compaction while the store is in use. redb's own needs the database to itself, and leaves old bytes in free pages. So a
-//! snapshot is copied into a new file, which gets the commits since then and takes the place of the old one.
+//! Online compaction.
+//!
+//! redb's own compaction needs exclusive access and leaves old data in free pages. Instead, a snapshot is copied into a
+//! new file, the commits made in the meantime are applied to it, and it replaces the old file.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -18,15 +20,15 @@ use crate::engine::{Batch, Direction, Engine, EngineError, KeyRange, ReadOnlyRea
 use crate::{MetaKey, Space, inherit_owner};
 
 const EXTENSION: &str = "compacting";
-/// Bytes that are copied with one flush. The flush of an alert may have to wait for it.
+/// Number of bytes copied per fsync. The commit of an alert may have to wait for one such fsync.
 const COPY_BATCH_BYTES: usize = 512 << 10;
-/// Bytes of commits that wait for the copy; with more, it is given up.
+/// Maximum size in bytes of the commits queued for the copy. Compaction is aborted beyond it.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// Time that readers of the old file get to finish.
+/// Maximum time to wait for the readers of the old file to finish.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn remove_copy(path: &Path) {
-    // Mostly there is none.
+    // Ignore errors: the file usually does not exist.
     let _ = fs::remove_file(path.with_extension(EXTENSION));
 }
 
@@ -62,7 +64,7 @@ impl RedbEngine {
         create_missing_tables(&copy)?;
         let add = |batch: &Batch| write(&copy, batch).map_err(|failed| failed.error);
 
-        // A commit between these two lines is written twice, to the same end.
+        // A commit between these two statements is applied to the copy twice, which is idempotent.
         *writer() = Some(Vec::new());
         let snapshot = self.snapshot()?;
         let (mut batch, mut added) = (Batch::new(), Ok(()));
@@ -79,7 +81,7 @@ impl RedbEngine {
         }
         added.and_then(|()| add(&batch))?;
 
-        // Most of what came meanwhile is added while commits go on, and only the rest while they wait.
+        // Apply most queued commits while writers continue, and block writers only for the remainder.
         let too_busy =
             || EngineError::Io(io::Error::other("compaction aborted: too much data was written during the copy"));
         let most = writer().as_mut().map(std::mem::take).ok_or_else(too_busy)?;
@@ -88,7 +90,7 @@ impl RedbEngine {
         writer.take().ok_or_else(too_busy)?.iter().try_for_each(add)?;
         let old = self.shared.replace(copy, || fs::rename(&new, path).map_err(from_io))?;
         if let Err(error) = sync_parent(path) {
-            // A power cut could bring the old file back, without what is written from now on.
+            // Reject further writes: a power failure could undo the rename and lose them.
             self.breaker.trip(ReadOnlyReason::Corrupt);
             return Err(from_io(error));
         }

@@ -1,4 +1,4 @@
-//! The present handle of the database file: which one readers have, and when another takes its place.
+//! Lifecycle of the database handle: sharing it with readers and reopening it after failures.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -10,39 +10,39 @@ use crate::engine::fault::{catch_engine_panic, guarded};
 use crate::engine::{Batch, EngineError};
 use crate::space::Space;
 
-/// Opens the database file, the first time and after each failure.
+/// Opens the database file, initially and after each failure.
 pub(super) type Opener = Box<dyn Fn(Access) -> Result<Database, redb::DatabaseError> + Send + Sync>;
 
-/// What may be done to the file.
+/// The mode in which the file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It is read and written.
+    /// Read-write access.
     Write,
-    /// It is only read: what redb writes stays in memory.
+    /// Read-only access. Writes by redb stay in memory.
     Read,
 }
 
-/// The handle that the writer and all readers share.
+/// The database file, shared by the writer and all readers.
 pub(super) struct RedbFile {
     open: Opener,
     handle: RwLock<Handle>,
-    /// The latest generation that was seen to be unusable.
+    /// The latest generation known to be unusable.
     dead_generation: AtomicU64,
-    /// Takes back a batch that may have reached the disk although its commit failed. Readers never see that batch,
-    /// and nothing else is committed before this is.
+    /// The rollback of a failed commit that may have reached the disk. Readers never see the failed batch, and the
+    /// rollback precedes any other commit.
     pending_rollback: Mutex<Option<Batch>>,
 }
 
-/// An opened file, until the next failure.
+/// An open database, valid until the next failure.
 pub(super) struct Handle {
     database: Option<Database>,
     access: Access,
-    /// Raised at each opening, from 1.
+    /// Incremented each time the file is opened, starting at 1.
     pub(super) generation: u64,
-    /// Each snapshot holds a clone.
+    /// Counts open snapshots, each of which holds a clone.
     pub(super) readers: Arc<()>,
-    /// What snapshots read until the next commit. With a journal before the engine that is seconds away, and opening the
-    /// tables anew for each alert takes longer than reading them.
+    /// The read view that snapshots share until the next commit. Behind the write-ahead log, commits are seconds apart,
+    /// and reopening the tables for each alert takes longer than reading them.
     cached_view: Mutex<Option<Arc<ReadView>>>,
 }
 
@@ -58,7 +58,7 @@ impl RedbFile {
         }
     }
 
-    /// A usable handle; opens the file again, for reading, when the last one died.
+    /// Returns a usable handle, reopening the file read-only if the previous handle was invalidated.
     pub(super) fn readable(&self) -> Result<RwLockReadGuard<'_, Handle>, EngineError> {
         let handle = self.read();
         if self.is_usable(&handle) {
@@ -69,7 +69,7 @@ impl RedbFile {
         if !self.is_usable(&handle) {
             handle.close();
             handle.set(open_database(&self.open, Access::Read)?, Access::Read);
-            // In memory alone.
+            // The rollback is applied only to the in-memory overlay.
             self.roll_back(&handle)?;
         }
         drop(handle);
@@ -77,36 +77,36 @@ impl RedbFile {
         if self.is_usable(&handle) { Ok(handle) } else { Err(EngineError::Closed) }
     }
 
-    /// The present handle if it writes the file; opens it for writing otherwise.
+    /// Returns a writable handle, reopening the file if necessary.
     pub(super) fn writable(&self) -> Result<RwLockReadGuard<'_, Handle>, EngineError> {
-        // One that died while it was read still holds the file's lock; this closes it.
+        // A handle that was invalidated by a read still holds the file lock. This call closes it.
         let handle = self.readable()?;
         if handle.access == Access::Write {
             return Ok(handle);
         }
         drop(handle);
-        // The file is opened beside the readers' handle: they go on while the disk fails, or keeps this waiting. No more
-        // than the header is written by it, and that as it was.
+        // Keep the readers' handle open, so that reads continue if this call fails or blocks. Opening only rewrites the
+        // header, unchanged.
         let database = open_database(&self.open, Access::Write)?;
         let mut handle = self.write();
-        // From here on pages may be written that older snapshots refer to.
+        // Close the old handle: from here on, pages that older snapshots reference may be overwritten.
         handle.close();
         handle.set(database, Access::Write);
         self.roll_back(&handle)?;
         *self.pending_rollback() = None;
         drop(handle);
         let handle = self.read();
-        // A reader may have met a failure since.
+        // A reader may have invalidated the handle in the meantime.
         if self.is_usable(&handle) && handle.access == Access::Write { Ok(handle) } else { Err(EngineError::Closed) }
     }
 
-    /// A commit failed: the handle is dead, and what the commit may have left is taken back by whoever opens the next.
+    /// Invalidates `handle` after a failed commit, and schedules `inverse` to be applied when the file is reopened.
     pub(super) fn fail(&self, handle: &Handle, inverse: Option<Batch>) {
         *self.pending_rollback() = inverse;
         self.mark_dead(handle.generation);
     }
 
-    /// Puts a copy of the file in its place. Gives the old handle, whose snapshots work until it is dropped.
+    /// Replaces the database with `copy`. Returns the old handle, whose snapshots stay valid until it is dropped.
     pub(super) fn replace(
         &self,
         copy: Database,
@@ -122,7 +122,7 @@ impl RedbFile {
         self.dead_generation.fetch_max(generation, Ordering::AcqRel);
     }
 
-    /// Takes back, in a newly opened file, what a failed commit may have left there.
+    /// Applies the pending rollback, if any, to a newly opened file.
     fn roll_back(&self, handle: &Handle) -> Result<(), EngineError> {
         let pending = self.pending_rollback();
         let Some(inverse) = &*pending else { return Ok(()) };
@@ -141,7 +141,7 @@ impl RedbFile {
         self.pending_rollback.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    // Opening is the only thing done under the write lock and is itself guarded against panics.
+    // Ignore poisoning: the write lock only covers opening the file, which catches panics itself.
     fn read(&self) -> RwLockReadGuard<'_, Handle> {
         self.handle.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -156,9 +156,9 @@ impl Handle {
         Handle { database: Some(database), access, generation, readers: Arc::default(), cached_view: Mutex::default() }
     }
 
-    /// A transaction that reads all that was committed.
+    /// Returns a read view of all commits so far.
     pub(super) fn read_view(&self) -> Result<Arc<ReadView>, EngineError> {
-        // Held while the transaction begins: one that began before a commit must not be kept after it.
+        // Hold the lock while the transaction begins, so that a view from before a commit is never cached after it.
         let mut cached = self.cached_view();
         if let Some(view) = &*cached {
             return Ok(Arc::clone(view));
@@ -167,7 +167,7 @@ impl Handle {
         Ok(Arc::clone(cached.insert(Arc::new(ReadView { transaction, tables: Default::default() }))))
     }
 
-    /// Writes a batch; snapshots that are taken from then on see it.
+    /// Commits `batch` and invalidates the cached view, so that new snapshots see it.
     pub(super) fn write(&self, batch: &Batch) -> Result<(), CommitFailure> {
         let written = write(self.database(), batch);
         self.cached_view().take();
@@ -178,16 +178,16 @@ impl Handle {
         self.cached_view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The database of a handle that [`RedbFile`] gave out.
+    /// Returns the database. [`RedbFile`] only hands out handles that have one.
     fn database(&self) -> &Database {
         self.database.as_ref().expect("usable handle should have a database")
     }
 
-    /// Closes the file and releases its lock; snapshots of it answer `Reopened` from now on.
+    /// Closes the file and releases its lock. Its snapshots return `Reopened` from then on.
     fn close(&mut self) {
         let view = self.cached_view().take();
         let old = self.database.take();
-        // redb may panic while closing a file that it failed on.
+        // redb may panic while closing a file after an error.
         let _ = catch_engine_panic(move || drop(view));
         let _ = catch_engine_panic(move || drop(old));
     }
@@ -213,7 +213,7 @@ fn open_database(open: &Opener, access: Access) -> Result<Database, EngineError>
     })
 }
 
-/// So that later reads never meet a missing table.
+/// Creates the table of every key space, so that reads never find one missing.
 pub(super) fn create_missing_tables(database: &Database) -> Result<(), EngineError> {
     let transaction = database.begin_read().map_err(classify)?;
     let tables_present = transaction.list_tables().map_err(classify)?.count();

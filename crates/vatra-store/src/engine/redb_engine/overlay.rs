@@ -1,7 +1,7 @@
-//! A database file that is read and never written: what redb writes stays in memory, above the file.
+//! Copy-on-write overlay that lets redb read a file without modifying it.
 //!
-//! redb has to write before it can read: opening a file that was not closed marks it, and may recover it first. On a
-//! disk that takes no writes all of that happens here, and is forgotten when the file is closed.
+//! redb must write before it can read: opening a file that was not closed cleanly updates its header and may run
+//! recovery. On a disk that rejects writes, those writes go to memory and are discarded when the file is closed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,10 +11,10 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use redb::StorageBackend;
 
-/// Memory is taken in pieces of this size, the page of redb.
+/// Size in bytes of an overlay block, equal to redb's page size.
 const BLOCK_BYTES: usize = 4096;
 
-/// A file with changes above it.
+/// A read-only file with in-memory modifications on top.
 pub(super) struct Overlay<B> {
     base: B,
     state: RwLock<State>,
@@ -22,29 +22,29 @@ pub(super) struct Overlay<B> {
 
 struct State {
     len: u64,
-    /// Up to here the file's own bytes show where there is no block.
+    /// The length of the base file that is still visible where the overlay has no block.
     base_len: u64,
-    /// Whole blocks, by their number.
+    /// Modified blocks, by block number.
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES]>>,
     is_closed: bool,
 }
 
 impl<B: StorageBackend> Overlay<B> {
-    /// The file as it is now.
+    /// Creates an overlay on the current contents of `base`.
     ///
     /// # Errors
-    /// Its length cannot be told, or there is nothing in it.
+    /// Fails if the file is empty or its length cannot be read.
     pub(super) fn new(base: B) -> io::Result<Overlay<B>> {
         let len = base.len()?;
         if len == 0 {
-            // redb would begin a new database, and an empty store would be served.
+            // redb would initialise a new database, and an empty store would be served.
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is empty"));
         }
         let state = State { len, base_len: len, blocks: BTreeMap::new(), is_closed: false };
         Ok(Overlay { base, state: RwLock::new(state) })
     }
 
-    /// Reads are under this lock from begin to end, so that none is under way once the file is closed and may change.
+    /// Locks the state for a whole read, so that no read is in progress once the file is closed and may change.
     fn open_state(&self) -> io::Result<RwLockReadGuard<'_, State>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         if state.is_closed { Err(io::Error::other("the file is closed")) } else { Ok(state) }
@@ -54,7 +54,7 @@ impl<B: StorageBackend> Overlay<B> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The file's own bytes, and zeros past them.
+    /// Reads from the base file, and fills the bytes past `base_len` with zeros.
     fn read_base(&self, base_len: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let available = usize::try_from(base_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (own, past) = out.split_at_mut(available);
@@ -63,7 +63,7 @@ impl<B: StorageBackend> Overlay<B> {
     }
 }
 
-/// Where a range of bytes meets the blocks: number of the block, range in it, and range in the caller's bytes.
+/// Splits a byte range at block boundaries. Yields the block number, the offset in it and the range in the buffer.
 fn split_by_block(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -86,7 +86,7 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         if offset.checked_add(out.len() as u64).is_none_or(|end| end > state.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // What is in memory needs no disk: one that fails reads too gives what it can.
+        // Skip the disk if the overlay covers the range, so that the read succeeds even if the disk fails reads.
         let is_covered = split_by_block(offset, out.len()).all(|(number, ..)| state.blocks.contains_key(&number));
         if !is_covered {
             self.read_base(state.base_len, offset, out)?;
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// The same changes to a file and to an overlay of another one must show the same.
+    /// Applies the same modifications to a plain file and to an overlay, and compares their contents.
     #[test]
     fn overlay_matches_plain_file_and_leaves_base_unchanged() {
         let base: Vec<u8> = (0..5 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();

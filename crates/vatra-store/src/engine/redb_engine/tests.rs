@@ -1,4 +1,4 @@
-//! The engine on a disk that fails: power cuts at any write, failed flushes, no space, flipped bits.
+//! Fault injection for the redb engine: power failures at any write, failed fsyncs, a full disk and bit flips.
 
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 use crate::engine::ReadOnlyReason;
 
-/// Power goes out in this many pieces: a sector survives or not.
+/// The unit of a torn write: each sector either survives a power failure or is lost.
 const SECTOR_BYTES: usize = 512;
 
-/// A disk under redb. Writes are visible at once and durable after a sync.
+/// A simulated disk for redb. Writes are visible immediately and durable after a sync.
 #[derive(Clone, Debug, Default)]
 struct FaultDisk(Arc<Mutex<FaultState>>);
 
@@ -18,14 +18,14 @@ struct FaultState {
     durable: Vec<u8>,
     visible: Vec<u8>,
     pending: Vec<(usize, Vec<u8>)>,
-    /// Writes, length changes and syncs so far.
+    /// Number of writes, length changes and syncs so far.
     changes: u64,
-    /// The one change that fails.
+    /// The number of a single operation that fails.
     failing_change: Option<u64>,
-    /// Every change fails like this.
+    /// The error with which every modification fails.
     write_error: Option<io::ErrorKind>,
     reads_fail: bool,
-    /// From this change on the machine is without power.
+    /// The number of the last operation before the power fails.
     power_until: Option<u64>,
     capacity: Option<usize>,
 }
@@ -48,7 +48,7 @@ impl FaultDisk {
         RedbEngine::open_with(Box::new(open), None)
     }
 
-    /// The disk after a power cut: what was synced, and of the rest the sectors that chance kept.
+    /// Returns the disk after a power failure: all synced data and a random subset of the unsynced sectors.
     fn after_power_cut(&self, rng: &mut Random) -> FaultDisk {
         let state = self.state();
         let mut image = state.durable.clone();
@@ -60,7 +60,7 @@ impl FaultDisk {
                 }
             }
         }
-        // File lengths go through the journal in order; lenient, as ext4 is.
+        // Assume that length changes are journalled in order, as on ext4.
         image.resize(state.visible.len().max(image.len()), 0);
         let state = FaultState { durable: image.clone(), visible: image, ..FaultState::default() };
         FaultDisk(Arc::new(Mutex::new(state)))
@@ -132,7 +132,7 @@ impl redb::StorageBackend for FaultDisk {
     }
 }
 
-/// xorshift64: the same numbers for the same seed.
+/// A deterministic xorshift64 generator.
 struct Random(u64);
 
 impl Random {
@@ -144,7 +144,7 @@ impl Random {
     }
 }
 
-/// Batch `number` touches three spaces, replaces a row and deletes one.
+/// Returns batch `number`, which inserts, overwrites and deletes rows in several key spaces.
 fn numbered(number: u64) -> Batch {
     let mut batch = Batch::new();
     let scattered = number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
@@ -160,7 +160,7 @@ fn value(number: u64) -> Vec<u8> {
     number.to_le_bytes().into_iter().cycle().take(100 + usize::try_from(number % 5).unwrap() * 3000).collect()
 }
 
-/// How many numbered batches there are; all of them must be whole.
+/// Returns the number of stored batches, and asserts that each is complete.
 fn count_complete_batches(engine: &RedbEngine) -> u64 {
     let snapshot = engine.snapshot().unwrap();
     let count = snapshot.len(Space::Entries).unwrap();
@@ -247,7 +247,7 @@ fn commit_that_fails_at_any_write_is_never_visible() {
 
 #[test]
 fn failed_commit_that_reached_disk_is_rolled_back() {
-    // The last sync of a commit fails after its data and its header were written.
+    // The final sync of a commit fails after its data and header were written.
     let disk = FaultDisk::default();
     let engine = disk.engine().unwrap();
     engine.commit(&numbered(0)).unwrap();
@@ -264,7 +264,7 @@ fn failed_commit_that_reached_disk_is_rolled_back() {
         if engine.commit(&numbered(1)).is_err() {
             assert_eq!(count_complete_batches(&engine), 1, "change {failing}");
             drop(engine);
-            // A process that ended before it could take the batch back finds what the disk has.
+            // If the process exits before the rollback is durable, the batch may still be on disk.
             landed += count_complete_batches(&disk.engine().unwrap()) - 1;
         }
     }
@@ -288,7 +288,7 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
     assert_eq!(count_complete_batches(&engine), count);
     for _ in 0..3 {
         engine.breaker.probe_now();
-        // Each try may find a little room that the one before gave back.
+        // Each attempt may reuse a little space that the previous one released.
         let error = loop {
             match engine.commit(&numbered(count)) {
                 Ok(()) => count += 1,
@@ -375,7 +375,7 @@ fn failed_read_does_not_block_commits() {
     let engine = RedbEngine::open(&temp.path().join("store.redb"), 4 * 1024 * 1024).unwrap();
     engine.commit(&numbered(0)).unwrap();
     for number in 1..3 {
-        // As after a bad sector: nobody has read since, so the file is still locked by the handle that died.
+        // As after a bad sector with no read since: the invalidated handle still holds the file lock.
         let generation = engine.shared.readable().unwrap().generation;
         engine.shared.mark_dead(generation);
         engine.commit(&numbered(number)).unwrap();
@@ -435,7 +435,7 @@ fn snapshot_from_before_failure_never_returns_wrong_data() {
     let before = disk.state().changes;
     disk.state().failing_change = Some(before + 1);
     engine.commit(&numbered(1)).unwrap_err();
-    // What it had in memory it may still show; it never shows anything else.
+    // The old snapshot may still serve cached pages, but never different data.
     match old.get(Space::Entries, &0_u64.to_be_bytes()) {
         Ok(found) => assert_eq!(found, Some(value(0))),
         Err(error) => assert!(matches!(error, EngineError::Reopened), "{error}"),

@@ -1,4 +1,4 @@
-//! What lies in a sled directory: opening it, syncing what sled itself does not, and room on its disk.
+//! File handling for sled: opening the database, the fsyncs that sled omits, and free-space checks.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,17 +14,19 @@ use crate::durable_file;
 use crate::engine::EngineError;
 use crate::engine::fault::{from_io, guarded};
 
-/// A node that would take more than a quarter of a segment spills into a blob file; few of ours do.
+/// sled's segment size in bytes. A node larger than a quarter of a segment spills into a blob file, which is rare at
+/// this size.
 const SEGMENT_BYTES: usize = 4 * 1024 * 1024;
-/// Free space below which commits are refused. A sled that really meets a full disk can neither write nor read
-/// reliably nor open again, so it is kept from meeting one.
+/// Free space in bytes below which commits are rejected. On a completely full disk, sled cannot write, read reliably or
+/// reopen.
 const FREE_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// How often, and how long apart, the file lock of a sled just closed is tried: its threads let go of the file
-/// only when their last work is done. Five seconds in all, which a loaded machine may need.
+/// Maximum number of attempts, `LOCK_RETRY` apart, to get the file lock of a database that was just closed.
+///
+/// sled's threads release the file only when their last task is done. A loaded host may need the full five seconds.
 const LOCK_TRIES_MAX: u32 = 500;
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
-/// The files that sled leaves to the kernel, kept open to sync them.
+/// The files that sled does not sync itself.
 pub(super) struct SyncedFiles {
     log: File,
     blobs: BTreeSet<OsString>,
@@ -32,7 +34,7 @@ pub(super) struct SyncedFiles {
 }
 
 impl SyncedFiles {
-    /// Opens the log and syncs once what sled never syncs: configuration, blobs and names.
+    /// Opens the log file, and syncs the configuration file, the blobs and the directories once.
     pub(super) fn open(path: &Path) -> io::Result<SyncedFiles> {
         let mut files = SyncedFiles { log: File::open(path.join("db"))?, blobs: BTreeSet::new(), blobs_changed: None };
         File::open(path.join("conf"))?.sync_all()?;
@@ -42,7 +44,7 @@ impl SyncedFiles {
         Ok(files)
     }
 
-    /// Blobs first: the log refers to them.
+    /// Syncs new blob files and then the log. The order matters, because the log references the blobs.
     pub(super) fn sync(&mut self, path: &Path) -> io::Result<()> {
         let blobs = path.join("blobs");
         let changed = blobs.metadata()?.modified()?;
@@ -53,7 +55,7 @@ impl SyncedFiles {
                 if !self.blobs.contains(&name) {
                     match File::open(blobs.join(&name)) {
                         Ok(file) => file.sync_all()?,
-                        // sled removed it meanwhile.
+                        // sled deleted the blob in the meantime.
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                         Err(error) => return Err(error),
                     }
@@ -68,7 +70,7 @@ impl SyncedFiles {
     }
 }
 
-/// Opens the database, or creates it, and its files to sync.
+/// Opens or creates the database, and the files that must be synced with it.
 pub(super) fn open_database(path: &Path, cache_bytes: usize) -> Result<(sled::Db, SyncedFiles), EngineError> {
     await_lock(&path.join("db"), || thread::sleep(LOCK_RETRY));
     let database = guarded("the database directory", || {
@@ -84,12 +86,13 @@ pub(super) fn open_database(path: &Path, cache_bytes: usize) -> Result<(sled::Db
     Ok((database, files))
 }
 
-/// Waits until nobody holds the lock that sled takes and does not wait for itself, as far as that can be seen. Other
-/// processes are kept out by the directory's own lock, so only what is left of an earlier sled of this process can hold
-/// it. After [`LOCK_TRIES_MAX`], and of a file that cannot be tried, it is sled's to say what is wrong.
+/// Waits until sled's file lock is free, because sled fails instead of waiting for it.
+///
+/// The directory lock excludes other processes, so only a closing sled instance in this process can hold it. After
+/// [`LOCK_TRIES_MAX`] attempts, or if the lock cannot be tested, sled is left to report the error.
 fn await_lock(log: &Path, mut sleep: impl FnMut()) {
     for _ in 0..LOCK_TRIES_MAX {
-        // A new handle each time: the lock goes with it, whatever became of the file.
+        // Open a new handle each time. Dropping it releases the lock, even if the file was replaced.
         match File::open(log).map(|file| file.try_lock()) {
             Ok(Err(TryLockError::WouldBlock)) => sleep(),
             _ => return,
@@ -97,14 +100,14 @@ fn await_lock(log: &Path, mut sleep: impl FnMut()) {
     }
 }
 
-/// Refuses while there is still room, because of what sled does when there is none.
+/// Fails with a full-disk error while some space remains, because sled is unreliable on a full disk.
 pub(super) fn check_free_space(path: &Path) -> Result<(), EngineError> {
     let space = rustix::fs::statvfs(path).map_err(|error| from_io(error.into()))?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     if free >= FREE_BYTES_MIN { Ok(()) } else { Err(from_io(io::ErrorKind::StorageFull.into())) }
 }
 
-/// What the files of a directory take on the disk, without its directories.
+/// Returns the disk usage in bytes of the entries of `directory`, without recursing into subdirectories.
 pub(super) fn allocated_bytes(directory: &Path) -> u64 {
     const BLOCK_BYTES: u64 = 512;
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();

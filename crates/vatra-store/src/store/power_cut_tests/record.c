@@ -1,8 +1,8 @@
-/* Records what a process writes under one directory, for the power cut tests: preloaded into a writing store.
-   RECORD_PREFIX is the directory, RECORD_LOG the file that gets the events. An event is: kind (one character),
-   path length (u32), path, offset (u64), data length (u32), data; native byte order. Kinds: O opened for writing
-   (created or emptied when the data says so), W written, T cut to a length, S synced, R renamed (data = new path),
-   U removed. sync_file_range is no sync: it promises nothing across a power cut. */
+/* LD_PRELOAD shim for the power cut tests. Records a process's file operations under one directory.
+   RECORD_PREFIX is the directory to trace; RECORD_LOG is the output file. Each event is: kind (one character),
+   path length (u32), path, offset (u64), data length (u32), data; in native byte order. Kinds: O opened for writing
+   (non-empty data means O_TRUNC), W written, T truncated to a length, S synced, R renamed (data = new path),
+   U unlinked. sync_file_range is not recorded as a sync, because it gives no durability guarantee. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -86,7 +86,7 @@ int ftruncate64(int fd, off64_t len) {
     return r;
 }
 int ftruncate(int fd, off_t len) { return ftruncate64(fd, len); }
-/* Only what was written before the sync began is synced: the event is taken down first, counted when it is done. */
+/* A sync covers only earlier writes. Hold the lock across the call, and record the event only if the sync succeeds. */
 static int sync_with(int fd, int (*real)(int)) {
     if (log_fd < 0 || fd < 0 || fd >= FDS) return real(fd);
     char path[4096], link[64];
