@@ -1,7 +1,7 @@
-//! Places in a store's stream, as subscribers keep them.
+//! Stream cursors and their text encoding.
 //!
-//! A cursor `<store id>.<position>` is valid in the store that gave it. A portable cursor `p1.<frontier>` names
-//! what its holder has, log by log, and is good at any node.
+//! A cursor `<store id>.<position>` is valid only in the store that issued it. A portable cursor `p1.<frontier>`
+//! encodes the subscriber's frontier (a version vector with one height per log) and is valid on any node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,15 +12,15 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use thiserror::Error;
 use vatra_model::{LogId, Position};
 
-/// Longest text of a cursor; what HTTP lets through in a header is of the same order.
+/// Maximum length of an encoded cursor, in bytes. Comparable to typical HTTP header size limits.
 pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
-/// What a portable cursor of this version begins with.
+/// Prefix of a version 1 portable cursor.
 const PORTABLE_PREFIX: &str = "p1.";
-/// Bytes of one log in a portable cursor: its id and its height, little-endian.
+/// Size of one log's entry in a portable cursor, in bytes: the log ID followed by the little-endian height.
 const PORTABLE_LOG_BYTES: usize = LogId::LEN + 8;
 
-/// Names one store for as long as it lives. A store that was restored or copied gets another one, because its
-/// positions mean something else.
+/// Identifier of a store's sequence of positions. A restored or cloned store gets a new ID, because its positions refer
+/// to different events.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId(pub [u8; 16]);
 
@@ -36,12 +36,12 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// Everything up to and including a position of one store.
+/// A resume position in the stream of one store. Covers all events up to and including `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cursor {
-    /// The store whose position it is.
+    /// Store that issued the cursor.
     pub store: StoreId,
-    /// The last position behind the holder.
+    /// Last position that the subscriber has processed.
     pub position: Position,
 }
 
@@ -51,49 +51,52 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// A cursor as a subscriber shows it.
+/// A cursor of either kind, as presented by a resuming subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResumePoint {
-    /// A place in one store.
+    /// A position in one store.
     Cursor(Cursor),
-    /// Contiguous entries that the holder has, by log.
+    /// The subscriber's frontier: the number of contiguous entries that it has received from each log.
     Portable(BTreeMap<LogId, u64>),
 }
 
-/// A cursor cannot be used here. Nothing is lost: the subscriber still has it and decides how to go on.
+/// Error returned for a cursor that cannot be used with this store. No events are lost; the subscriber decides how to
+/// continue.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum CursorError {
-    /// The text is no cursor of this version; a retry is useless.
+    /// The text is not a cursor in a supported format. Retrying will not help.
     #[error("invalid cursor {found:?}: expected <32 hexadecimal characters>.<position>")]
     Malformed {
-        /// The text found, cut to 80 characters.
+        /// The invalid text, truncated to 80 characters.
         found: String,
     },
-    /// The cursor was given by another store, whose positions mean nothing here. Go back to that node, or begin
+    /// The cursor was issued by another store, whose positions are meaningless here. Reconnect to that node, or restart
     /// with `from=start`.
     #[error("the cursor belongs to store {found}, but this is store {ours}")]
     ForeignStore {
-        /// The store of the cursor.
+        /// Store that issued the cursor.
         found: StoreId,
         ours: StoreId,
     },
-    /// The cursor is ahead of the store: it was changed by hand, or the store lost its end. Begin with
+    /// The cursor is ahead of the store, because it was edited or the store lost its most recent data. Restart with
     /// `from=start`.
     #[error("the cursor is at position {position}, but the store ends at {last}")]
     BeyondEnd {
-        /// The cursor's position.
+        /// Position of the cursor.
         position: Position,
-        /// The last position of the store.
+        /// Last position of the store.
         last: Position,
     },
 }
 
 impl Cursor {
-    /// The position after which a stream goes on in a store that ends at `last`.
+    /// Validates the cursor against the store `ours`, which ends at `last`, and returns the position after which to
+    /// resume.
     ///
     /// # Errors
-    /// See [`CursorError`]; never answered by silence.
+    /// Returns [`CursorError::ForeignStore`] or [`CursorError::BeyondEnd`]. An unusable cursor is never silently
+    /// accepted.
     pub fn resolve(&self, ours: StoreId, last: Position) -> Result<Position, CursorError> {
         match *self {
             Cursor { store, .. } if store != ours => Err(CursorError::ForeignStore { found: store, ours }),
@@ -147,7 +150,7 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
     let (store, position) = text.split_once('.')?;
     let mut id = [0; 16];
     hex::decode_to_slice(store, &mut id).ok()?;
-    // One text per cursor: no sign, no leading zero.
+    // Accept only the canonical form of the position: no sign and no leading zeros.
     let is_canonical = position.bytes().all(|b| b.is_ascii_digit()) && (position == "0" || !position.starts_with('0'));
     let position = position.parse().ok().filter(|_| is_canonical)?;
     Some(Cursor { store: StoreId(id), position: Position(position) })
@@ -160,7 +163,7 @@ fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
     for item in items {
         let (log, height) = item.split_at(LogId::LEN);
         let height = u64::from_le_bytes(height.try_into().ok()?);
-        // Ascending, so that one frontier has one text.
+        // Require strictly ascending log IDs, so that each frontier has exactly one encoding.
         if heights.last_key_value().is_some_and(|(last, _): (&LogId, _)| last.0.as_slice() >= log) {
             return None;
         }

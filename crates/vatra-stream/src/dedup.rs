@@ -1,4 +1,4 @@
-//! Which items a reader was told of, so that alerts of several members about one of them come once.
+//! Per-subscriber deduplication of alerts that several members publish about the same item, such as a CVE.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -6,10 +6,11 @@ use vatra_model::MemberCode;
 use vatra_model::schema::enums::{AlertStatus, Severity};
 use vatra_model::view::{ItemTag, Summary};
 
-/// Items that are remembered for one reader; what is forgotten is told again.
+/// Maximum number of items tracked per subscriber. An alert about an evicted item is delivered again.
 const ITEMS_MAX: usize = 4_096;
 
-/// The newest items that a reader was told of: whose alert, and how grave it was.
+/// The items most recently delivered to a subscriber, each with the owner and severity of the delivered alert. Eviction
+/// is first in, first out.
 #[derive(Debug, Default)]
 pub(crate) struct ItemDeduplicator {
     delivered: HashMap<ItemTag, (MemberCode, Severity)>,
@@ -17,20 +18,21 @@ pub(crate) struct ItemDeduplicator {
 }
 
 impl ItemDeduplicator {
-    /// Whether the alert that the reader was told of for an item is over.
+    /// Returns whether the alert that was delivered for `item` has ended.
     pub(crate) fn has_ended(&self, item: &ItemTag) -> bool {
         self.delivered.get(item).is_some_and(|(_, severity)| *severity == Severity::Unknown)
     }
 
-    /// Whether an event of a record with this summary is to be told, and notes it if so. `has_left` says that the record has
-    /// left the reader's filter.
+    /// Returns whether an event with this summary should be delivered, and updates the tracked state if so. `has_left`
+    /// is whether the record stopped matching the subscriber's filter.
     pub(crate) fn should_deliver(&mut self, summary: Option<&Summary>, has_left: bool) -> bool {
         let Some((item, summary)) = summary.and_then(|summary| Some((summary.item?, summary))) else { return true };
         let is_active = summary.status == AlertStatus::Active && !summary.is_expired && !has_left;
-        // After an ending, whatever another member still warns of is news.
+        // Record an ended alert with the lowest severity, so that another member's active alert is delivered next.
         let severity = if is_active { summary.severity } else { Severity::Unknown };
         match self.delivered.get_mut(&item) {
-            // The reader may have been told of it before a graver one came: it must hear of its end.
+            // The subscriber may have received this alert before a more severe one replaced it, so its end must be
+            // delivered.
             Some((owner, _)) if *owner != summary.owner && !is_active => return true,
             Some((owner, delivered_severity)) if *owner != summary.owner && severity <= *delivered_severity => {
                 return false;

@@ -1,4 +1,4 @@
-//! Events and their one encoding, CloudEvents 1.0 in JSON, framed so that SSE and NDJSON share the bytes.
+//! Stream events and their encoding as CloudEvents 1.0 JSON, in one buffer that serves both SSE and NDJSON.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,38 +12,38 @@ use vatra_model::{ChangeId, MemberCode, NodeKey, Position, RecordId, WallMs};
 
 use crate::cursor::{Cursor, StoreId};
 
-/// What became of a record.
+/// The kind of change that an event reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
-    /// An alert is new here.
+    /// An alert appeared on this node for the first time.
     AlertCreated,
     /// Fields of an alert changed.
     AlertUpdated,
-    /// A member answered an alert.
+    /// A member responded to an alert.
     AlertResponded,
     /// An alert was withdrawn.
     AlertCancelled,
-    /// What an alert warned of is over.
+    /// The situation that an alert describes has ended.
     AlertResolved,
-    /// A contact is new here.
+    /// A contact appeared on this node for the first time.
     ContactCreated,
     /// Fields of a contact changed.
     ContactUpdated,
-    /// A contact left the roster.
+    /// A contact was removed from the roster.
     ContactRemoved,
-    /// A change of an alert that was told before has lost its effect: the key that made it, or one that it rests on, was
-    /// revoked before that.
+    /// An earlier change to an alert was retracted, because its signing key or a key that it depends on was revoked
+    /// with effect from before the change.
     AlertRetracted,
-    /// The same of a contact.
+    /// An earlier change to a contact was retracted, as for [`EventType::AlertRetracted`].
     ContactRetracted,
-    /// The time of an active alert has passed.
+    /// An active alert reached its expiry time.
     AlertExpired,
-    /// The time of a contact has passed.
+    /// A contact reached its expiry time.
     ContactExpired,
 }
 
 impl EventType {
-    /// All types.
+    /// All event types.
     pub const ALL: [EventType; 12] = [
         EventType::AlertCreated,
         EventType::AlertUpdated,
@@ -58,10 +58,10 @@ impl EventType {
         EventType::AlertExpired,
         EventType::ContactExpired,
     ];
-    /// The CloudEvents `type` of an event, whatever it is, for a subscriber whose filter its record has left.
+    /// CloudEvents `type` values that replace the actual type when a record stops matching a subscriber's filter.
     pub const LEFT: [&'static str; 2] = ["vatra.alert.left", "vatra.contact.left"];
 
-    /// The CloudEvents `type`.
+    /// Returns the CloudEvents `type`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -80,81 +80,80 @@ impl EventType {
         }
     }
 
-    /// What a `type` is for a record of an exercise, such as `vatra.exercise.alert.created`.
+    /// Returns the exercise variant of the type `name`, such as `vatra.exercise.alert.created`.
     #[must_use]
     pub fn in_exercise(name: &str) -> String {
         name.replacen('.', ".exercise.", 1)
     }
 
-    /// Whether it takes back what was told of a change. Its id is then that of the change and `.retracted`.
+    /// Returns whether the event retracts a change. The ID of such an event is the change ID followed by `.retracted`.
     #[must_use]
     pub fn is_retraction(self) -> bool {
         matches!(self, EventType::AlertRetracted | EventType::ContactRetracted)
     }
 }
 
-/// The node that made a change.
+/// The node that authored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Origin {
-    /// Its member.
+    /// Member that operates the node.
     pub member: MemberCode,
-    /// Its key.
+    /// Public key of the node.
     pub node: NodeKey,
 }
 
-/// The CloudEvents `source`, the same on every node: `vatra://<member>/<node key>`.
+/// Formats the CloudEvents `source`, `vatra://<member>/<node key>`, which is identical on every node.
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "vatra://{}/{}", self.member, self.node)
     }
 }
 
-/// A durable change, or something else that the store tells of a record, with the view of the record.
+/// An event read from the store: a durable change or a local notice, with the record's view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
-    /// Its place in this store.
+    /// Position in this store's stream.
     pub position: Position,
-    /// What it did.
+    /// Kind of change.
     pub event_type: EventType,
-    /// The record it is about.
+    /// Affected record.
     pub record: RecordId,
-    /// The change: the event's id, the same on every node; with `.retracted` behind it if the event takes it back.
+    /// ID of the change, from which the event ID is derived. Identical on every node.
     pub change: ChangeId,
-    /// The node that made the change.
+    /// Node that authored the change.
     pub origin: Origin,
-    /// When it was made, by its maker's clock.
+    /// Creation time of the change, by the author's clock.
     pub made_at: WallMs,
-    /// When this node stored it, by this node's clock.
+    /// Time at which this node stored the change, by its own clock.
     pub received_at: WallMs,
-    /// It tells of no change of its own but of what became of the record since `change`, here and not at other nodes. Its
-    /// id is that of the change with the position behind it.
+    /// Whether this is a node-local notice, such as an expiry, and not a change. Its ID is `<change>.<position>`.
     pub is_notice: bool,
-    /// The change has lost its effect since. Only they are told of it whose filter the record has left by it.
+    /// Whether the change was later retracted. If so, only `left` events are delivered for it.
     pub is_void: bool,
-    /// What filters see of the view; `None` if the record is no longer shown.
+    /// Filterable fields of the view, or `None` if the record is no longer visible.
     pub summary: Option<Summary>,
-    /// What filters saw of it earlier: who was shown the record so is told that it is so no longer.
+    /// Earlier summaries of the record, used to notify subscribers whose filter it no longer matches.
     pub earlier: [Option<Summary>; 2],
-    /// The view as compact JSON; never older than the change. Of a record that is no longer shown, only its id.
+    /// The view as compact JSON, never older than the change. Only the ID if the record is no longer visible.
     pub view: Arc<[u8]>,
 }
 
-/// How a subscriber is told of an event.
+/// The form in which an event is delivered to a subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Presentation {
-    /// As what it is.
+    /// The event with its actual type.
     Plain,
-    /// As the end of what it was shown: the record passes its filter no longer.
+    /// A `left` event: the record no longer matches the subscriber's filter.
     Left,
-    /// The same, and the record's label now exceeds its clearance.
+    /// A `left` event without the view, because the record's label now exceeds the subscriber's clearance.
     Hidden,
 }
 
-/// An event as bytes. Clones share them.
+/// An encoded event. Clones share the underlying bytes.
 #[derive(Clone, Debug)]
 pub struct EncodedEvent {
     position: Position,
-    /// The record whose contents it has.
+    /// Record whose contents the event carries, if any.
     visible_record: Option<RecordId>,
     summary: Option<Summary>,
     frame: Bytes,
@@ -165,7 +164,7 @@ pub struct EncodedEvent {
     has_left: bool,
 }
 
-/// What is needed to tell subscribers that the record has left their filters; encoded once, by the first that wants it.
+/// Lazily encoded `left` variants of an event, shared by all subscribers that need them.
 #[derive(Clone, Debug)]
 struct LeftVariants {
     event: StoredEvent,
@@ -174,13 +173,13 @@ struct LeftVariants {
     hidden: OnceLock<Arc<EncodedEvent>>,
 }
 
-/// Frames begin with `id: ` and the cursor, then this.
+/// Separator between the SSE `id: <cursor>` line and the JSON.
 const DATA: &[u8] = b"\ndata: ";
-/// Room for everything in a frame but the view.
+/// Capacity reserved for a frame in addition to the view, in bytes.
 const ENVELOPE_BYTES: usize = 640;
 
 impl EncodedEvent {
-    /// Encodes a durable event of a store.
+    /// Encodes a durable event of the given store.
     #[must_use]
     pub fn new(event: &StoredEvent, store: StoreId) -> EncodedEvent {
         let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store);
@@ -208,7 +207,7 @@ impl EncodedEvent {
             Some(_) => ("contact", EventType::LEFT[1]),
             None => ("alert", EventType::LEFT[0]),
         };
-        // A consumer that goes by the type does not take an exercise for real, whatever its filter lets through.
+        // Exercises get distinct types, so that a consumer dispatching on the type cannot mistake one for a real alert.
         let is_exercise = event.earlier.iter().chain([&event.summary]).flatten().any(|summary| summary.is_exercise);
         let [cause, left] =
             [cause, left].map(|name| if is_exercise { Cow::Owned(EventType::in_exercise(name)) } else { name.into() });
@@ -217,7 +216,7 @@ impl EncodedEvent {
             Presentation::Left => {
                 write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""));
             }
-            // What was done to the record is no longer for this subscriber.
+            // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
             Presentation::Hidden => write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\"")),
         }
         write_infallible(
@@ -249,12 +248,12 @@ impl EncodedEvent {
         }
     }
 
-    /// Whether it tells a subscriber that the record has left its filter.
+    /// Returns whether this is a `left` event.
     pub(crate) fn has_left(&self) -> bool {
         self.has_left
     }
 
-    /// Whether the change made the alert graver, ended it, or may have brought it to new readers.
+    /// Returns whether the change escalated the alert, changed its status or may have widened its readership.
     pub fn is_significant(&self) -> bool {
         let Some(now) = &self.summary else { return true };
         let is_escalated = |then: &Summary| then.severity < now.severity || then.class > now.class;
@@ -262,17 +261,17 @@ impl EncodedEvent {
         self.earlier().any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
     }
 
-    /// Whether the change has lost its effect since.
+    /// Returns whether the change was later retracted.
     pub(crate) fn is_void(&self) -> bool {
         self.is_void
     }
 
-    /// What filters saw of the record earlier, where that differs from now.
+    /// Iterates over the earlier summaries of the record that differ from the current one.
     pub(crate) fn earlier(&self) -> impl Iterator<Item = &Summary> {
         self.left_variants.iter().flat_map(|leaving| leaving.event.earlier.iter().flatten())
     }
 
-    /// The same event for a subscriber whose filter the record has left, with the record's view if it may see that.
+    /// Returns the `left` variant of this event, if it has one. The view is included only if `is_readable`.
     pub(crate) fn left(&self, is_readable: bool) -> Option<Arc<EncodedEvent>> {
         let LeftVariants { event, store, left, hidden } = self.left_variants.as_deref()?;
         let (encoded, presentation) =
@@ -284,70 +283,70 @@ impl EncodedEvent {
         self.visible_record
     }
 
-    /// The event's place in this store.
+    /// Returns the event's position in this store.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// What filters see; `None` for an event about the stream itself, or about a record that is no longer shown.
+    /// Returns the filterable fields, or `None` for a control event or a record that is no longer visible.
     #[must_use]
     pub fn summary(&self) -> Option<&Summary> {
         self.summary.as_ref()
     }
 
-    /// The event as an SSE message, `id:` and `data:` and the empty line.
+    /// Returns the event as an SSE message: an `id:` line, a `data:` line and a blank line.
     #[must_use]
     pub fn sse(&self) -> Bytes {
         self.frame.clone()
     }
 
-    /// The event as a line of NDJSON.
+    /// Returns the event as one NDJSON line, including the newline.
     #[must_use]
     pub fn line(&self) -> Bytes {
         self.frame.slice(self.json_from..self.frame.len() - 1)
     }
 
-    /// The view, the event's `data`.
+    /// Returns the event's `data`, which is the record's view.
     #[must_use]
     pub fn view(&self) -> &[u8] {
         &self.frame[self.view.clone()]
     }
 
-    /// Bytes that the event takes, with those of telling subscribers that the record left their filters.
+    /// Returns the approximate size in bytes, including an allowance for the `left` variants.
     #[must_use]
     pub fn bytes(&self) -> usize {
         if self.left_variants.is_some() { 2 * self.frame.len() } else { self.frame.len() }
     }
 }
 
-/// What a node counts up when something changes that is no change of a record.
+/// Counters that a node increments when state other than its records changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeChangeCounts {
-    /// How the node and its links are.
+    /// Changes to the status of the node or its links.
     pub status: u64,
-    /// Who holds which records.
+    /// Changes to the reach (delivery state) of records.
     pub reach: u64,
-    /// Who of the site has which alert.
+    /// Changes to the assignment of alerts within the site.
     pub claims: u64,
 }
 
-/// One of them.
+/// A kind of node state change, corresponding to a field of [`NodeChangeCounts`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// How the node and its links are.
+    /// The status of the node or its links changed.
     Status,
-    /// Who holds which records.
+    /// The reach (delivery state) of a record changed.
     Reach,
-    /// Who of this site has which alert.
+    /// The assignment of an alert within this site changed.
     Claims,
 }
 
 impl NodeChange {
-    /// All of them.
+    /// All kinds of node state change.
     pub const ALL: [NodeChange; 3] = [NodeChange::Status, NodeChange::Reach, NodeChange::Claims];
 
-    /// The CloudEvents `type` without `vatra.`.
+    /// Returns the CloudEvents `type` without the `vatra.` prefix.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -358,39 +357,39 @@ impl NodeChange {
     }
 }
 
-/// An event about the stream itself, told by this node. The cursor is where a subscriber goes on that saw it.
+/// A control event generated by this node. Its cursor is the position at which the subscriber should resume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LocalEvent {
-    /// Everything up to here was told or did not match.
+    /// Every event up to `at` was delivered or did not match.
     Checkpoint {
-        /// The last position behind the subscriber.
+        /// Last position processed for the subscriber.
         at: Position,
     },
-    /// Something changed about the node, for subscribers that asked for it.
+    /// The node's state changed. Sent only to subscribers that opted in.
     NodeChanged {
-        /// The last position behind the subscriber.
+        /// Last position processed for the subscriber.
         at: Position,
         change: NodeChange,
     },
-    /// The subscriber was too slow and is cut off: `from` is the last that it was given, `to` the end of what waits.
+    /// The subscriber was too slow and is being disconnected.
     Lagged {
-        /// The last position that was told.
+        /// Last position that was delivered.
         from: Position,
-        /// The last position that was not.
+        /// Last position of the undelivered backlog.
         to: Position,
     },
-    /// The stream does not go on where the subscriber was. It goes on with the oldest event that is held.
+    /// The stream cannot resume at the subscriber's cursor, and restarts at the oldest retained event.
     Reset {
-        /// The last position before that.
+        /// Position just before the oldest retained event.
         to: Position,
-        /// Why, for people.
+        /// Human-readable reason for the reset.
         reason: String,
     },
 }
 
 impl LocalEvent {
-    /// Encodes the event of this store, told by this node at this moment.
+    /// Encodes the event for `store`, with `node` as its source and `now` as its time.
     #[must_use]
     pub fn encode(self, store: StoreId, node: Origin, now: WallMs) -> EncodedEvent {
         let cursor_at = |position| Cursor { store, position };
@@ -540,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn left_event_has_distinct_id_and_respects_clearance() {
+    fn event_for_record_leaving_filter_has_distinct_id_and_respects_clearance() {
         let cancelled =
             StoredEvent { event_type: EventType::AlertCancelled, earlier: [Some(summary()), None], ..event() };
         let encoded = EncodedEvent::new(&cancelled, STORE);

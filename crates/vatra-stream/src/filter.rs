@@ -1,7 +1,7 @@
-//! What a subscriber or a reader of a list wants to see.
+//! Record filters for subscriptions and list queries.
 //!
-//! A filter is a list of conditions that must all hold; each is one `name=value` with alternatives separated by
-//! commas. The same text works in a query string and behind `--filter`.
+//! A filter is a conjunction of `name=value` conditions. Most conditions accept comma-separated alternatives. Query
+//! strings and `--filter` use the same syntax.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::Summary;
 use vatra_model::{Class, MemberCode};
 
-/// Names of the conditions.
+/// Names of the supported conditions.
 pub const FILTER_KEYS: [&str; 14] = [
     "severity",
     "min_severity",
@@ -34,41 +34,41 @@ pub const FILTER_KEYS: [&str; 14] = [
     "realm",
     "exercise",
 ];
-/// Most conditions of one filter.
+/// Maximum number of conditions in one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 32;
-/// Longest value of one condition, in bytes.
+/// Maximum length of a condition's value, in bytes.
 pub const FILTER_VALUE_BYTES_MAX: usize = 512;
 
-/// A filter cannot be read. Nothing was subscribed; correct the named field.
+/// Error returned for an invalid filter condition. [`FilterError::field`] names the condition to correct.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum FilterError {
-    /// No condition has this name.
+    /// The name of the condition is not in [`FILTER_KEYS`].
     #[error("unknown filter {field:?}: expected one of {}", FILTER_KEYS.join(", "))]
     UnknownKey {
-        /// The name found, cut to 80 characters.
+        /// The unknown name, truncated to 80 characters.
         field: String,
     },
-    /// The value is not one of the condition's values.
-    #[error("{field}: {reason}")]
+    /// The value is not valid for the condition.
+    #[error("invalid value for filter {field}: {reason}")]
     BadValue {
-        /// The condition.
+        /// Name of the condition.
         field: &'static str,
         reason: String,
     },
-    /// The value is empty or too long.
+    /// The value is empty or longer than [`FILTER_VALUE_BYTES_MAX`].
     #[error("{field}: the value must be 1 to {FILTER_VALUE_BYTES_MAX} bytes long")]
     BadLength {
-        /// The condition.
+        /// Name of the condition.
         field: &'static str,
     },
-    /// There are too many conditions.
+    /// The filter has more than [`FILTER_CONDITIONS_MAX`] conditions.
     #[error("too many filter conditions: the maximum is {FILTER_CONDITIONS_MAX}")]
     TooMany,
 }
 
 impl FilterError {
-    /// The field at fault.
+    /// Returns the name of the invalid condition, if the error concerns a single one.
     #[must_use]
     pub fn field(&self) -> Option<&str> {
         match self {
@@ -79,35 +79,37 @@ impl FilterError {
     }
 }
 
-/// Conditions that must all hold; the empty filter passes all that is real. Exercises pass only where `realm` or `exercise`
-/// asks for them.
+/// A conjunction of conditions on records.
+///
+/// Exercise records match only if the filter has a `realm` or `exercise` condition that selects them. The empty filter
+/// matches all other records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     conditions: Vec<Condition>,
 }
 
-/// The bit of a record whose time has passed although it is active: no word's.
+/// Status bit for a record that is active but past its expiry time. No `AlertStatus` value uses this bit.
 const EXPIRED: u32 = 1 << 31;
 
-/// One condition; numbers are bit sets of words.
+/// A single condition. Each `u32` is a bit set of the accepted enum values, indexed by discriminant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Condition {
     Severity(u32),
     Sector(u32),
     Owner(Vec<MemberCode>),
     Kind(u32),
-    /// With [`EXPIRED`] beside the words.
+    /// Accepted statuses, which may include [`EXPIRED`].
     Status(u32),
     Class(u32),
     Tlp(u32),
     Record(u32),
-    /// In lower case.
+    /// Substring to search for, in lower case.
     Text(String),
-    /// The whole id, or what it begins with when it ends with `*`.
+    /// An exact external ID, or a prefix followed by `*`.
     ExternalId(String),
-    /// Alerts in force that one of these members has not acknowledged as grave as they are now.
+    /// Matches active alerts that at least one of these members has not acknowledged at their current severity.
     Awaiting(Vec<MemberCode>),
-    /// Bit 0 for operations, bit 1 for exercises.
+    /// Bit 0 selects real operations and bit 1 selects exercises.
     Realm(u32),
     Exercise(Exercise),
 }
@@ -124,13 +126,13 @@ impl Condition {
         )
     }
 
-    /// Whether what it looks at in the view was the same earlier.
+    /// Returns whether the current view can be used to evaluate this condition for the `earlier` state of the record.
     fn can_use_current_view(&self, earlier: &Summary, now: &Summary) -> bool {
         match self {
             Condition::Awaiting(_) => earlier.ack_hash == now.ack_hash,
-            // It never changes.
+            // These fields are immutable.
             Condition::ExternalId(_) | Condition::Exercise(_) => true,
-            // The summary of each time says it.
+            // The earlier summary already contains the earlier class.
             Condition::Class(_) => false,
             _ => earlier.text_hash == now.text_hash,
         }
@@ -156,16 +158,16 @@ impl Condition {
 }
 
 impl Filter {
-    /// Whether a name is that of a condition.
+    /// Returns whether `name` is the name of a supported condition.
     #[must_use]
     pub fn is_key(name: &str) -> bool {
         FILTER_KEYS.contains(&name)
     }
 
-    /// Reads conditions, such as the parameters of a query string.
+    /// Parses a filter from name-value pairs, such as the parameters of a query string.
     ///
     /// # Errors
-    /// The first condition that cannot be read.
+    /// Returns the error for the first invalid condition.
     pub fn parse<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Filter, FilterError> {
         let mut filter = Filter::default();
         for (name, value) in pairs {
@@ -174,10 +176,10 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Adds conditions that are written `name=value`.
+    /// Adds conditions written as `name=value`.
     ///
     /// # Errors
-    /// The first that cannot be read.
+    /// Returns the error for the first invalid condition.
     pub fn with(mut self, conditions: &[String]) -> Result<Filter, FilterError> {
         for condition in conditions {
             let (name, value) = condition.split_once('=').unwrap_or((condition, ""));
@@ -189,7 +191,7 @@ impl Filter {
     /// Adds one condition.
     ///
     /// # Errors
-    /// The condition cannot be read; the filter is unchanged.
+    /// Fails if the condition is invalid or the filter is full. The filter is then unchanged.
     pub fn add(&mut self, name: &str, value: &str) -> Result<(), FilterError> {
         let Some(field) = FILTER_KEYS.into_iter().find(|key| *key == name) else {
             return Err(FilterError::UnknownKey { field: name.chars().take(80).collect() });
@@ -204,25 +206,25 @@ impl Filter {
         Ok(())
     }
 
-    /// Whether everything passes.
+    /// Returns whether the filter has no conditions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.conditions.is_empty()
     }
 
-    /// Whether there is a condition of this name; `min_severity` is one on `severity`.
+    /// Returns whether the filter has a condition called `name`. A `min_severity` condition counts as `severity`.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.conditions.iter().any(|condition| condition.key() == name)
     }
 
-    /// Whether [`Filter::matches_view`] has to be asked too.
+    /// Returns whether [`Filter::matches_view`] must be checked in addition to [`Filter::matches_summary`].
     #[must_use]
     pub fn needs_view(&self) -> bool {
         self.conditions.iter().any(Condition::needs_view)
     }
 
-    /// Whether a record passes as far as its summary tells.
+    /// Returns whether a record meets the conditions that can be evaluated on its summary.
     #[must_use]
     pub fn matches_summary(&self, summary: &Summary) -> bool {
         if summary.is_exercise && !self.has("realm") && !self.has("exercise") {
@@ -246,14 +248,16 @@ impl Filter {
         })
     }
 
-    /// Whether a record passes as far as only its view tells: class, texts, ids and answers. Bytes that are no view pass
-    /// nothing.
+    /// Returns whether a record meets the conditions that need its JSON view: class, exercise, text, external ID and
+    /// acknowledgements.
+    ///
+    /// If the filter has such a condition, an invalid view never matches.
     #[must_use]
     pub fn matches_view(&self, view: &[u8]) -> bool {
         self.matches_selected_conditions(view, |_| true)
     }
 
-    /// The same for some of the conditions.
+    /// Evaluates the conditions that need the view and for which `is_selected` returns `true`.
     fn matches_selected_conditions(&self, view: &[u8], is_selected: impl Fn(&Condition) -> bool) -> bool {
         let mut selected =
             self.conditions.iter().filter(|condition| condition.needs_view() && is_selected(condition)).peekable();
@@ -271,14 +275,16 @@ impl Filter {
         })
     }
 
-    /// Whether a record passes.
+    /// Returns whether a record meets all conditions.
     #[must_use]
     pub fn matches(&self, summary: &Summary, view: &[u8]) -> bool {
         self.matches_summary(summary) && self.matches_view(view)
     }
 
-    /// Whether a record passed at an earlier time, while this is its view now. What stood in the view then is not kept: a
-    /// condition on what has changed there counts as having held.
+    /// Returns whether a record may have matched in its `earlier` state, given its current summary and view.
+    ///
+    /// Earlier views are not retained, so a condition on view fields that have changed since is assumed to have been
+    /// met.
     #[must_use]
     pub fn may_have_matched(&self, earlier: &Summary, now: &Summary, view: &[u8]) -> bool {
         self.matches_summary(earlier)
@@ -286,7 +292,7 @@ impl Filter {
     }
 }
 
-/// The parts of a view that only some filters look at.
+/// The fields of a view that are deserialised only for filters that need them.
 #[derive(Deserialize)]
 struct ViewFields<'a> {
     exercise: Option<Exercise>,
@@ -311,7 +317,7 @@ struct ViewFields<'a> {
     responses: BTreeMap<MemberCode, ResponseFields>,
 }
 
-/// Of a member's answer, whether it took note of the alert as it is.
+/// The fields of a member's response that show whether its acknowledgement is current.
 #[derive(Deserialize)]
 struct ResponseFields {
     acknowledged: Option<IgnoredAny>,
@@ -372,7 +378,10 @@ fn parse_members(field: &'static str, value: &str) -> Result<Vec<MemberCode>, Fi
     value.split(',').map(|item| parse_value(field, item)).collect()
 }
 
-/// A contact that has left is summarised as cancelled. What is expired is not active.
+/// Parses a list of statuses into a bit set.
+///
+/// `left` is an alias of `cancelled`, the summary status of a contact that has left. An expired record matches only
+/// `expired`, not `active`.
 fn parse_statuses(value: &str) -> Result<u32, FilterError> {
     value.split(',').try_fold(0, |bits, item| match item {
         "left" => Ok(bits | bit(AlertStatus::Cancelled as u8)),
@@ -397,7 +406,7 @@ fn parse_two_valued(field: &'static str, value: &str, choices: [(&str, u8); 2]) 
     })
 }
 
-/// The bit set of a list of words.
+/// Parses a comma-separated list of enum values into a bit set.
 fn parse_bit_set<W>(field: &'static str, value: &str, number: impl Fn(W) -> u8) -> Result<u32, FilterError>
 where
     W: FromStr,

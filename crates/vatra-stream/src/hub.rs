@@ -1,4 +1,5 @@
-//! The meeting point of the store's events and the subscribers: admission, the ring, and its feeder.
+//! Fan-out of the store's events to subscribers: admission control, the shared ring buffer, and the feeder task that
+//! fills it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,29 +20,30 @@ use crate::ring::Ring;
 use crate::source::{EventBatch, EventSource};
 use crate::subscription::{Start, Subscription};
 
-/// Positions that the feeder reads at once.
+/// Maximum number of positions that the feeder reads in one batch.
 const FEED_POSITIONS: usize = 256;
-/// A stretch this short is read where the feeder runs; a longer one where blocking is allowed.
+/// Maximum backlog, in positions, that the feeder reads on its own task. Larger backlogs use the blocking thread pool.
 const FEED_INLINE_POSITIONS: u64 = 8;
-/// Subscribers that are woken before others have a turn.
+/// Number of subscribers that the feeder wakes before it yields to other tasks.
 const WAKE_BATCH_SIZE: usize = 16;
-/// Subscribers that may read the store at the same time to catch up.
+/// Maximum number of subscribers that read from the store concurrently to catch up.
 const CATCH_UP_READERS_MAX: usize = 4;
 
-/// Bounds of a hub.
+/// Limits and timeouts of a [`Hub`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HubConfig {
-    /// Most subscribers at a time; one more is refused. [`Hub::set_subscribers_max`] changes it.
+    /// Maximum number of concurrent subscribers; further ones are rejected. Can be changed at run time with
+    /// [`Hub::set_subscribers_max`].
     pub subscribers_max: usize,
-    /// A subscriber that does not come for its next item this long, while there is one, is cut off. Too low cuts
-    /// off readers on a bad line, too high keeps dead ones.
+    /// Time after which a subscriber that has not requested its next item is disconnected, if events are pending. A low
+    /// value disconnects subscribers on poor links; a high value retains dead ones.
     pub lag_after: Duration,
-    /// How often a subscriber gets a checkpoint at least, whatever its filter passes. Too low wastes bytes on
-    /// idle streams, too high lets an idle subscriber's cursor grow old.
+    /// Interval between checkpoints, which are sent regardless of the filter. A low value wastes bandwidth on idle
+    /// streams; a high value lets an idle subscriber's cursor fall behind.
     pub checkpoint_every: Duration,
-    /// Most events that are kept encoded.
+    /// Maximum number of encoded events in the ring buffer.
     pub ring_events_max: usize,
-    /// Most bytes of events that are kept encoded.
+    /// Maximum total size of the encoded events in the ring buffer, in bytes.
     pub ring_bytes_max: usize,
 }
 
@@ -57,38 +59,40 @@ impl Default for HubConfig {
     }
 }
 
-/// A subscription was refused. Nothing was opened.
+/// Error returned when the hub rejects a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SubscribeError {
-    /// There is no room; retry later or at another node.
+    /// The subscriber limit has been reached. Retry later or on another node.
     #[error("the limit of {max} concurrent subscribers has been reached")]
     Full {
-        /// The number of places.
+        /// Maximum number of concurrent subscribers.
         max: usize,
     },
 }
 
-/// Counts since the start.
+/// Statistics of a [`Hub`]. Counters are cumulative since the hub was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HubStats {
-    /// Subscribers at the moment.
+    /// Current number of subscribers.
     pub subscribers: usize,
-    /// Subscribers that were cut off because they were too slow.
+    /// Number of subscribers disconnected for being too slow.
     pub lagged_count: u64,
-    /// Subscriptions refused for lack of room.
+    /// Number of subscriptions rejected because of the subscriber limit.
     pub rejected_count: u64,
-    /// Reads of the store that failed.
+    /// Number of failed store reads.
     pub read_failed_count: u64,
 }
 
-/// Hands the store's events to subscribers. Clones are the same hub; its subscriptions end with the last of them.
+/// Distributes the store's events to subscribers.
+///
+/// Clones are handles to the same hub. Dropping the last handle ends all subscriptions.
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<HubState>,
     _close_guard: Arc<CloseGuard>,
 }
 
-/// Lives as long as the handles of a hub.
+/// Guard that closes the hub when the last [`Hub`] handle is dropped.
 struct CloseGuard {
     shared: Arc<HubState>,
 }
@@ -99,7 +103,8 @@ impl Drop for CloseGuard {
     }
 }
 
-/// The end of the stream, and who waits there.
+/// The most recent events and the subscribers that are waiting for more. They share one lock, so that a subscriber
+/// cannot miss a wake-up.
 pub(crate) struct Window {
     pub(crate) ring: Ring,
     pub(crate) idle: IdleSubscribers,
@@ -113,6 +118,7 @@ pub(crate) struct HubState {
     pub(crate) config: HubConfig,
     pub(crate) catch_up: Semaphore,
     window: Mutex<Window>,
+    /// Wakes the feeder when a subscriber joins or the hub closes.
     wake_feeder: Notify,
     next_subscriber_id: AtomicU64,
     subscribers: AtomicUsize,
@@ -123,7 +129,10 @@ pub(crate) struct HubState {
 }
 
 impl Hub {
-    /// A hub over a source, told by this node. Must be called within a tokio runtime.
+    /// Creates a hub over `source` and spawns its feeder task. `node` is the CloudEvents source of control events.
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(source: Arc<dyn EventSource>, node: Origin, config: HubConfig) -> Hub {
         let durable = source.durable();
@@ -151,15 +160,17 @@ impl Hub {
         Hub { _close_guard: Arc::new(CloseGuard { shared: Arc::clone(&shared) }), shared }
     }
 
-    /// Ends all subscriptions; their readers come back with their cursors.
+    /// Ends all subscriptions. Subscribers can resume later from their cursors.
     pub fn close(&self) {
         self.shared.close();
     }
 
-    /// Opens a subscription for a reader with this clearance: records with a stricter label do not pass.
+    /// Opens a subscription. Records whose TLP label is more restrictive than `clearance` are not delivered.
+    ///
+    /// An unusable cursor is not an error: the subscription starts with an [`Item::Reset`](crate::Item::Reset).
     ///
     /// # Errors
-    /// See [`SubscribeError`].
+    /// Returns [`SubscribeError::Full`] if the subscriber limit has been reached.
     pub fn subscribe(&self, start: &Start, filter: Filter, clearance: Tlp) -> Result<Subscription, SubscribeError> {
         let last = *self.shared.source.durable().borrow();
         let oldest = self.shared.source.pruned_to();
@@ -181,7 +192,7 @@ impl Hub {
             self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
             return Err(SubscribeError::Full { max });
         }
-        // From the first subscriber on the feeder has work.
+        // The feeder does not read while there are no subscribers, so wake it.
         self.shared.wake_feeder.notify_one();
         let id = self.shared.next_subscriber_id.fetch_add(1, Ordering::Relaxed);
         let subscription =
@@ -192,30 +203,30 @@ impl Hub {
         })
     }
 
-    /// Most subscribers at a time.
+    /// Returns the maximum number of concurrent subscribers.
     #[must_use]
     pub fn subscribers_max(&self) -> usize {
         self.shared.subscribers_max.load(Ordering::Relaxed)
     }
 
-    /// Takes so many subscribers at a time from now on; those that are there stay.
+    /// Sets the maximum number of concurrent subscribers. Existing subscriptions are not affected.
     pub fn set_subscribers_max(&self, max: usize) {
         self.shared.subscribers_max.store(max, Ordering::Relaxed);
     }
 
-    /// The store whose positions the cursors are.
+    /// Returns the ID of the store to which this hub's cursors refer.
     #[must_use]
     pub fn store_id(&self) -> StoreId {
         self.shared.store
     }
 
-    /// The last durable position.
+    /// Returns the last durable position.
     #[must_use]
     pub fn last_position(&self) -> Position {
         *self.shared.source.durable().borrow()
     }
 
-    /// Counts since the start.
+    /// Returns the current statistics.
     #[must_use]
     pub fn stats(&self) -> HubStats {
         HubStats {
@@ -229,7 +240,7 @@ impl Hub {
 
 impl HubState {
     pub(crate) fn window(&self) -> MutexGuard<'_, Window> {
-        // Whoever panicked with the lock held did so before or after a whole append.
+        // Poisoning can be ignored: a panic under this lock occurs before or after a complete append.
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -238,12 +249,14 @@ impl HubState {
         self.subscribers.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// Follows the store up to `last`.
+    /// Fills the ring buffer from the store up to position `last`.
     async fn catch_up_to(self: &Arc<HubState>, last: Position) {
         loop {
             let at = {
                 let mut window = self.window();
                 let end = window.ring.end();
+                // Evict events that a retraction or erasure may have made stale. Subscribers then read those positions
+                // from the store.
                 window.ring.evict_to(self.source.stale_to());
                 if window.ring.end() > end {
                     window.idle.wake_all();
@@ -256,7 +269,8 @@ impl HubState {
             let missing = last.0 - at.0;
             let window = self.config.ring_events_max.max(FEED_POSITIONS) as u64;
             if missing > window {
-                // Whoever is behind reads the store by itself; the window begins where it is useful.
+                // The ring cannot fit the whole backlog, so skip ahead. Subscribers that are further behind read from
+                // the store.
                 self.restart_ring_at(Position(last.0 - window));
                 continue;
             }
@@ -266,7 +280,8 @@ impl HubState {
                         batch.events.iter().map(|event| EncodedEvent::new(event, self.store)).collect();
                     self.append(at, encoded, batch.end).await;
                 }
-                // Subscribers read by themselves, fail, and come back: nobody waits in silence.
+                // Skip the unreadable range. Each subscriber then reads it from the store and gets the error, instead
+                // of waiting indefinitely.
                 None => {
                     self.read_failed_count.fetch_add(1, Ordering::Relaxed);
                     return self.restart_ring_at(last);
@@ -275,19 +290,21 @@ impl HubState {
         }
     }
 
-    /// Reads on from a position; `None` when the source fails, panics or does not advance in order.
+    /// Reads the next batch after `at`. Returns `None` if the source fails, panics, or returns a batch that is out of
+    /// order or does not advance.
     async fn read(&self, at: Position, missing: u64) -> Option<EventBatch> {
         let source = Arc::clone(&self.source);
         let read = move || {
-            // A panic while one record is projected must not end the feeder for all.
+            // A panic while projecting one record must not stop the feeder for all subscribers.
             let batch = catch_unwind(AssertUnwindSafe(|| source.events_after(at, FEED_POSITIONS)));
             batch.ok()?.ok().filter(|batch| batch.follows(at))
         };
         if missing <= FEED_INLINE_POSITIONS { read() } else { tokio::task::spawn_blocking(read).await.ok()? }
     }
 
-    /// Adds events to the ring and wakes whom they may concern, some at a time: what else the runtime has to do, such as
-    /// answering whoever published, has its turn in between.
+    /// Appends events to the ring and wakes the idle subscribers that they may match.
+    ///
+    /// Yields between batches of wake-ups, so that other tasks can run, such as the one that responds to the publisher.
     async fn append(&self, at: Position, events: Vec<EncodedEvent>, end: Position) {
         let woken = {
             let mut window = self.window();
@@ -316,7 +333,7 @@ impl HubState {
     }
 }
 
-/// Keeps the ring at the end of the store while anybody listens.
+/// Runs the feeder task, which keeps the ring up to date with the store while there are subscribers.
 async fn feed(shared: Arc<HubState>, mut durable: watch::Receiver<Position>) {
     while !shared.window().is_closed {
         let last = *durable.borrow_and_update();

@@ -1,5 +1,7 @@
-//! Subscribers that have heard everything and wait. An event wakes only those whom it may concern; for the others their
-//! place moves on, so that a thousand idle subscribers cost next to nothing.
+//! Registry of idle subscribers, which have consumed the whole stream and are waiting for new events.
+//!
+//! An event wakes only the subscribers that it may match. The others have their position advanced without being woken,
+//! so a thousand idle subscribers cost almost nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,31 +15,33 @@ use crate::interest::Interest;
 #[derive(Debug)]
 struct IdleSubscriber {
     interest: Arc<Interest>,
-    /// Nothing up to here concerns it.
+    /// Position up to which no event matches the subscriber.
     at: Position,
     wake: Arc<Notify>,
 }
 
-/// All who wait, by the numbers of their subscriptions.
+/// All idle subscribers, by subscription ID.
 #[derive(Debug, Default)]
 pub(crate) struct IdleSubscribers(BTreeMap<u64, IdleSubscriber>);
 
 impl IdleSubscribers {
-    /// A subscriber waits that has heard everything up to the end of the stream.
+    /// Registers a subscriber that has consumed the stream up to `at`.
     pub(crate) fn add(&mut self, id: u64, interest: &Arc<Interest>, at: Position, wake: &Arc<Notify>) {
         let (interest, wake) = (Arc::clone(interest), Arc::clone(wake));
         self.0.insert(id, IdleSubscriber { interest, at, wake });
     }
 
-    /// A subscriber goes on, or away; up to where nothing concerned it meanwhile.
+    /// Deregisters a subscriber and returns the position up to which no event matched it while it was idle.
     pub(crate) fn remove(&mut self, id: u64) -> Option<Position> {
         self.0.remove(&id).map(|subscriber| subscriber.at)
     }
 
-    /// The stream has grown by these events up to a position. Gives those who are to be woken.
+    /// Processes the new `events` after `from` and up to `to`. Returns the subscribers to wake, and advances the others
+    /// to `to`.
     pub(crate) fn advance(&mut self, from: Position, events: &[EncodedEvent], to: Position) -> Vec<Arc<Notify>> {
         let mut woken = Vec::new();
-        // Who stands before was woken by an earlier event; who stands behind came before the stream was read up to there.
+        // A subscriber before `from` was already woken by an earlier event. A subscriber at or after `to` is ahead of
+        // the feeder.
         for subscriber in self.0.values_mut().filter(|subscriber| (from..to).contains(&subscriber.at)) {
             let mut pending = events.iter().filter(|event| event.position() > subscriber.at);
             if pending.any(|event| subscriber.interest.may_select(event)) {
@@ -49,7 +53,7 @@ impl IdleSubscribers {
         woken
     }
 
-    /// Wakes all: the stream has ended, or jumped.
+    /// Wakes every idle subscriber. Called when the hub closes or the ring skips positions.
     pub(crate) fn wake_all(&self) {
         self.0.values().for_each(|subscriber| subscriber.wake.notify_one());
     }

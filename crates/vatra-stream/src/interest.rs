@@ -1,4 +1,4 @@
-//! What a subscriber wants to hear and may, and what that makes of an event.
+//! Per-subscriber event selection, based on the subscriber's filter and TLP clearance.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use vatra_model::view::Summary;
 use crate::event::EncodedEvent;
 use crate::filter::Filter;
 
-/// A filter with the clearance of its reader.
+/// A subscriber's filter and TLP clearance.
 #[derive(Debug)]
 pub(crate) struct Interest {
     pub(crate) filter: Filter,
@@ -16,10 +16,11 @@ pub(crate) struct Interest {
 }
 
 impl Interest {
-    /// What the reader is told of an event: the event, that its record has left the filter, or nothing.
+    /// Returns the event to deliver to the subscriber: `event` itself, its `left` variant if the record stopped
+    /// matching, or `None`.
     pub(crate) fn select(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
         let Some(now) = event.summary() else {
-            // The record is shown no longer. Who may have seen it hears of that.
+            // The record is no longer visible. Notify only subscribers that may have received it.
             let matched_earlier = event.earlier().any(|earlier| self.matches_summary(earlier));
             return matched_earlier.then_some(event);
         };
@@ -31,7 +32,8 @@ impl Interest {
         if event.earlier().any(matched_earlier) { event.left(self.is_readable(now)) } else { None }
     }
 
-    /// Whether there may be an answer, without a look into the view: cheap enough to be asked for every subscriber.
+    /// Returns whether [`Interest::select`] could return an event. Does not parse the view, so it is cheap enough to
+    /// call for every idle subscriber.
     pub(crate) fn may_select(&self, event: &EncodedEvent) -> bool {
         event.summary().is_some_and(|now| self.matches_summary(now))
             || event.earlier().any(|earlier| self.matches_summary(earlier))

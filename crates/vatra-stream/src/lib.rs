@@ -1,8 +1,51 @@
-//! Who on this site gets told, and how far they got.
+//! Event subscriptions: filters, cursors and fan-out to local consumers.
 //!
-//! A subscription is a [`Filter`] with a place in this store. It has no queue of its own: the store is the
-//! queue, and [`Hub`] keeps the newest events encoded once for all subscribers. What HTTP makes of an event is
-//! `vatra-api`'s business; how a record becomes a view is known to the [`EventSource`] alone.
+//! A node's store assigns a position to every durable change. This crate turns that sequence into CloudEvents and
+//! delivers them to subscribers. A subscription is only a filter and a position, and has no queue of its own: a
+//! subscriber that falls behind reads from the store, so it cannot delay other subscribers. HTTP transport is
+//! implemented in `vatra-api`, and building views from records is left to the event source.
+//!
+//! # Main types
+//!
+//! - [`EventSource`] is the interface to the store. The node implements it.
+//! - [`Hub`] admits subscribers and keeps the newest events in a ring buffer, encoded once for all of them.
+//! - [`Subscription`] yields [`Item`]s: the events that match its [`Filter`] and TLP clearance, and control events such
+//!   as checkpoints.
+//! - [`EncodedEvent`] is an event as shared bytes, ready to send as SSE or NDJSON.
+//! - [`Cursor`] and [`ResumePoint`] identify where a subscriber resumes after a disconnect.
+//!
+//! # Call sequence
+//!
+//! 1. Call [`Hub::start`] once, inside a tokio runtime.
+//! 2. Call [`Hub::subscribe`] for each consumer.
+//! 3. Call [`Subscription::next`] in a loop and send each item. Every item carries a cursor.
+//! 4. To resume, parse the last cursor into a [`ResumePoint`] and subscribe with [`Start::After`].
+//!
+//! # Example
+//!
+//! ```
+//! use vatra_model::Position;
+//! use vatra_stream::{Cursor, Filter, ResumePoint, Start, StoreId};
+//!
+//! // The conditions of a query string such as `?min_severity=severe&sector=energy,water`.
+//! let filter = Filter::parse([("min_severity", "severe"), ("sector", "energy,water")]).unwrap();
+//! assert!(filter.has("sector"));
+//!
+//! // A subscriber saves the cursor of the last item that it processed...
+//! let store = StoreId([7; 16]);
+//! let saved = Cursor { store, position: Position(42) }.to_string();
+//!
+//! // ...and presents it on reconnecting. `start` and `filter` are the input to `Hub::subscribe`.
+//! let start = match saved.parse::<ResumePoint>() {
+//!     Ok(point) => Start::After(point),
+//!     Err(error) => Start::InvalidCursor(error),
+//! };
+//! let Start::After(ResumePoint::Cursor(cursor)) = start else { panic!("expected a cursor") };
+//!
+//! // A cursor is valid only in the store that issued it.
+//! assert_eq!(cursor.resolve(store, Position(100)), Ok(Position(42)));
+//! assert!(cursor.resolve(StoreId([8; 16]), Position(100)).is_err());
+//! ```
 
 mod cursor;
 mod dedup;

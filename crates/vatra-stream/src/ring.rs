@@ -1,4 +1,4 @@
-//! The newest events, encoded once for all subscribers.
+//! Ring buffer of the newest events, encoded once and shared by all subscribers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use vatra_model::Position;
 
 use crate::event::EncodedEvent;
 
-/// A bounded window of the stream: every event after `start` up to and including `end`.
+/// A bounded window of the stream that contains every event after `start`, up to and including `end`.
 #[derive(Debug)]
 pub(crate) struct Ring {
     events: VecDeque<Arc<EncodedEvent>>,
@@ -18,14 +18,14 @@ pub(crate) struct Ring {
     bytes_max: usize,
 }
 
-/// What a ring knows of the stream after a position.
+/// The result of [`Ring::after`].
 #[derive(Debug)]
 pub(crate) enum RingRead {
-    /// Events up to and including a position that is greater than the one asked for.
+    /// The next events and the last position that they cover, which is greater than the requested position.
     Events(Vec<Arc<EncodedEvent>>, Position),
-    /// Nothing is newer.
+    /// The ring has nothing after the requested position.
     UpToDate,
-    /// The position is before the window; the store has to be read.
+    /// The requested position precedes the window, so the caller must read from the store.
     TooOld,
 }
 
@@ -34,19 +34,19 @@ impl Ring {
         Ring { events: VecDeque::new(), start: at, end: at, bytes: 0, events_max, bytes_max }
     }
 
-    /// The last position that the window covers.
+    /// Returns the last position that the window covers.
     pub(crate) fn end(&self) -> Position {
         self.end
     }
 
-    /// Forgets everything; the window is empty and ends at `at`.
+    /// Evicts all events and moves the empty window to `at`.
     pub(crate) fn restart(&mut self, at: Position) {
         self.events.clear();
         self.bytes = 0;
         (self.start, self.end) = (at, at);
     }
 
-    /// Forgets the events up to a position.
+    /// Evicts the events up to and including `at`, advancing the window if it ends earlier.
     pub(crate) fn evict_to(&mut self, at: Position) {
         let count = self.events.partition_point(|event| event.position() <= at);
         self.bytes -= self.events.drain(..count).map(|event| event.bytes()).sum::<usize>();
@@ -54,7 +54,10 @@ impl Ring {
         self.end = self.end.max(at);
     }
 
-    /// Takes the events that follow, up to `end`; the oldest make room.
+    /// Appends `events` and extends the window to `end`, evicting the oldest events to stay within the limits.
+    ///
+    /// # Panics
+    /// Panics if an event's position is not after the current end of the window.
     pub(crate) fn append(&mut self, events: impl IntoIterator<Item = EncodedEvent>, end: Position) {
         for event in events {
             assert!(event.position() > self.end, "events must be appended in position order");
@@ -70,7 +73,7 @@ impl Ring {
         }
     }
 
-    /// Events after a position, `limit` at most.
+    /// Returns at most `limit` events after position `at`.
     pub(crate) fn after(&self, at: Position, limit: usize) -> RingRead {
         if at < self.start {
             return RingRead::TooOld;
@@ -80,6 +83,7 @@ impl Ring {
         }
         let from = self.events.partition_point(|event| event.position() <= at);
         let events: Vec<_> = self.events.range(from..).take(limit).cloned().collect();
+        // If `limit` cut the result short, it covers only the positions up to its last event.
         let end = match events.last() {
             Some(last) if from + events.len() < self.events.len() => last.position(),
             _ => self.end,
@@ -103,7 +107,7 @@ mod tests {
         LocalEvent::Checkpoint { at: Position(position) }.encode(StoreId([7; 16]), origin, WallMs(0))
     }
 
-    /// Reads the ring as a subscriber does; `None` when it is too old somewhere.
+    /// Reads to the end of the ring as a subscriber would. Returns `None` if a read reports `TooOld`.
     fn read_all(ring: &Ring, mut at: Position, limit: usize) -> Option<Vec<u64>> {
         let mut seen = Vec::new();
         loop {

@@ -1,4 +1,4 @@
-//! What this crate needs of the node: the durable events of its store, in order.
+//! The interface through which this crate reads the durable events of a node's store.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,20 @@ use vatra_store::ReadError;
 use crate::cursor::StoreId;
 use crate::event::{NodeChangeCounts, StoredEvent};
 
-/// A stretch of the stream.
+/// A contiguous range of the stream.
 #[derive(Clone, Debug)]
 pub struct EventBatch {
-    /// The events, by ascending position. Positions of changes that are no event (control statements, records
-    /// of kinds that are not shown) are left out.
+    /// The events, in ascending order of position. Changes that produce no event (control statements and records of
+    /// hidden kinds) leave gaps.
     pub events: Vec<StoredEvent>,
-    /// Every event up to here is in the batch or before it. At the end of the store it is the last position,
-    /// otherwise greater than what was asked for.
+    /// Last position that the batch covers. It is greater than the requested position, unless that was already the end
+    /// of the store.
     pub end: Position,
 }
 
 impl EventBatch {
-    /// Whether the batch goes on from a position, in order.
+    /// Returns whether the batch advances beyond `at` and its events are in strictly ascending order between `at` and
+    /// `end`.
     #[must_use]
     pub fn follows(&self, at: Position) -> bool {
         let mut last = at;
@@ -35,40 +36,47 @@ impl EventBatch {
     }
 }
 
-/// The durable events of a store. Methods may read the disk and are called where blocking is allowed, except
-/// for short stretches at the end of the stream.
+/// Source of a store's durable events.
+///
+/// Methods may read from disk. They are called on the blocking thread pool, except for short reads at the end of the
+/// stream.
 pub trait EventSource: Send + Sync + 'static {
-    /// The store whose positions these are.
+    /// Returns the ID of the store to which positions refer.
     fn store_id(&self) -> StoreId;
 
-    /// Whether a record is shown no longer: erased, pruned, or taken back as a whole. Does not read the disk.
+    /// Returns whether a record is no longer visible because it was erased, pruned or retracted entirely. Must not read
+    /// from disk.
     fn is_removed(&self, _record: RecordId) -> bool {
         false
     }
 
-    /// The position before the oldest event still held; 0 while nothing was pruned. A cursor before it is
-    /// answered with a `reset`.
+    /// Returns the position before the oldest retained event, or 0 if nothing was pruned. A subscriber with an earlier
+    /// cursor receives a `reset` event.
     fn pruned_to(&self) -> Position;
 
-    /// Events after a position; it looks at `limit` positions at most. Each view is the record's current one or
-    /// any that is not older than the event's change.
+    /// Returns the events after position `after`, scanning at most `limit` positions.
+    ///
+    /// Each event carries the record's current view, or any view that is not older than the event's change.
     ///
     /// # Errors
-    /// The store could not be read; subscribers behind it are ended and come back with their cursors.
+    /// Fails if the store cannot be read. The affected subscriptions end, and their subscribers resume from their
+    /// cursors.
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError>;
 
-    /// Alerts in force about an item, the gravest first, each as an event at this position. None where no items are known.
+    /// Returns the active alerts about an item, most severe first, each as an event at the given position. The default
+    /// implementation returns none.
     ///
     /// # Errors
-    /// The store could not be read.
+    /// Fails if the store cannot be read.
     fn active_alerts(&self, _item: ItemTag, _at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         Ok(Vec::new())
     }
 
-    /// The events with which flash alerts that are in force, and wanted, were created after a position; `limit` at most, in order.
+    /// Returns the creation events of active flash alerts that were created after the given position and satisfy the
+    /// predicate. Returns them in stream order, up to the given limit.
     ///
     /// # Errors
-    /// The store could not be read.
+    /// Fails if the store cannot be read.
     fn new_flash_alerts(
         &self,
         _after: Position,
@@ -78,19 +86,20 @@ pub trait EventSource: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// The latest event of a record.
+    /// Returns the latest event of a record.
     ///
     /// # Errors
-    /// The store could not be read.
+    /// Fails if the store cannot be read.
     fn latest(&self, _record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
         Ok(None)
     }
 
-    /// Where in the stream up to a position the events are that somebody has not heard who has so many entries of each log:
-    /// first and last position of each stretch, in order. All of it where that cannot be told.
+    /// Returns the ranges of the stream, up to `to`, that a subscriber with the given frontier has not received.
+    ///
+    /// Ranges are inclusive and ascending. A source that cannot determine them returns the whole retained stream.
     ///
     /// # Errors
-    /// The store could not be read.
+    /// Fails if the store cannot be read.
     fn undelivered_ranges(
         &self,
         _heights: &BTreeMap<LogId, u64>,
@@ -99,23 +108,24 @@ pub trait EventSource: Send + Sync + 'static {
         Ok(vec![(Position(self.pruned_to().0 + 1), to)])
     }
 
-    /// What was read up to this position may read otherwise since, as changes have lost their effect: events up to here
-    /// that are kept in memory are read anew. 0 if there is none.
+    /// Returns the position up to which cached events may be stale because changes were retracted, or 0 if there is
+    /// none. Such events must be read again from the source.
     fn stale_to(&self) -> Position {
         Position(0)
     }
 
-    /// The store's last position when events were last read from it. Those events carried views as of that position, so
-    /// events below it that are kept in memory may have older ones. 0 if none were read.
+    /// Returns the store's last position at the time of the most recent read from disk, or 0 if there was no read.
+    ///
+    /// That read returned views as of this position, so cached events below it may carry older views.
     fn views_ahead_to(&self) -> Position {
         Position(0)
     }
 
-    /// What changes about the node beside its records. `None` where nobody tells.
+    /// Returns a receiver for changes to node state other than records, or `None` if the source does not report them.
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
         None
     }
 
-    /// The last durable position, as it grows. Sent only after the commit is on the disk.
+    /// Returns a receiver for the last durable position. A new value must be sent only after the commit is on disk.
     fn durable(&self) -> watch::Receiver<Position>;
 }

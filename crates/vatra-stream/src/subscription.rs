@@ -1,4 +1,4 @@
-//! One subscriber's way through the stream.
+//! The pull-based state machine that delivers the stream to one subscriber.
 
 mod out_of_order;
 mod undelivered;
@@ -25,43 +25,44 @@ use crate::interest::Interest;
 use crate::ring::RingRead;
 use crate::subscription::undelivered::UndeliveredRanges;
 
-/// Events that a subscriber takes from the ring at once.
+/// Maximum number of events that a subscriber takes from the ring in one batch.
 const TAKE_EVENTS: usize = 64;
-/// Positions that a subscriber reads from the store at once.
+/// Maximum number of positions that a subscriber reads from the store in one batch.
 const READ_POSITIONS: usize = 128;
-/// Bytes of events that a subscriber holds, beyond its first.
+/// Maximum size of a subscriber's buffered events, in bytes. A single larger event is still buffered.
 const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Where a subscription begins.
+/// The starting point of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the oldest event that the store holds.
+    /// Start with the oldest retained event.
     Beginning,
-    /// With what comes from now on.
+    /// Start after the last durable position, and deliver only new events.
     Now,
-    /// After a cursor. If that cannot be, with the oldest event, after an [`Item::Reset`] that says why.
+    /// Resume after a cursor. If the cursor is unusable, yield an [`Item::Reset`] with the reason and start with the
+    /// oldest retained event.
     After(ResumePoint),
-    /// After a cursor that cannot even be read: the same.
+    /// The subscriber's cursor could not be parsed. Yield an [`Item::Reset`] and start with the oldest retained event.
     InvalidCursor(CursorError),
 }
 
-/// What a subscription yields.
+/// An item yielded by a [`Subscription`].
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// An event that passes the filter, or tells that its record has left it.
+    /// An event that matches the filter, or a `left` event for a record that no longer matches.
     Event(Arc<EncodedEvent>),
-    /// A place to come back to: everything up to it was told or did not match. Also the sign of life.
+    /// A resume position: every event up to it was delivered or did not match. Also serves as a heartbeat.
     Checkpoint(EncodedEvent),
-    /// Something changed about the node; for readers that asked for it.
+    /// A change to the node's state. See [`Subscription::with_node_changes`].
     NodeChanged(EncodedEvent),
-    /// The reader was too slow; the last item.
+    /// The subscriber was too slow. This is the final item.
     Lagged(EncodedEvent),
-    /// The stream cannot go on from the reader's cursor; it goes on with the oldest event that is held.
+    /// The stream cannot resume at the subscriber's cursor, and restarts at the oldest retained event.
     Reset(EncodedEvent),
 }
 
 impl Item {
-    /// The bytes to send.
+    /// Returns the encoded event to send.
     #[must_use]
     pub fn encoded(&self) -> &EncodedEvent {
         match self {
@@ -71,7 +72,7 @@ impl Item {
     }
 }
 
-/// The next of the changes that the reader was not told.
+/// Returns the next node state change that has not been delivered, and marks it as delivered.
 fn next_node_change(
     (node_changes, delivered): &mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts),
 ) -> Option<NodeChange> {
@@ -90,6 +91,7 @@ fn next_node_change(
     })
 }
 
+/// Waits for a node state change. Never completes if there is no receiver or the sender was dropped.
 async fn wait_for_node_change(node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>) {
     if let Some((node_changes, _)) = node_changes
         && node_changes.changed().await.is_ok()
@@ -99,62 +101,66 @@ async fn wait_for_node_change(node_changes: Option<&mut (watch::Receiver<NodeCha
     pending().await
 }
 
-/// The stream cannot go on. The reader comes back with its cursor; an operator looks at the store.
+/// Error that ends a subscription. The subscriber can resume from its cursor; an operator should check the store.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StreamError {
     /// The store could not be read.
     #[error("failed to read the event stream after position {at}: {source}")]
     Read {
-        /// The last position that was told.
+        /// Last position that was delivered.
         at: Position,
         source: ReadError,
     },
-    /// The source failed on a record, or gave events that do not follow: a fault of this program.
+    /// The source panicked on a record or returned an invalid batch. This indicates a bug.
     #[error("internal error while reading the event stream after position {at}")]
     Internal {
-        /// The last position that was told.
+        /// Last position that was delivered.
         at: Position,
     },
 }
 
-/// A filter with a place in the stream. It takes events only when asked, so a slow reader costs its own place and
-/// nobody else's.
+/// A filter with a position in the stream, created by [`Hub::subscribe`](crate::Hub::subscribe).
+///
+/// A subscription fetches events only when polled, so a slow subscriber does not affect the others.
 pub struct Subscription {
     shared: Arc<HubState>,
-    /// Tells it apart from the others.
+    /// Unique ID of the subscription within its hub.
     id: u64,
     interest: Arc<Interest>,
-    /// Told when something may concern the reader while it waits at the end of the stream.
+    /// Notified when an event may match the subscriber while it is idle.
     wake: Arc<Notify>,
-    /// Everything up to here was told or did not match.
+    /// Position up to which every event was delivered or did not match.
     at: Position,
-    /// Events to tell next; all of them are after `at`.
+    /// Events to deliver next. None of them is before `at`.
     buffer: VecDeque<Arc<EncodedEvent>>,
-    /// Nothing else up to here matches, once `held` is told.
+    /// Position that `at` advances to once `buffer` is drained.
     scanned_to: Position,
-    /// Below this the ring may have older views than this reader has seen, on this connection or the one before.
+    /// Position below which the ring must not be used, because it may have older views than the subscriber has received
+    /// on this or an earlier connection.
     ring_from: Position,
-    /// When the last item was given; a reader that is not slow asks for the next at once.
+    /// Time at which the last item was yielded, used to detect a slow subscriber.
     yielded_at: Option<Instant>,
     checkpoint_at: Instant,
-    /// Ends at that time. It is kept from wait to wait: a thousand subscribers would set a thousand timers for each event.
+    /// Timer for `checkpoint_at`. It is reused across waits; otherwise each event would create one timer per
+    /// subscriber.
     checkpoint_timer: Option<Pin<Box<Sleep>>>,
-    /// What the reader heard of items, if it wants to hear of each once.
+    /// Deduplication state, if [`Subscription::once_per_item`] is enabled.
     dedup: Option<ItemDeduplicator>,
-    /// Whether what is held may end alerts that stand for others.
+    /// Whether `buffer` must still be checked for ended alerts that suppressed duplicates.
     needs_replacement_check: bool,
-    /// Why the reader's cursor is of no use, until that is told.
+    /// Reason why the subscriber's cursor is unusable, until the reset has been delivered.
     cursor_error: Option<CursorError>,
-    /// What the reader has, until it is known what it has not heard.
+    /// Frontier of a portable cursor and the last position at subscription time, until `undelivered` has been computed
+    /// from them.
     pending_frontier: Option<(BTreeMap<LogId, u64>, Position)>,
-    /// Where what it has not heard is among what came before it.
+    /// Ranges of the existing stream that the subscriber has not received from another node.
     undelivered: UndeliveredRanges,
-    /// What changes about the node, for a reader that wants to know, and what it was told last.
+    /// Receiver for node state changes and the counts last delivered, if the subscriber opted in.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
-    /// Flash alerts that overtake the rest, for a reader that wants that.
+    /// State for early delivery of flash alerts, if [`Subscription::flash_first`] is enabled.
     flash_priority: Option<out_of_order::FlashPriority>,
-    /// A reader that stays away for longer is cut off.
+    /// Time without polling after which the subscriber is disconnected.
     lag_after: Duration,
     is_finished: bool,
 }
@@ -179,7 +185,7 @@ impl Subscription {
             buffer: VecDeque::new(),
             scanned_to: at,
             yielded_at: None,
-            // The first item is a checkpoint, so that a reader has a cursor before anything happens.
+            // Make the first checkpoint due immediately, so that the subscriber has a cursor before any event occurs.
             checkpoint_at: Instant::now(),
             checkpoint_timer: None,
             dedup: None,
@@ -192,13 +198,13 @@ impl Subscription {
         }
     }
 
-    /// The reader has so many entries of each log, and hears the others of those up to a position.
+    /// Skips the events up to `to` that the frontier `heights` of a portable cursor already covers.
     pub(crate) fn with_frontier(mut self, heights: BTreeMap<LogId, u64>, to: Position) -> Subscription {
         self.pending_frontier = Some((heights, to));
         self
     }
 
-    /// The reader also hears when the state of the node or the reach of its records has changed; what they are now it asks.
+    /// Enables [`Item::NodeChanged`] notifications. They carry no data, so the subscriber must query the new state.
     #[must_use]
     pub fn with_node_changes(mut self) -> Subscription {
         self.node_changes = self.shared.source.node_changes().map(|mut node_changes| {
@@ -208,24 +214,24 @@ impl Subscription {
         self
     }
 
-    /// Of the alerts that several members have about the same item, the reader hears the first, and of another only once
-    /// it is graver.
+    /// Deduplicates alerts that several members publish about the same item. After the first, another member's alert is
+    /// delivered only if it is more severe or the delivered alert has ended.
     #[must_use]
     pub fn once_per_item(mut self) -> Subscription {
         self.dedup = Some(ItemDeduplicator::default());
         self
     }
 
-    /// The reader may take as long as it needs: it holds no connection.
+    /// Disables the lag timeout, for a subscriber that does not occupy a connection.
     pub fn without_lag_timeout(mut self) -> Subscription {
         self.lag_after = Duration::MAX;
         self
     }
 
-    /// The next item; waits for it. `None` after the last one, or when the hub was closed.
+    /// Waits for the next item. Returns `None` after the final item or once the hub has been closed.
     ///
     /// # Errors
-    /// See [`StreamError`]; the subscription is over then.
+    /// Returns a [`StreamError`] if the source fails, which ends the subscription.
     pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
         if self.check_lagged() {
             return Ok(Some(self.finish_lagged()));
@@ -244,10 +250,10 @@ impl Subscription {
         Ok(None)
     }
 
-    /// The next item if it is there without waiting, for readers that send several at once.
+    /// Returns the next item if one is available without waiting. Lets the caller send items in batches.
     ///
     /// # Errors
-    /// As [`Subscription::next`].
+    /// See [`Subscription::next`].
     pub fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
         if self.is_finished || self.needs_replacement_check || self.pending_frontier.is_some() {
             Ok(None)
@@ -256,28 +262,28 @@ impl Subscription {
         }
     }
 
-    /// Everything up to here was told or did not match.
+    /// Returns the position up to which every event was delivered or did not match.
     #[must_use]
     pub fn position(&self) -> Position {
         self.at
     }
 
-    /// Whether an event that was read earlier must not go out any more, because its record was erased since.
+    /// Returns whether an event that was read earlier must no longer be sent, because its record has since been erased.
     #[must_use]
     pub fn is_withdrawn(&self, event: &EncodedEvent) -> bool {
-        // Who has left a filter is told so all the same: the erasure itself does not pass that filter.
+        // A `left` event is still sent, because the erasure event itself would not match the subscriber's filter.
         event.position() <= self.shared.source.stale_to()
             && !event.has_left()
             && event.visible_record().is_some_and(|record| self.is_removed(record))
     }
 
-    /// Whether the node shows a record no longer.
+    /// Returns whether a record is no longer visible on this node.
     #[must_use]
     pub fn is_removed(&self, record: vatra_model::RecordId) -> bool {
         self.shared.source.is_removed(record)
     }
 
-    /// Whether the reader stayed away too long from something that waits for it.
+    /// Returns whether the subscriber exceeded the lag timeout while events were pending.
     fn check_lagged(&mut self) -> bool {
         let timed_out = self.yielded_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
         timed_out && !self.is_finished && self.last() > self.at
@@ -289,7 +295,8 @@ impl Subscription {
         Item::Lagged(self.encode(LocalEvent::Lagged { from: self.at, to: self.last() }))
     }
 
-    /// What can be told at once.
+    /// Returns the next item that is available without I/O: a buffered event, a reset, a checkpoint or a node state
+    /// change, in that order.
     fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
         let now = Instant::now();
         while self.buffer.front().is_some_and(|event| self.is_withdrawn(event)) {
@@ -312,7 +319,7 @@ impl Subscription {
             } else if now >= self.checkpoint_at {
                 Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
             } else if let Some(changed) = self.node_changes.as_mut().and_then(next_node_change) {
-                // It says nothing of the stream, so the next checkpoint stays due when it is.
+                // Return early: this item does not report stream progress, so it must not postpone the next checkpoint.
                 self.yielded_at = Some(now);
                 return Ok(Some(Item::NodeChanged(
                     self.encode(LocalEvent::NodeChanged { at: self.at, change: changed }),
@@ -329,7 +336,8 @@ impl Subscription {
         Ok(Some(item))
     }
 
-    /// Looks further along the stream, or waits for it to grow or for a checkpoint to be due.
+    /// Refills the buffer from the ring or the store. At the end of the stream, waits for a matching event, a
+    /// checkpoint or a node state change.
     async fn advance(&mut self) -> Result<(), StreamError> {
         let ring_read = {
             let mut window = self.shared.window();
@@ -338,6 +346,7 @@ impl Subscription {
                 return Ok(());
             }
             let ring_read = window.ring.after(self.at, TAKE_EVENTS);
+            // Register under the lock that was used to read the ring, so that no append can occur in between.
             if matches!(ring_read, RingRead::UpToDate) {
                 window.idle.add(self.id, &self.interest, self.at, &self.wake);
             }
@@ -364,7 +373,7 @@ impl Subscription {
         }
     }
 
-    /// Looks once through what is stored for what the reader has not heard.
+    /// Scans the store for the ranges that a portable cursor does not cover. Does nothing after the first call.
     async fn resolve_frontier(&mut self) -> Result<(), StreamError> {
         let Some((heights, to)) = self.pending_frontier.take() else { return Ok(()) };
         let (at, shared) = (self.at, Arc::clone(&self.shared));
@@ -383,7 +392,7 @@ impl Subscription {
     async fn read_store(&mut self) -> Result<(), StreamError> {
         let at = self.at;
         let shared = Arc::clone(&self.shared);
-        // The semaphore is never closed; were it, reading without a turn would only be less fair.
+        // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
         let read = tokio::task::spawn_blocking(move || {
             let batch = shared.source.events_after(at, READ_POSITIONS)?;
@@ -408,7 +417,7 @@ impl Subscription {
         }
     }
 
-    /// Takes what passes of a stretch up to `end`.
+    /// Buffers the matching events of a batch that covers the stream up to `end`.
     fn buffer_events(&mut self, events: Vec<Arc<EncodedEvent>>, end: Position) {
         debug_assert!(self.buffer.is_empty(), "the buffer must be drained before it is refilled");
         self.scanned_to = self.undelivered.skip_from(end);
@@ -424,6 +433,7 @@ impl Subscription {
             }
             bytes += event.bytes();
             if bytes > BUFFER_BYTES_MAX && !self.buffer.is_empty() {
+                // The buffer is full. The rest of the batch is read again once it has been drained.
                 self.scanned_to = self.buffer.back().map_or(self.at, |last| last.position());
                 return;
             }
@@ -431,8 +441,11 @@ impl Subscription {
         }
     }
 
-    /// Where the one alert that stood for an item has ended and another member's is in force, puts that one before the
-    /// ending: a board must not go dark. It has the cursor before the ending's, so that neither is lost between the two.
+    /// Inserts a replacement before each buffered event that ends the only delivered alert about an item, if another
+    /// member's alert about that item is still active.
+    ///
+    /// Without this, a dashboard would show no alert for the item. The replacement has the cursor just before that of
+    /// the ending event, so a disconnect between the two loses neither.
     async fn insert_replacements(&mut self) {
         let mut index = 0;
         while let (Some(event), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
@@ -445,7 +458,7 @@ impl Subscription {
                         events.iter().map(|event| Arc::new(EncodedEvent::new(event, shared.store))).collect(),
                     )
                 });
-                // What cannot be read now is told with its next change.
+                // If the read fails, the replacement is delivered with its next change.
                 let others: Vec<Arc<EncodedEvent>> = read.await.ok().and_then(Result::ok).unwrap_or_default();
                 let next = others.into_iter().find_map(|event| self.interest.select(event));
                 if let Some(next) = next.filter(|next| dedup.should_deliver(next.summary(), false)) {

@@ -1,4 +1,4 @@
-//! Filters from their text, one law and one refusal at a time.
+//! Tests for filter parsing, matching and errors.
 
 use proptest::prelude::*;
 

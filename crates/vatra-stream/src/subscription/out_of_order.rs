@@ -1,4 +1,4 @@
-//! Events that a reader gets outside of the order of the stream: flash alerts before a backlog, and a record once more.
+//! Out-of-order delivery: flash alerts that overtake a backlog, and redelivery of a record's latest event.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,23 +9,26 @@ use vatra_model::{Position, RecordId};
 use super::{StreamError, Subscription};
 use crate::event::{EncodedEvent, StoredEvent};
 
-/// A reader that is behind by more positions has a backlog.
+/// Number of positions that a subscriber must exceed in lag before flash alerts are delivered early.
 const BACKLOG_THRESHOLD: u64 = 16;
-/// Alerts that are fetched ahead at once.
+/// Maximum number of flash alerts fetched ahead in one batch.
 const FLASH_BATCH_SIZE: usize = 16;
-/// Alerts that may have overtaken at a time; further ones wait their turn.
+/// Maximum number of alerts that may be ahead of the subscriber's position. Further alerts are delivered in stream
+/// order.
 const DELIVERED_EARLY_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(super) struct FlashPriority {
     scanned_to: Position,
-    /// Where the events stand that were told early.
+    /// Stream positions of the events that were delivered early.
     delivered_early: BTreeSet<Position>,
 }
 
 impl Subscription {
-    /// New flash alerts overtake a backlog. Only a record's first event does, so that the events of each stay in order. It has the
-    /// reader's cursor of that moment, so that nothing before it counts as heard.
+    /// Delivers new flash alerts ahead of a backlog.
+    ///
+    /// Only a record's first event is delivered early, so the events of each record stay in order. The early event
+    /// carries the subscriber's current cursor, so resuming from it does not skip the backlog.
     pub fn flash_first(mut self) -> Subscription {
         self.flash_priority = Some(FlashPriority::default());
         self
@@ -35,6 +38,7 @@ impl Subscription {
         self.flash_priority.as_ref().is_some_and(|priority| priority.delivered_early.contains(&position))
     }
 
+    /// Moves newly created flash alerts to the front of the buffer if the subscriber has a backlog.
     pub(super) async fn prioritize_flash(&mut self) {
         let Some(priority) = &mut self.flash_priority else { return };
         let (at, last) = (self.at, *self.shared.source.durable().borrow());
@@ -54,7 +58,7 @@ impl Subscription {
         let flash_events =
             tokio::task::spawn_blocking(move || shared.source.new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted))
                 .await;
-        // What cannot be read now comes in its turn.
+        // If the read fails, the alerts are delivered in stream order.
         let flash_events = flash_events.ok().and_then(Result::ok).unwrap_or_default();
         priority.scanned_to = flash_events.get(FLASH_BATCH_SIZE - 1).map_or(last, |event| event.position);
         for event in flash_events.into_iter().rev() {
@@ -67,18 +71,20 @@ impl Subscription {
         }
     }
 
-    /// The latest event of a record that the reader was to hear of earlier; as `left` if it passes the filter no longer.
-    /// `None` while the stream has not come that far.
+    /// Returns the latest event of a record for redelivery, as a `left` event if the record no longer matches the
+    /// filter.
+    ///
+    /// Returns `None` if the record has no event or the subscription has not yet reached its latest one.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Returns a [`StreamError`] if the store cannot be read.
     pub async fn redeliver(&self, record: RecordId) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
         let (shared, at) = (self.shared.clone(), self.at);
         let read = tokio::task::spawn_blocking(move || shared.source.latest(record))
             .await
             .map_err(|_| StreamError::Internal { at })?;
         let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else { return Ok(None) };
-        // Older ones of the record would follow it.
+        // Delivering it now would put it ahead of older events of the same record.
         if event.position > at {
             return Ok(None);
         }

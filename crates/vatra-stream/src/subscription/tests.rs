@@ -1,4 +1,4 @@
-//! Subscriptions over a source in memory.
+//! Subscription tests with in-memory event sources.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -21,7 +21,7 @@ use crate::source::{EventBatch, EventSource};
 
 const STORE: StoreId = StoreId([7; 16]);
 
-/// A stream in memory; every seventh position is no event.
+/// An in-memory event source in which every seventh position has no event.
 struct MemorySource {
     severities: Mutex<Vec<Severity>>,
     durable: watch::Sender<Position>,
@@ -129,7 +129,7 @@ fn after(position: u64) -> Start {
     Start::After(ResumePoint::Cursor(Cursor { store: STORE, position: Position(position) }))
 }
 
-/// Positions of the events up to a position, skipping checkpoints.
+/// Consumes a subscription up to position `last`, and returns the positions of its events.
 async fn events_to(subscription: &mut Subscription, last: u64) -> Vec<u64> {
     let mut seen = Vec::new();
     while subscription.position() < Position(last) {
@@ -205,7 +205,7 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
     assert!(matches!(&item, Item::Checkpoint(at) if at.position() == Position(70)), "{item:?}");
     let line: Value = serde_json::from_slice(&item.encoded().line()).unwrap();
     assert_eq!(line["cursor"], format!("{STORE}.70"));
-    // And again without anything new: the sign of life.
+    // Without new events, the checkpoint repeats as a heartbeat.
     assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(70)));
 }
 
@@ -317,8 +317,8 @@ async fn dropping_hub_ends_subscriptions() {
     assert!(matches!(subscription.next().await, Ok(None)));
 }
 
-/// A source with the events of one record, each with the summary and the title that it left behind. As in a store, every
-/// event shows the record as it is now.
+/// An event source with a single record, which stores the summary and title after each change. As in a real store,
+/// every event carries the record's current view.
 struct SingleRecordSource {
     states: Mutex<Vec<(Summary, &'static str)>>,
     durable: watch::Sender<Position>,
@@ -331,7 +331,7 @@ impl SingleRecordSource {
         (Hub::start(Arc::clone(&source) as Arc<dyn EventSource>, origin(), config()), source)
     }
 
-    /// The record was changed: this is different now.
+    /// Appends an event that applies `change` to the summary and sets the title.
     fn change(&self, change: impl FnOnce(&mut Summary), title: &'static str) {
         let mut states = self.states.lock().unwrap();
         let mut next = states.last().map_or_else(|| stored(1, Severity::Severe).summary.unwrap(), |(last, _)| *last);
@@ -372,7 +372,7 @@ impl EventSource for SingleRecordSource {
     }
 }
 
-/// The types and data of what a subscription tells up to a position.
+/// Consumes a subscription up to position `last`, and returns the type and data of each event.
 async fn receive_to(subscription: &mut Subscription, last: u64) -> Vec<(String, Value)> {
     let mut received = Vec::new();
     while subscription.position() < Position(last) {
@@ -442,8 +442,8 @@ fn changes() -> impl Strategy<Value = Vec<(u8, usize)>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whenever a subscriber looks, however often it comes back with its cursor: what it holds at the end is what its filter
-    /// passes.
+    /// Regardless of when and how often a subscriber resumes from its cursor, it ends up with the record if and only if
+    /// the record matches its filter.
     #[test]
     fn subscriber_state_converges_to_filter_result(changes in changes(), polls in poll_schedule(), filter in 0..4_usize) {
         const TITLES: [&str; 3] = ["grid", "line", "water"];

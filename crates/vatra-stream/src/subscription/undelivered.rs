@@ -1,8 +1,8 @@
-//! What a reader that comes from another node has not heard of what was stored before it came.
+//! Tracking of the stored events that a subscriber with a portable cursor has not received from its previous node.
 
 use vatra_model::Position;
 
-/// Stretches of the stream up to an end, in order; past that everything is news.
+/// Inclusive, ascending ranges of undelivered positions up to `end`. Every position after `end` is undelivered.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UndeliveredRanges {
     ranges: Vec<(Position, Position)>,
@@ -14,12 +14,13 @@ impl UndeliveredRanges {
         UndeliveredRanges { ranges, end }
     }
 
-    /// Whether the event at a position is to be told.
+    /// Returns whether the event at `position` still has to be delivered.
     pub(super) fn contains(&self, position: Position) -> bool {
         position > self.end || self.range_from(position).is_some_and(|(first, _)| *first <= position)
     }
 
-    /// Everything up to here was told or heard before, if everything up to `at` was.
+    /// Advances `at` over the positions that were already delivered, and returns the position just before the next
+    /// undelivered one.
     pub(super) fn skip_from(&self, at: Position) -> Position {
         match self.range_from(Position(at.0 + 1)) {
             Some((first, _)) => at.max(Position(first.0 - 1)),
@@ -27,7 +28,7 @@ impl UndeliveredRanges {
         }
     }
 
-    /// The first stretch that ends at a position or later.
+    /// Returns the first range that ends at or after `position`.
     fn range_from(&self, position: Position) -> Option<&(Position, Position)> {
         self.ranges.get(self.ranges.partition_point(|(_, last)| *last < position))
     }
