@@ -1,4 +1,6 @@
-//! Telling others of entries: pushes along the tree of their origin, announcements elsewhere.
+//! Dissemination of new entries: eager push along the origin's broadcast tree, and lazy announcements on other links.
+//!
+//! An announcement (`Have`) carries only heights. A peer requests the entries if no push delivers them in time.
 
 mod stranded;
 
@@ -18,18 +20,20 @@ use crate::writes::EntrySource;
 pub use stranded::UNSOLICITED;
 pub(crate) use stranded::{StrandedEntries, StrandedProgress};
 
-/// Announcements to a peer are collected for this long, in milliseconds; over a metered link; of urgent entries.
+/// Time for which announcements to a peer are batched, in milliseconds. The next two constants apply to metered links
+/// and to urgent entries.
 const ANNOUNCE_MS: u64 = 250;
 const ANNOUNCE_METERED_MS: u64 = 2_000;
 const ANNOUNCE_URGENT_MS: u64 = 50;
-/// Least time between two announcements to a peer, in milliseconds; for flash entries. While alerts keep coming, each would
-/// otherwise cost three announcements beside its one push.
+/// Minimum interval between announcements to a peer, in milliseconds. Without it, each alert in a steady stream would
+/// cost three announcements in addition to its push.
 const ANNOUNCE_GAP_MS: u64 = 1_000;
+/// Minimum interval between announcements of flash entries to a peer, in milliseconds.
 const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
-/// Heights that one announcement names at most.
+/// Maximum number of heights in one announcement.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
-/// What telling of entries works with: it changes what is noted for peers, and nothing else.
+/// The parts of a replica that broadcasting borrows. It mutates only the peers' queues and the tree cache.
 struct Broadcaster<'r> {
     topology: &'r mut Topology,
     peers: &'r mut Peers,
@@ -37,7 +41,7 @@ struct Broadcaster<'r> {
 }
 
 impl Replica {
-    /// Passes on what became durable.
+    /// Pushes and announces entries that have just become durable.
     pub(crate) fn broadcast(
         &mut self,
         now: Now,
@@ -55,7 +59,7 @@ impl Replica {
         self.gossiper().record_heights(now, entries.iter().map(|entry| entry.header().log));
     }
 
-    /// Notes to tell all peers that may lack them of these logs.
+    /// Queues an announcement of `logs` for all greeted peers.
     pub(crate) fn announce_logs(&mut self, now: Now, logs: &[LogId]) {
         if !logs.is_empty() {
             self.peers.announce(logs, |_, peer| peer.greeted.then(|| now.mono.plus(ANNOUNCE_URGENT_MS)));
@@ -63,7 +67,7 @@ impl Replica {
         self.gossiper().record_heights(now, logs.iter().copied());
     }
 
-    /// A push to this peer was shed: tell it everything that it may lack.
+    /// Queues an announcement of every log on which a peer may be behind, after a push to it was dropped.
     pub(crate) fn announce_everything(&mut self, now: Now, key: NodeKey) {
         let Some(peer) = self.peers.get(&key) else { return };
         let missing = self.logs.iter().filter(|(log, state)| peer.heights.of(log) < state.durable().height);
@@ -114,8 +118,9 @@ impl Broadcaster<'_> {
         self.announce_closed_gaps(now, entries, source);
     }
 
-    /// Children in the origin's tree that are not known to hold the entry. What was fetched or came in a file is
-    /// only announced, unless it is urgent.
+    /// Returns our children in the origin's tree that are not known to have `entry`.
+    ///
+    /// An entry that was fetched or imported from a file is pushed only if it is urgent.
     fn push_targets(&mut self, entry: &CheckedEntry, source: EntrySource) -> Vec<NodeKey> {
         let header = entry.header();
         let is_pushed = source.is_along_tree() || header.class.is_urgent();
@@ -128,8 +133,10 @@ impl Broadcaster<'_> {
         self.topology.children(&state.origin()).iter().filter(|child| is_missing(child)).copied().collect()
     }
 
-    /// Notes to tell those who may lack it and do not get it pushed: the neighbours that this node watches over,
-    /// and of what did not come along the tree also those that its sender does not reach.
+    /// Queues an announcement for peers that may be missing `entry` and do not get it by push.
+    ///
+    /// A pushed entry is announced to the peers that this node watches. A fetched entry is also announced to peers that
+    /// are not linked to its sender, and a local or imported entry to all peers.
     fn announce(&mut self, now: Now, entry: &CheckedEntry, pushed: &[NodeKey], source: EntrySource) {
         let (log, class) = (entry.header().log, entry.header().class);
         let height = self.logs.durable_height(&log);
@@ -138,11 +145,12 @@ impl Broadcaster<'_> {
             let is_responsible = match source {
                 EntrySource::Pushed(_) => !peer.outgoing.is_watched_by_others,
                 EntrySource::Fetched(sender) => !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key),
-                // Nobody else has it yet: a child that keeps it to itself must not hide it from our neighbours.
+                // No other node has the entry yet, so a child that withholds it must not be able to hide it from our
+                // other neighbours.
                 EntrySource::Local | EntrySource::File => true,
             };
             let is_pushed = pushed.contains(key);
-            // An urgent entry that was fetched is pushed on past what lies below it, which is only announced.
+            // A fetched urgent entry is pushed without the entries below it, so those still need an announcement.
             let is_missing = !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
             let class = if is_pushed { Class::Routine } else { class };
             (peer.greeted && is_responsible && Some(*key) != source.peer() && is_missing)
@@ -150,9 +158,10 @@ impl Broadcaster<'_> {
         });
     }
 
-    /// Notes to tell of logs whose gaps these entries closed. What lay beyond a gap came earlier and from others, when
-    /// the height did not show it: whoever gave what closed the gap need not have it, nor need those whom he does not
-    /// reach.
+    /// Queues announcements for logs whose height jumped because `entries` closed a gap.
+    ///
+    /// The entries beyond the gap arrived earlier, when no height covered them. The peer that closed the gap may be
+    /// missing them, as may the peers that it is not linked to.
     fn announce_closed_gaps(&mut self, now: Now, entries: &[Arc<CheckedEntry>], source: &[EntrySource]) {
         let mut ends: BTreeMap<LogId, (u64, Class, BTreeSet<NodeKey>)> = BTreeMap::new();
         for (header, source) in entries.iter().map(|entry| entry.header()).zip(source) {
@@ -177,7 +186,7 @@ impl Broadcaster<'_> {
     }
 }
 
-/// Until when the announcement of an entry may be collected with others.
+/// Returns the deadline for announcing an entry of `class` to `peer`.
 fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
     let collect_ms = match (class.is_urgent(), peer.path.cost()) {
         (true, _) => ANNOUNCE_URGENT_MS,

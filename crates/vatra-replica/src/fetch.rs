@@ -1,5 +1,7 @@
-//! Catch-up: what is missing here, and which peer is asked for it. That goes for entries that were never held, for
-//! those that the disk has damaged, and for those that it could not take.
+//! Catch-up (anti-entropy): tracks missing entries and requests them from peers.
+//!
+//! An entry can be missing because it was never received (`planner`), because its stored copy is corrupt (`repair`), or
+//! because it arrived while the store could not be written (`unsaved`). See docs/reference/protocol.md, section 7.4.
 
 mod lag;
 mod planner;
@@ -29,24 +31,25 @@ pub(crate) use rejected_logs::is_void_log;
 use repair::Repair;
 use unsaved::Unsaved;
 
-/// What is known of entries that are missing.
+/// Catch-up state for all logs.
 #[derive(Debug, Default)]
 pub(crate) struct Fetch {
     states: BTreeMap<LogId, FetchState>,
-    /// Logs that grew or turned out shorter: nothing more may be left to ask for.
+    /// Logs that grew, or whose reported height fell, since the last plan. Their catch-up may be complete.
     changed: BTreeSet<LogId>,
-    /// Something came to light since requests were last planned.
+    /// Whether anything that affects the plan has changed since requests were last planned.
     is_plan_stale: bool,
     rejected_logs: RejectedLogs,
+    /// The time at which each lagging log fell behind.
     behind_since: BTreeMap<LogId, MonoMs>,
-    /// How fast entries of each member come in.
+    /// The rate at which each member's entries arrive.
     pub(crate) rates: IngestRates,
-    /// Entries that the store cannot read any more.
+    /// Corrupt entries awaiting repair.
     pub(crate) repair: Repair,
     unsaved: Unsaved,
 }
 
-/// Catch-up at work: it changes what is known of missing entries and what peers are asked for, and nothing else.
+/// The parts of a replica that catch-up borrows. It mutates only its own state and the state of peers.
 pub(crate) struct Fetcher<'r> {
     fetch: &'r mut Fetch,
     peers: &'r mut Peers,
@@ -68,11 +71,11 @@ impl Replica {
 }
 
 impl Fetcher<'_> {
-    /// A link is gone: what its peer was asked for may be asked of others.
+    /// Releases the requests that were in flight on a closed link, so that other peers can be asked for their ranges.
     pub(crate) fn handle_link_down(&mut self, key: &NodeKey, peer: &Peer) {
         self.fetch.changed.extend(peer.heights.iter().map(|(log, _)| *log));
         self.release(&peer.requests.iter().copied().collect::<Vec<_>>());
-        // Over the next link it gives all anew.
+        // The peer sends its stranded entries again on the next link.
         self.fetch.unsaved.retain(|(from, _), _| from != key);
         for (log, _) in peer.heights.iter() {
             self.clear_behind(log);
@@ -82,7 +85,7 @@ impl Fetcher<'_> {
 }
 
 impl Fetch {
-    /// Requests are planned anew at the end of this round.
+    /// Schedules request planning for the next flush.
     pub(crate) fn invalidate_plan(&mut self) {
         self.is_plan_stale = true;
     }
@@ -91,17 +94,17 @@ impl Fetch {
         self.is_plan_stale
     }
 
-    /// A log grew, or less of it is to be had than was said.
+    /// Records that a log grew, or that peers have less of it than they reported.
     pub(crate) fn log_changed(&mut self, log: LogId) {
         self.changed.insert(log);
     }
 
-    /// What came was lost again.
+    /// Discards the record of which ranges were already served, so that they can be requested again.
     pub(crate) fn clear_responses(&mut self) {
         self.states.values_mut().for_each(FetchState::clear_responses);
     }
 
-    /// How many logs are being fetched, and how many ranges are remembered of them.
+    /// Returns the number of logs being fetched and the number of ranges tracked for them.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.states.len(), self.states.values().map(FetchState::ranges).sum())
     }

@@ -1,4 +1,4 @@
-//! Logs whose origin contradicted itself: how that is found and proved, and how all nodes come to hold the same of them.
+//! Fork (equivocation) handling: detection, proofs, and convergence of forked logs across nodes (ADR 0012).
 
 mod bisection;
 mod detector;
@@ -18,25 +18,25 @@ use detector::HeaderLookup;
 pub(crate) use detector::PAIR;
 use strays::StraySync;
 
-/// Questions about forks that are open.
+/// Pending fork checks, bisections and stray synchronisation.
 #[derive(Debug, Default)]
 pub(crate) struct Forks {
-    /// Entries that may contradict what is held.
+    /// Entries that may conflict with stored entries.
     suspects: BTreeMap<(LogId, u64, EntryHash), Arc<CheckedEntry>>,
-    /// What is to be looked for in the store once what is staged is durable.
+    /// Header lookups to issue once the staged entries that they cover are durable.
     lookups: BTreeSet<HeaderLookup>,
-    /// Ended logs that are to be looked up again once what is being written is on disk.
+    /// Revoked logs whose last valid entry must be looked up again after the in-flight write.
     after_write: BTreeSet<LogId>,
     bisections: ForkBisections,
     pub(crate) strays: StraySync,
 }
 
-/// What peers say about forks, at work: it changes what is known of forks, and nothing else.
+/// The parts of a replica that fork-related messages need. It mutates only fork state and the request ID counter.
 pub(crate) struct ForkExchange<'r> {
     forks: &'r mut Forks,
     peers: &'r mut Peers,
     logs: &'r Logs,
-    /// The store takes writes.
+    /// Whether the store accepts writes.
     is_writable: bool,
 }
 

@@ -1,4 +1,6 @@
-//! How nodes know of each other: what they say of themselves, how that travels, and the map that it adds up to.
+//! Link-state gossip: nodes advertise their links in beacons and their heights in pulses (ADR 0016).
+//!
+//! Every node builds the mesh topology from the beacons, and derives the broadcast trees from it.
 
 mod beacons;
 mod relay;
@@ -20,7 +22,7 @@ pub use topology::Cost;
 use topology::ReportedLinks;
 pub(crate) use topology::Topology;
 
-/// What this node says of itself, what others said, and the map of links.
+/// This node's advertisements, those received from other nodes, and the resulting topology.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     pub(crate) schedule: BeaconSchedule,
@@ -29,14 +31,14 @@ pub(crate) struct Gossip {
     is_topology_fresh: bool,
 }
 
-/// Gossip at work: it changes what is known of nodes and what is noted for peers, and nothing else.
+/// The parts of a replica that gossip borrows. It mutates only its own state and the state of peers.
 pub(crate) struct Gossiper<'r> {
     gossip: &'r mut Gossip,
     peers: &'r mut Peers,
     logs: &'r Logs,
     identity: &'r Identity,
     trust: &'r Trust,
-    /// The store takes writes.
+    /// Whether the store accepts writes.
     is_writable: bool,
 }
 
@@ -62,17 +64,17 @@ impl Gossip {
         &self.beacons
     }
 
-    /// A link came or went, or a newer charter is in force: the map is worked out anew when it is needed.
+    /// Invalidates the topology after a link or charter change. It is rebuilt on next use.
     pub(crate) fn links_changed(&mut self) {
         self.is_topology_fresh = false;
     }
 
-    /// Forgets nodes that the charter admits no more.
+    /// Drops the beacons of nodes that the charter no longer admits.
     pub(crate) fn retain_admitted(&mut self, trust: &Trust) {
         self.beacons.retain(|node| trust.node(node).is_some());
     }
 
-    /// The map, worked out anew if anything of it changed: of others as their beacons say, of us as ours said.
+    /// Returns the topology, rebuilding it first if it is stale.
     pub(crate) fn topology(&mut self, me: NodeKey, peers: &mut Peers) -> &mut Topology {
         if !std::mem::replace(&mut self.is_topology_fresh, true) {
             self.topology.rebuild(me, self.reported_links(me, peers));
@@ -83,7 +85,7 @@ impl Gossip {
         &mut self.topology
     }
 
-    /// The map as it would be worked out now. The map itself is renewed only when something is to be sent along it.
+    /// Returns an up-to-date copy of the topology. The cached topology is rebuilt only when it is needed for sending.
     pub(crate) fn topology_snapshot(&self, me: NodeKey, peers: &Peers) -> Topology {
         let mut topology = self.topology.clone();
         if !self.is_topology_fresh {
@@ -92,7 +94,7 @@ impl Gossip {
         topology
     }
 
-    /// Who is linked with whom, as the last beacons say.
+    /// Returns the links of every node, as reported in its latest beacon.
     pub(crate) fn reported_links(&self, me: NodeKey, peers: &Peers) -> ReportedLinks {
         let mut reported = ReportedLinks::new();
         for (node, known) in self.beacons.iter() {
@@ -100,6 +102,8 @@ impl Gossip {
             let links = links.iter().map(|link| (link.node, (link.rtt_ms, Cost::from_u8(link.cost))));
             reported.insert(*node, links.collect());
         }
+        // Use the values that we advertised rather than the latest measurements, so that all nodes compute the same
+        // trees.
         let advertised =
             |key: &NodeKey, peer: &Peer| self.schedule.advertised_link(key).unwrap_or(peer.path.advertised());
         reported.insert(me, peers.greeted().map(|(key, peer)| (*key, advertised(key, peer))).collect());

@@ -1,4 +1,4 @@
-//! Who this node is: its keys, the incarnation of its store with the logs that it writes, and its stamps.
+//! Node identity: signing keys, the current incarnation and its logs, and the hybrid logical clock (HLC).
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::replica::{ReplicaConfig, Restored};
 use crate::rng::SeededRng;
 use crate::sealer::Sealer;
 
-/// How long a local write waits after a start for a peer that confirms that nothing of our log is missing here, in
-/// milliseconds. Without one it goes into a new incarnation.
+/// Time after startup for which local writes wait for a peer to confirm that our log is complete, in milliseconds.
+/// Without confirmation they go to a new incarnation (ADR 0013).
 const CONFIRM_MS: u64 = 400;
 
-/// This node and its own logs: one for each audience that it writes to.
+/// The identity of this node. It writes one log per audience in each incarnation.
 pub(crate) struct Identity {
     pub(crate) secret: Secret,
     pub(crate) certificate: SignedCertificate,
@@ -30,20 +30,20 @@ pub(crate) struct Identity {
     incarnation: Incarnation,
     opened: WallMs,
     pub(crate) boot: u64,
-    /// Its log for the whole federation.
+    /// The ID of this node's log for the whole federation.
     own_log: LogId,
-    /// The highest stamp given or seen.
+    /// The highest HLC timestamp issued or observed.
     hlc: Hlc,
-    /// The wall clock at the last input.
+    /// The wall-clock time of the last input.
     wall: WallMs,
     confirmation: Confirmation,
 }
 
-/// Whether this store may be an old copy of itself, which lacks entries of its log that others hold.
+/// Protection against writing from a stale store, which would reuse sequence numbers and fork our log.
 struct Confirmation {
-    /// Until when a local write waits for a peer that confirms that it holds nothing of our log that we lack.
+    /// The deadline for a peer to confirm that our log is complete. Local writes wait until then.
     awaited_until: Option<MonoMs>,
-    /// A peer's bare word that it holds more of our log is believed once.
+    /// Whether a peer's unproven claim to have more of our log may still be trusted. It is trusted once per run.
     may_trust_unproven_height: bool,
 }
 
@@ -73,7 +73,7 @@ impl Identity {
         self.certificate.certificate().member
     }
 
-    /// Whose this node's logs are.
+    /// Returns the member and key that own this node's logs.
     pub(crate) fn owner(&self) -> (MemberCode, NodeKey) {
         (self.member(), self.key())
     }
@@ -82,12 +82,12 @@ impl Identity {
         self.incarnation
     }
 
-    /// When the present incarnation began.
+    /// Returns the time at which the current incarnation started.
     pub(crate) fn opened(&self) -> WallMs {
         self.opened
     }
 
-    /// The log that it writes for an audience.
+    /// Returns the ID of this node's current log for `audience`.
     pub(crate) fn own_log(&self, audience: AudienceId) -> LogId {
         match audience {
             AudienceId::FEDERATION => self.own_log,
@@ -99,7 +99,7 @@ impl Identity {
         self.hlc
     }
 
-    /// A number that only the seed tells.
+    /// Returns a pseudo-random number below `bound`, derived from the configured seed.
     pub(crate) fn random_below(&mut self, bound: u64) -> u64 {
         self.rng.below(bound)
     }
@@ -108,7 +108,7 @@ impl Identity {
         self.wall = wall;
     }
 
-    /// An entry with this stamp was accepted: later ones of ours get higher stamps.
+    /// Advances the HLC on accepting an entry, so that later local entries get higher timestamps.
     pub(crate) fn observe(&mut self, hlc: Hlc, now: Now) {
         self.hlc = self.hlc.observe(hlc, now.wall);
     }
@@ -128,7 +128,7 @@ impl Identity {
         }
     }
 
-    /// What others need to check entries of our log for an audience.
+    /// Returns the descriptor that other nodes need to verify our log for `audience`.
     pub(crate) fn descriptor(&self, audience: AudienceId) -> LogDescriptor {
         LogDescriptor {
             certificate: self.certificate.encode().as_slice().into(),
@@ -138,7 +138,11 @@ impl Identity {
         }
     }
 
-    /// Signs the next entry of one of our logs; its changes stay within the entry limits.
+    /// Signs the next entry of one of our logs.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `changes` exceeds the entry limits.
     pub(crate) fn sign(
         &mut self,
         now: Now,
@@ -159,10 +163,11 @@ impl Identity {
         Entry::sign(&draft, changes, &self.secret).expect("changes are grouped within the entry limits")
     }
 
-    /// Begins a new incarnation: the old logs are left as they are and pulled back from peers, writing goes on in new ones.
+    /// Starts a new incarnation with new logs. The old logs remain, and their missing entries are fetched from peers.
     pub(crate) fn begin_incarnation(&mut self) {
         self.incarnation = Incarnation(self.rng.next_u64());
-        // Others go by it which incarnation of a node is the last; an old copy of the store knows only of earlier ones.
+        // Other nodes order incarnations by start time. Use the wall clock, because a restored store does not know of
+        // later incarnations, but never go below the previous start.
         let after = WallMs(self.opened.0.saturating_add(1));
         self.opened = self.wall.max(self.hlc.wall()).max(after);
         self.own_log = self.certificate.certificate().log(self.incarnation, &AudienceId::FEDERATION);
@@ -170,27 +175,28 @@ impl Identity {
         self.confirm();
     }
 
-    /// Seals changes in our log for these readers.
+    /// Encrypts `changes` in place for `readers`, and returns the audience ID and sealed log that they belong to.
     pub(crate) fn seal(&mut self, readers: &Readers, changes: &mut [Vec<u8>]) -> (AudienceId, Arc<SealedLog>) {
         self.sealer.seal(readers, changes, |audience| self.certificate.certificate().log(self.incarnation, audience))
     }
 
-    /// Somebody may hold entries of our log that we lack.
+    /// Blocks local writes until a peer confirms that our log is complete, or `CONFIRM_MS` has passed.
     pub(crate) fn await_confirmation(&mut self, now: Now) {
         self.confirmation.awaited_until = Some(now.mono.plus(CONFIRM_MS));
     }
 
-    /// A peer's frontier was read: it holds nothing of our log that we lack, or a new incarnation has begun.
+    /// Unblocks local writes, because a peer's frontier has been processed or a new incarnation has started.
     pub(crate) fn confirm(&mut self) {
         self.confirmation.awaited_until = None;
     }
 
-    /// Until when a local write waits for confirmation.
+    /// Returns the confirmation deadline, or `None` if local writes are not blocked.
     pub(crate) fn unconfirmed_until(&self) -> Option<MonoMs> {
         self.confirmation.awaited_until
     }
 
-    /// Whether a peer's bare word is believed that somebody holds more of our log; the first time only.
+    /// Returns whether to trust an unproven claim that another node has more of our log. Only the first call returns
+    /// `true`.
     pub(crate) fn trusts_unproven_height(&mut self) -> bool {
         std::mem::take(&mut self.confirmation.may_trust_unproven_height)
     }

@@ -1,4 +1,4 @@
-//! Entries and heights that come in: what becomes of each, and what it says of whom.
+//! Ingestion of received entries and heights: validation against the log, staging, and progress accounting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::replica::Replica;
 use crate::trust::CheckedLog;
 use crate::writes::{EntrySource, Placement};
 
-/// What an entry takes of a frame beside its changes: a signature and what a run leaves of its header.
+/// Approximate size of an entry in a frame excluding its changes (signature and compacted header), in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 100;
 
 impl Replica {
@@ -30,7 +30,7 @@ impl Replica {
         let came_with = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
-            // They could not be kept; they are asked for when writing works again.
+            // The entries cannot be stored now. They are requested again once writes succeed.
             for (peer, entry) in peer.iter().flat_map(|peer| entries.iter().map(move |entry| (*peer, entry))) {
                 self.fetcher().record_unsaved(peer, entry.header().log, entry.header().seq.0);
             }
@@ -63,7 +63,8 @@ impl Replica {
             let is_below = self.logs.get(&header.log).is_some_and(|state| header.seq.0 < state.accepted().height);
             match self.ingest_entry(now, &entry, source, effects) {
                 Ok(InsertOutcome::Suspect) if !is_below => {}
-                // Not on disk, and of many not even kept: whoever has the file gives it again.
+                // The entry is not stored and may have been dropped, so do not count it: the file must be imported
+                // again.
                 Ok(InsertOutcome::Deferred) if peer.is_none() => {}
                 Ok(accepted) => {
                     new += u64::from(matches!(accepted, InsertOutcome::New | InsertOutcome::Stray));
@@ -86,7 +87,9 @@ impl Replica {
         }
     }
 
-    /// Begins the logs of entries, as far as they are new; the entries of those that were not turned away, and how many are pruned.
+    /// Registers the logs that `entries` belong to, if they are new.
+    ///
+    /// Returns the entries whose logs were not rejected, and the number of entries dropped because they are pruned.
     fn register_logs(
         &mut self,
         peer: Option<NodeKey>,
@@ -95,7 +98,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> (Vec<Arc<CheckedEntry>>, u64) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
-        // A peer that is behind does not bring a closed log back.
+        // Do not let a lagging peer resurrect a fully pruned log.
         let is_pruned = |entry: &CheckedEntry| {
             let mut of_entry = logs.iter().filter(|log| log.id == entry.header().log);
             of_entry.any(|log| {
@@ -106,7 +109,7 @@ impl Replica {
             entries.extract_if(.., |entry| self.logs.get(&entry.header().log).is_none() && is_pruned(entry)).count();
         let with_entries: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
         let (mut rejected_logs, mut may_write_nothing) = (BTreeSet::new(), BTreeSet::new());
-        // Anybody can describe a log of anybody.
+        // Descriptors are unsigned and any node can forge them, so register only logs that come with a signed entry.
         for log in logs.into_iter().filter(|log| with_entries.contains(&log.id)) {
             let (id, certificate) = (log.id, log.descriptor.certificate.clone());
             match self.register_log(log) {
@@ -114,7 +117,7 @@ impl Replica {
                 Ok(()) => {}
                 Err(Reject::NotEntitled { .. }) => drop(may_write_nothing.insert(id)),
                 Err(rejection) => {
-                    // Once for all its entries.
+                    // Report the rejection once per log rather than per entry.
                     effects.push(reject(rejection));
                     rejected_logs.insert(id);
                 }
@@ -132,7 +135,7 @@ impl Replica {
         (admitted, pruned as u64)
     }
 
-    /// Offers an entry to its log and stages it if it is new.
+    /// Adds an entry to its log and stages it if it is new, or uses it to repair a corrupt entry.
     pub(crate) fn ingest_entry(
         &mut self,
         now: Now,
@@ -159,7 +162,7 @@ impl Replica {
         match accepted {
             InsertOutcome::New | InsertOutcome::Stray => {
                 if self.is_own(&header.log) {
-                    // Our own entry from elsewhere: this store is an old copy of itself.
+                    // An entry of our current log that we did not have proves that this store is stale.
                     self.begin_incarnation(IncarnationReason::StaleStore, effects);
                 }
                 self.identity.observe(header.hlc, now);
@@ -173,8 +176,11 @@ impl Replica {
         Ok(accepted)
     }
 
-    /// Learns the node that writes a log, once it has written there. Before that somebody may have certified it without
-    /// asking; its entries name the log, and with that its member. `true` if this was news.
+    /// Trusts the certificate of a log's origin once the log has a contiguous entry. Returns whether the trust state
+    /// changed.
+    ///
+    /// A member can certify a key without its holder's consent. A signed entry shows consent, because it names the log
+    /// ID and therefore the member.
     pub(crate) fn learn_writer(&mut self, log: &LogId) -> bool {
         let Some(state) = self.logs.get(log) else { return false };
         let certificate = state.checked.descriptor.certificate.clone();
@@ -190,7 +196,7 @@ impl Replica {
         certificate.is_ok_and(|certificate| self.trust.learn_from_node(&certificate) == Ok(true))
     }
 
-    /// Takes heights that a peer announced.
+    /// Records the heights that a peer announced, and checks them against our own logs.
     pub(crate) fn learn_peer_heights(
         &mut self,
         now: Now,
@@ -203,8 +209,10 @@ impl Replica {
         heights.into_iter().for_each(|(log, height)| self.check_own_height(log, height, effects));
     }
 
-    /// A peer says how much of a log somebody holds. More of our own than we do means that this store is an old copy
-    /// of itself; but a peer can say much, so only its first word is taken without the entries themselves.
+    /// Starts a new incarnation if another node reports more of our current log than we have, which implies a stale
+    /// store.
+    ///
+    /// Heights can be forged, so this happens only once per run. After that, only the entries themselves are proof.
     pub(crate) fn check_own_height(&mut self, log: LogId, height: u64, effects: &mut Vec<Effect>) {
         let is_more = height.min(self.logs.end(&log)) > accepted_height(self.logs.get(&log));
         if is_more && self.is_own(&log) && self.identity.trusts_unproven_height() {
@@ -213,7 +221,7 @@ impl Replica {
     }
 }
 
-/// About what an entry takes of a request's budget.
+/// Returns the approximate number of bytes that an entry uses of a request's budget.
 fn entry_bytes(entry: &CheckedEntry) -> u64 {
     u64::from(entry.header().changes_len) + ENTRY_OVERHEAD_BYTES
 }

@@ -1,4 +1,4 @@
-//! What happens to a replica and what it wants done.
+//! The inputs that drive a replica, and the effects that it asks its driver to perform.
 
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
@@ -14,245 +14,250 @@ use crate::trust::{CheckedBeacon, CheckedLog};
 
 pub use crate::rejection::Reject;
 
-/// The time as the caller's clocks tell it.
+/// The current time, as read from the driver's two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Never goes back; every time-out is measured with it.
+    /// Monotonic time, used for all timeouts.
     pub mono: MonoMs,
-    /// Only for stamps and for flagging skew.
+    /// Wall-clock time, used for timestamps and clock skew detection but never for timeouts.
     pub wall: WallMs,
 }
 
-/// Something that happened.
+/// An occurrence that the driver reports to [`crate::Replica::handle`].
 #[derive(Debug)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Input {
-    /// A link to an admitted node is live.
+    /// A link to an admitted node was established.
     LinkUp { peer: NodeKey, cost: Cost },
-    /// The link is gone.
+    /// The link to a peer was closed.
     LinkDown { peer: NodeKey },
-    /// The mesh measured a round trip.
+    /// The transport measured the round-trip time of a link.
     RoundTrip { peer: NodeKey, rtt_ms: u32 },
-    /// This node can be reached at these addresses, the best first; the others are told.
+    /// The addresses at which this node is reachable, best first. They are advertised in beacons.
     Addresses(Vec<SocketAddr>),
-    /// A message other than beacons and entries came over a link.
+    /// A control message arrived from a peer. Beacons and entries have their own inputs, because the driver verifies
+    /// their signatures first.
     Message { peer: NodeKey, message: Box<Message> },
-    /// A beacon whose signature was checked came over a link.
+    /// A verified beacon arrived from a peer.
     Beacon {
-        /// The node at the other end of the link; not necessarily the beacon's.
+        /// The peer that sent the beacon, which may be relaying it for another node.
         peer: NodeKey,
         beacon: Box<CheckedBeacon>,
     },
-    /// Entries whose signatures were checked came.
+    /// Verified entries arrived from a peer or from a bundle file.
     Entries {
-        /// The node that sent them; `None` when they came in a file.
+        /// The sending peer, or `None` for a file.
         peer: Option<NodeKey>,
-        /// The request that they answer; `None` when pushed.
+        /// The ID of the request that the entries respond to, or `None` for a push.
         request: Option<u32>,
-        /// The logs that they belong to, as far as the sender told.
+        /// The logs of the entries, as far as the sender has described them.
         logs: Vec<CheckedLog>,
         entries: Vec<Arc<CheckedEntry>>,
     },
-    /// A local caller publishes changes.
+    /// A local client publishes changes.
     Publish {
-        /// Names the call in [`Effect::Published`] and [`Effect::Refused`].
+        /// Correlation ID, returned in [`Effect::Published`] or [`Effect::PublishRejected`].
         token: u64,
-        /// For whom they are sealed; `None` for the federation, in clear.
+        /// The readers to seal the changes for, or `None` to publish them unencrypted to the whole federation.
         readers: Option<Arc<Readers>>,
         class: Class,
-        /// Encoded changes, each within the change limit.
+        /// The encoded changes. The publication is rejected if any of them exceeds the change size limit.
         changes: Vec<Vec<u8>>,
     },
-    /// The batch is durable.
+    /// The batch from [`Effect::Persist`] is durable.
     Persisted { batch: u64 },
-    /// The batch could not be written; nothing of it is on disk.
+    /// The batch from [`Effect::Persist`] could not be written.
     PersistFailed {
         batch: u64,
-        /// All logs as the disk has them.
+        /// The state of all logs on disk, to which the replica rolls back.
         logs: Vec<RestoredLog>,
     },
-    /// A pushed entry could not be queued for a peer; catch-up will repair it.
+    /// A push was dropped because it could not be queued for the peer. The peer recovers the entries through catch-up.
     Shed { peer: NodeKey },
-    /// A newer charter, verified, from this site's operator.
+    /// The operator of this site supplied a newer, verified charter.
     Charter { bytes: Vec<u8> },
-    /// A fork whose proof was checked came in a file; those from peers come as messages.
+    /// A verified fork proof was read from a file. Proofs from peers arrive as [`Input::Message`].
     Fork { log: Box<CheckedLog>, fork: Box<CheckedFork> },
-    /// Answers [`Effect::Recall`].
+    /// The result of [`Effect::LoadHeaders`].
     HeadersLoaded {
         log: LogId,
-        /// First place that was looked for.
+        /// The first sequence number that was requested.
         from: u64,
-        /// How many headers were asked for.
+        /// The maximum number of headers that was requested.
         count_max: usize,
-        /// Signed headers of the log in their order.
+        /// The signed headers found, in sequence order.
         headers: Vec<SignedHeader>,
-        /// The stray's signed header, if one was asked for and is kept beside the log.
+        /// The signed header of the requested stray, if the store has it.
         stray: Option<Box<SignedHeader>>,
     },
-    /// Entries that the store holds can no longer be read. They are fetched again; what is told of the log stays.
+    /// Stored entries have become unreadable. The replica fetches them again and leaves its advertised heights
+    /// unchanged.
     Corrupt { log: LogId, seqs: Vec<Seq> },
-    /// Time has passed; due at [`crate::Replica::deadline`] at the latest.
+    /// Time has passed. The driver must deliver an input no later than [`crate::Replica::deadline`].
     Tick,
 }
 
-/// A log as found on disk.
+/// The state of one log as read from the store.
 #[derive(Clone, Debug)]
 pub struct RestoredLog {
-    /// Its row.
+    /// The descriptor and contiguous head of the log.
     pub row: LogRow,
-    /// Entries beyond its contiguous height, and below its fork place.
+    /// Entries stored beyond a gap and below the fork point, if any.
     pub ahead: Vec<AheadRow>,
-    /// The proof of its fork. The row's head is then of the trunk.
+    /// The fork proof, if the log is forked. The head in `row` is then the head of the trunk.
     pub fork: Option<ForkProof>,
-    /// Entries at and past the fork place.
+    /// Entries at or after the fork point.
     pub strays: Vec<AheadRow>,
 }
 
-/// Something to do. The order matters; a `Persist` comes alone in its flush.
+/// An action that the driver must perform. Effects must be performed in order; one flush emits at most one `Persist`.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Effect {
-    /// Make this durable in one atomic batch, then answer [`Input::Persisted`] or [`Input::PersistFailed`].
+    /// Write the batch atomically and durably, then report [`Input::Persisted`] or [`Input::PersistFailed`].
     Persist(Arc<Batch>),
-    /// Send a message on the control lane.
+    /// Send a message to a peer on the control lane.
     Send { peer: NodeKey, message: Message },
-    /// Send durable entries on their class's lane, as a push.
+    /// Push entries to peers on the lane of their class.
     Push {
         peers: Vec<NodeKey>,
         class: Class,
-        /// The entries, durable, in order.
+        /// The entries, in order. All of them are durable.
         entries: Vec<Arc<CheckedEntry>>,
     },
-    /// Answer a request from the store: entries frames on the lanes of their classes, then `Done`.
+    /// Serve a range request from the store: send the entries, then `Done`.
     Serve {
         peer: NodeKey,
-        /// What it wants. Places that are not held are left out.
+        /// The requested range. Entries that the store does not have are skipped.
         want: Want,
     },
-    /// Answer a request for strays from the store, as with [`Effect::Serve`].
+    /// Serve a request for strays from the store, in the same way as [`Effect::Serve`].
     ServeStrays {
         peer: NodeKey,
         request: u32,
         log: LogId,
-        /// Place and hash of each, all durable.
+        /// The sequence number and hash of each stray. All of them are durable.
         items: Vec<(u64, EntryHash)>,
     },
-    /// Answer [`vatra_model::wire::Message::Probe`] with the signed header at a place.
+    /// Respond to a [`vatra_model::wire::Message::Probe`] with the signed header at `seq`.
     ServeHeader { peer: NodeKey, log: LogId, seq: u64 },
-    /// Look through a log's places in the store and answer [`Input::Recalled`] with the headers of its entries from a
-    /// place on, over gaps, and of one stray kept beside it.
+    /// Read signed headers of a log from the store, skipping gaps, and report them with [`Input::HeadersLoaded`].
     LoadHeaders {
         log: LogId,
-        /// First place.
+        /// The first sequence number to read.
         from: u64,
-        /// Headers of the log to give at most.
+        /// Maximum number of headers to return.
         count_max: usize,
-        /// Place and hash of the stray.
+        /// The sequence number and hash of a stray whose header is also needed.
         stray: Option<(u64, EntryHash)>,
     },
-    /// A local publication is durable.
+    /// A local publication is durable and can be acknowledged to the client.
     Published {
         token: u64,
-        /// This node's log for their audience.
+        /// The log of this node that the changes were written to.
         log: LogId,
-        /// The entry and the change's index in it, per change.
+        /// For each change, the sequence number of its entry and its index within that entry.
         locations: Vec<(Seq, u16)>,
     },
-    /// A local publication was not made.
+    /// A local publication was rejected or could not be written.
     PublishRejected { token: u64 },
-    /// Close the link, with a reason for the log.
+    /// Close the link to a peer and log the reason.
     Close { peer: NodeKey, reason: Reject },
-    /// The set of admitted node keys changed, or where nodes can be reached: read it from [`crate::Replica::trust`] and
+    /// The set of admitted nodes or their addresses changed. Read the new values from [`crate::Replica::trust`] and
     /// [`crate::Replica::addresses`].
     TrustChanged,
-    /// Something an operator may want to know.
+    /// Report an event to operators, for example in logs and metrics.
     Event(Event),
 }
 
-/// Why a running node begins a new incarnation.
+/// The reason why a running node started a new incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncarnationReason {
-    /// Entries of its log came up that its store lacks: the store is an old copy, or another process has its key.
+    /// Peers have entries of this node's log that its store is missing. Either the store was restored from a backup, or
+    /// another process is using the node's key.
     StaleStore,
-    /// Since the start no peer confirmed that its store lacks nothing of its log.
+    /// After startup, no peer confirmed in time that the store has this node's complete log.
     Unconfirmed,
-    /// Logs of the present one are pruned.
+    /// A log of the current incarnation was pruned at or beyond its head.
     Pruned,
-    /// A part of its log is damaged, and nobody has it.
+    /// An entry of this node's log is corrupt, and no peer has a copy.
     Corrupt,
 }
 
-/// What one flush makes durable.
+/// The state changes of one flush, which must be written atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Its number.
+    /// The batch ID, returned in [`Input::Persisted`] or [`Input::PersistFailed`].
     pub id: u64,
-    /// New entries, in the order in which they were accepted.
+    /// The entries to write, in the order in which they were accepted.
     pub entries: Vec<Arc<CheckedEntry>>,
-    /// There are some, and this node has just signed them all: unless the batch is stored, they never come again.
+    /// Whether `entries` is non-empty and this node has just signed all of them. Such entries exist nowhere else, so
+    /// they cannot arrive again if the batch is not stored.
     pub is_just_signed: bool,
-    /// Those of them that are kept beside their log, under [`vatra_model::fork::stray_log`].
+    /// Hashes of the entries that are strays. They are stored under [`vatra_model::fork::stray_log`].
     pub strays: BTreeSet<EntryHash>,
-    /// Those of them that were held before and could not be read any more: only their rows are put back.
+    /// Hashes of the entries that replace corrupt copies. Only their rows are rewritten.
     pub repaired: BTreeSet<EntryHash>,
-    /// Forks that were proved. Records of entries at and past their places are shown as forked from now on.
+    /// Newly proved forks. Records with entries at or after a fork point are marked as forked from now on.
     pub forks: Vec<CheckedFork>,
-    /// Logs whose contiguous height or descriptor changed.
+    /// Rows of the logs whose contiguous height or descriptor changed.
     pub logs: Vec<(LogId, LogRow)>,
-    /// A newer charter.
+    /// The encoded charter, if a newer one was installed.
     pub charter: Option<Vec<u8>>,
-    /// All that is erased and pruned, if that has grown.
+    /// The complete erasure and pruning state, if it has changed.
     pub removals: Option<vatra_model::erasure::ErasureLedger>,
-    /// A new incarnation, when it began, and why.
+    /// A new incarnation, with its start time and the reason for it.
     pub incarnation: Option<(vatra_model::Incarnation, WallMs, IncarnationReason)>,
-    /// The highest stamp given or seen.
+    /// The highest hybrid logical clock (HLC) timestamp issued or observed.
     pub hlc: vatra_model::Hlc,
 }
 
-/// State changes worth a log line.
+/// A state change that is of interest to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Event {
-    /// A peer introduced itself.
+    /// A peer's hello was accepted.
     Joined { peer: NodeKey },
-    /// A peer will not link with this node.
+    /// A peer rejected the link with this node.
     RejectedByPeer {
         peer: NodeKey,
-        /// Why, in its words.
+        /// The reason given by the peer, with control characters removed.
         reason: String,
     },
-    /// Something from a peer was refused.
+    /// A message, entry, log or charter was rejected.
     Rejected {
-        /// The node that sent it; `None` for a file.
+        /// The sending peer, or `None` if the input was local, such as a file.
         peer: Option<NodeKey>,
         reject: Reject,
     },
-    /// A log's origin contradicted itself, and that is proved: nothing belongs to the log from this place on.
+    /// The origin of a log was proved to have equivocated. The trunk of the log ends before `seq`.
     Forked { log: LogId, seq: u64 },
-    /// An entry that is held can no longer be read. It is fetched again.
+    /// A stored entry is unreadable and will be fetched again.
     Corrupt { log: LogId, seq: Seq },
-    /// A damaged entry was fetched again and put back.
+    /// A corrupt entry was fetched again and rewritten.
     Repaired { log: LogId, seq: Seq },
-    /// An entry that may contradict what is held was not looked into, as enough others wait for that. Nobody is at
-    /// fault, and it is most likely held; a fork shows again with the log's next comparison.
+    /// An entry was not checked for a fork, because the queue of fork checks is full.
+    ///
+    /// This does not indicate misbehaviour, and the entry is most likely a duplicate. A real fork is detected again
+    /// when the log is next compared with a peer's.
     ForkCheckDropped { log: LogId },
-    /// This node's store is older than what its peers hold of it: a new incarnation was opened.
+    /// This node started a new incarnation and writes to new logs from now on.
     NewIncarnation { incarnation: vatra_model::Incarnation, reason: IncarnationReason },
-    /// A newer charter came into force.
+    /// A newer charter was installed.
     CharterInstalled { epoch: u64 },
-    /// A peer's clock differs by more than the limit.
+    /// A peer's wall clock differs from ours by more than `CLOCK_SKEW_FLAG_MS`.
     ClockSkew {
         peer: NodeKey,
-        /// How far its clock is ahead, in milliseconds; negative when behind.
+        /// The peer's clock minus ours, in milliseconds.
         ahead_ms: i64,
     },
-    /// Entries that came in a file were taken in; those that were refused are told one by one.
+    /// Entries from a file were imported. Rejected entries are reported separately as [`Event::Rejected`].
     FileImported {
-        /// How many were new.
+        /// Number of new entries.
         new: u64,
-        /// How many were held already.
+        /// Number of entries that were already stored or have been pruned.
         duplicates: u64,
     },
-    /// Nothing of what caught up: a node that we had missing entries of has all of them here.
+    /// A log that was behind has reached the highest credible height reported for it.
     CaughtUp { log: LogId, height: u64 },
 }

@@ -1,4 +1,7 @@
-//! Entries in and out of frames: what each end of a lane has told the other about logs.
+//! Encoding and verification of entry frames.
+//!
+//! A log's descriptor is sent once per lane of a link, so both ends track the descriptors exchanged on each lane
+//! (docs/reference/protocol.md, section 7.3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +16,15 @@ use vatra_model::{CheckedEntry, Entry, LogId, NodeKey, Seq};
 use crate::input::Reject;
 use crate::trust::{CheckedLog, Trust};
 
-/// Logs that the other end of one lane of one link has been told of. Start anew with each link.
+/// The logs whose descriptors have been sent on one lane of a link. Create a new instance for each link.
 #[derive(Clone, Debug, Default)]
 pub struct SentDescriptors(BTreeSet<LogId>);
 
 impl SentDescriptors {
-    /// The frame of these entries; call [`SentDescriptors::sent`] with it once it is queued.
+    /// Builds a frame for `entries`. Call [`SentDescriptors::mark_sent`] once the frame is queued.
     ///
-    /// Entries of one log that follow each other become one run. Logs without a descriptor are left out.
+    /// Consecutive entries of a log are encoded as one run. An entry is omitted if its log's descriptor has not been
+    /// sent and `descriptor` returns `None`.
     pub fn frame<'e>(
         &self,
         request: Option<u32>,
@@ -35,7 +39,8 @@ impl SentDescriptors {
                 let Some(found) = descriptor(&log) else { continue };
                 logs.insert(log, found);
             }
-            // Neighbours of two branches of a fork are no run: the receiver works `prev` out.
+            // The receiver reconstructs `prev` from the preceding entry, so entries from different branches of a fork
+            // cannot share a run.
             let follows = |last: &Entry| {
                 last.header.log == log
                     && last.header.seq.next() == Some(entry.header.seq)
@@ -50,44 +55,47 @@ impl SentDescriptors {
         EntriesFrame { request, logs: logs.into_values().collect(), runs }
     }
 
-    /// The frame is on its way: its logs need not be told again.
+    /// Records that `frame` was queued, so that later frames omit the descriptors of its logs.
     pub fn mark_sent(&mut self, frame: &EntriesFrame) {
         self.0.extend(frame.runs.iter().map(|run| run.log));
     }
 
-    /// Whether a frame with these entries would be the same for another link that was told the same.
+    /// Returns whether the descriptor of `log` has been sent. Lanes that agree on this can share an encoded frame.
     #[must_use]
     pub fn contains(&self, log: &LogId) -> bool {
         self.0.contains(log)
     }
 }
 
-/// Logs that the other end of one lane of one link has told us of. Start anew with each link.
+/// The log descriptors received on one lane of a link. Create a new instance for each link.
 #[derive(Clone, Debug, Default)]
 pub struct ReceivedDescriptors {
     logs: BTreeMap<LogId, CheckedLog>,
-    /// Logs that could not be believed when they were told, such as those of a member that a newer charter
-    /// names: they are told once, so they are looked at again when entries come.
+    /// Descriptors that could not be verified on arrival, for example because only a newer charter lists their member.
+    /// They are sent only once, so they are kept and checked again whenever entries arrive.
     unverified: BTreeMap<LogId, LogDescriptor>,
 }
 
-/// Entries out of a frame, with their signatures checked.
+/// The verified entries of one frame.
 #[derive(Clone, Debug)]
 pub struct ReceivedEntries {
-    /// The request that they answer.
+    /// The ID of the request that the entries respond to, or `None` for a push.
     pub request: Option<u32>,
-    /// The entries.
+    /// The entries, in frame order.
     pub entries: Vec<Arc<CheckedEntry>>,
-    /// Why some entries were left out: their log is not one that this node can believe or keep at present.
+    /// The first reason for which entries were skipped because their log cannot currently be verified or supported.
     pub skipped: Option<Reject>,
 }
 
 impl ReceivedDescriptors {
-    /// Checks a frame: descriptors against the charter, then every signature. Entries of logs that the charter
-    /// or this version does not know are left out.
+    /// Verifies a frame: first its descriptors against the charter, then the signature of every entry.
+    ///
+    /// Entries of logs that the current charter or this version does not recognise are skipped.
     ///
     /// # Errors
-    /// [`Reject`] at the first thing that does not hold; nothing of the frame is believed then.
+    ///
+    /// Returns [`Reject`] for the first invalid descriptor or entry, for entries without a descriptor, or if the lane
+    /// has too many logs. No entries of the frame are returned in that case.
     pub fn verify(&mut self, trust: &Trust, frame: EntriesFrame) -> Result<ReceivedEntries, Reject> {
         let mut received = ReceivedEntries { request: frame.request, entries: Vec::new(), skipped: None };
         for descriptor in frame.logs {
@@ -108,15 +116,16 @@ impl ReceivedDescriptors {
         Ok(received)
     }
 
-    /// The logs of entries that came in a frame, for the replica to take with them: a log is begun with an entry, which
-    /// its node signed, and never by a descriptor alone, which anybody can make.
+    /// Returns the logs of `entries`, to pass along with them in [`crate::Input::Entries`].
+    ///
+    /// A replica registers a log only together with a signed entry, because any node can forge a descriptor.
     #[must_use]
     pub fn logs_of(&self, entries: &[Arc<CheckedEntry>]) -> Vec<CheckedLog> {
         let logs: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
         logs.iter().filter_map(|log| self.logs.get(log).cloned()).collect()
     }
 
-    /// Whose log it is, if the other end has told of it.
+    /// Returns the node that writes `log`, if a verified descriptor has been received for it.
     #[must_use]
     pub fn origin(&self, log: &LogId) -> Option<NodeKey> {
         self.logs.get(log).map(|log| log.certificate.key)
@@ -138,7 +147,7 @@ impl ReceivedDescriptors {
             Ok(log) => {
                 self.logs.insert(id, log);
             }
-            // A charter that is on its way may name the member, or its new root.
+            // A charter that has not arrived yet may list the member or its new root key.
             Err(
                 reject @ (Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
                 | Reject::ForeignLog(_)),

@@ -1,4 +1,4 @@
-//! What is held of each log: contiguous heights, entries beyond a gap, and what is staged but not yet durable.
+//! In-memory state of each log: its contiguous prefix, the entries beyond gaps, and which of them are durable.
 
 mod append;
 mod erasure;
@@ -25,23 +25,23 @@ pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;
 
-/// A log as the store keeps it.
+/// The persistent metadata of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LogRow {
-    /// Whose log it is.
+    /// The descriptor, which identifies the log and its origin.
     pub descriptor: LogDescriptor,
-    /// Durable contiguous entries.
+    /// The height and last hash of the durable contiguous prefix.
     pub head: Head,
 }
 
-/// An entry beyond a gap, as found in the store at start.
+/// The position and hashes of a stored entry outside the contiguous prefix of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AheadRow {
-    /// Its place.
+    /// The sequence number of the entry.
     pub seq: u64,
-    /// Its hash.
+    /// The hash of the entry.
     pub hash: EntryHash,
-    /// The hash of its predecessor.
+    /// The hash of the preceding entry.
     pub prev: EntryHash,
 }
 
@@ -59,41 +59,42 @@ struct Ahead {
     durable: bool,
 }
 
-/// One log.
+/// The in-memory state of one log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogState {
     pub(crate) checked: CheckedLog,
-    /// Contiguous entries accepted, staged ones included.
+    /// The head of the contiguous prefix, including staged entries.
     accepted: Head,
-    /// Contiguous entries on disk: what may be told.
+    /// The head of the durable contiguous prefix. Only this head may be advertised.
     durable: Head,
+    /// Entries beyond a gap, by sequence number.
     ahead: BTreeMap<u64, Ahead>,
-    /// On disk, and contiguous since a gap was closed, which is not on disk yet.
+    /// Durable entries that became contiguous through an entry that is not durable yet.
     closing: BTreeSet<u64>,
-    /// Latest entries of the contiguous part: most that come twice are among them.
+    /// Hashes of the latest contiguous entries, which identify most duplicates without a store lookup.
     recent: VecDeque<(u64, EntryHash)>,
-    /// Where the log ends and why, if its origin contradicted itself.
+    /// The fork of this log, if its origin has equivocated.
     pub(crate) fork: Option<Fork>,
-    /// Where it ends because its key is revoked. A fork lies below that.
+    /// The end set by a revocation of the origin's key. Any fork lies below it.
     revocation: Option<truncation::RevokedEnd>,
-    /// An entry beyond the gap turned out not to follow; its place.
+    /// The sequence number of an entry beyond a gap that turned out not to chain to its predecessor.
     broken: Option<u64>,
-    /// The descriptor is not yet on disk.
+    /// Whether the descriptor has yet to be written.
     unsaved: bool,
-    /// Pushes make the contiguous part longer: more of them are likely to be on their way.
+    /// The timing of recent pushes, which predicts whether more are in flight.
     growth: Option<growth::Growth>,
-    /// What its member has erased and pruned. Entries that are gone count as held.
+    /// The erasure and pruning state of the log's member. Pruned entries do not count as missing.
     pub(crate) removals: Arc<DroppedChanges>,
 }
 
-/// All logs.
+/// The in-memory state of all logs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Logs {
     logs: BTreeMap<LogId, LogState>,
-    /// Logs that may have something to be written: all others have not.
+    /// Logs that may have unwritten changes. All other logs have none.
     touched: BTreeSet<LogId>,
     removals: ErasureLedger,
-    /// No batch has the latest of that yet.
+    /// Whether `removals` has changed since it was last added to a batch.
     has_new_statements: bool,
 }
 
@@ -123,7 +124,7 @@ impl LogState {
         self.checked.certificate.member
     }
 
-    /// Whose log it is.
+    /// Returns the member and node that write this log.
     pub(crate) fn owner(&self) -> (MemberCode, NodeKey) {
         (self.member(), self.origin())
     }
@@ -136,12 +137,12 @@ impl LogState {
         self.durable
     }
 
-    /// Places of durable entries beyond the gap, in order.
+    /// Returns the sequence numbers of the durable entries beyond a gap, in ascending order.
     pub(crate) fn ahead_durable(&self) -> impl Iterator<Item = u64> {
         self.ahead.iter().filter(|(_, ahead)| ahead.durable).map(|(seq, _)| *seq)
     }
 
-    /// The last place beyond the gap of which a durable entry is held.
+    /// Returns the highest sequence number of a durable entry beyond a gap.
     pub(crate) fn ahead_last(&self) -> Option<u64> {
         self.ahead.iter().rev().find(|(_, ahead)| ahead.durable).map(|(seq, _)| *seq)
     }
@@ -150,35 +151,36 @@ impl LogState {
         self.ahead.len()
     }
 
-    /// Whether the entry is held, staged ones included.
+    /// Returns whether the entry at `seq` has been accepted, whether or not it is durable.
     pub(crate) fn contains(&self, seq: u64) -> bool {
         seq < self.accepted.height || self.ahead.contains_key(&seq)
     }
 
-    /// The hash of a durable entry beyond the gap.
+    /// Returns the hash of the entry at `seq` if it is durable and beyond a gap.
     pub(crate) fn hash_ahead(&self, seq: u64) -> Option<EntryHash> {
         self.ahead.get(&seq).filter(|ahead| ahead.durable).map(|ahead| ahead.hash)
     }
 
-    /// Whether the entry is on disk.
+    /// Returns whether the entry at `seq` is durable and not pruned.
     pub(crate) fn contains_durable(&self, seq: u64) -> bool {
         let is_beyond = self.ahead.get(&seq).is_some_and(|ahead| ahead.durable);
         (seq < self.durable.height || is_beyond || self.closing.contains(&seq)) && !self.is_pruned(seq)
     }
 
-    /// The fork place, or that at which a revocation ends the log: nothing from there on belongs to it any more. Without
-    /// either, past everything.
+    /// Returns the first sequence number that a fork or revocation excludes from the log, or `u64::MAX` if there is
+    /// none.
     pub(crate) fn end(&self) -> u64 {
         let revoked = self.revocation.map_or(u64::MAX, |revocation| revocation.end.height());
         self.fork.as_ref().map_or(u64::MAX, |fork| fork.seq).min(revoked)
     }
 
-    /// Whether it is not known yet how much of the log is left: the store is being looked through.
+    /// Returns whether the head is unknown pending a store lookup after a fork or revocation.
     fn is_unresolved(&self) -> bool {
         self.fork.as_ref().is_some_and(|fork| !fork.is_scanned) || self.unresolved_end().is_some()
     }
 
-    /// What of the log is compared with others: contiguous entries, and where it is forked the strays with them.
+    /// Returns the head to advertise in frontiers, or `None` while it is unresolved. For a forked log, the hash also
+    /// covers the strays.
     pub(crate) fn advertised_head(&self) -> Option<Head> {
         match &self.fork {
             Some(fork) => Some(Head { height: self.durable.height.min(fork.seq), head: fork.head()? }),
@@ -187,7 +189,7 @@ impl LogState {
         }
     }
 
-    /// Whether the trunk is whole and durable; its last hash then.
+    /// Returns the last hash of the trunk, if the log is forked and its trunk is complete and durable.
     pub(crate) fn complete_trunk_hash(&self) -> Option<EntryHash> {
         let fork = self.fork.as_ref().filter(|fork| fork.is_scanned && fork.is_saved)?;
         (self.durable.height == fork.seq && !self.ends_in_pruned()).then_some(self.durable.head)
@@ -201,7 +203,7 @@ impl LogState {
     }
 
     fn row(&self) -> LogRow {
-        // A row may be behind its entries.
+        // A row is allowed to lag behind the stored entries, so an empty head is safe while the real one is unknown.
         let head = if self.is_unresolved() { Head::EMPTY } else { self.accepted };
         LogRow { descriptor: self.checked.descriptor.clone(), head }
     }
@@ -216,7 +218,7 @@ impl LogState {
 }
 
 impl Logs {
-    /// Takes a log as the disk has it. A fork that was proved since and is not on disk yet stays known.
+    /// Replaces the state of a log with its state on disk, but keeps an earlier fork that has not been written yet.
     pub(crate) fn restore(&mut self, checked: CheckedLog, head: Head, ahead: Vec<AheadRow>, fork: Option<Fork>) {
         let known = self.logs.remove(&checked.id).and_then(|known| known.fork);
         let mut state = LogState::new(checked, head, false, &self.removals);
@@ -237,7 +239,7 @@ impl Logs {
         self.logs.insert(state.checked.id, state);
     }
 
-    /// A newer charter is in force: what may be of each log, by the member whose it is.
+    /// Updates the role of each log's member after a charter change.
     pub(crate) fn set_roles(&mut self, role_of: impl Fn(MemberCode) -> MemberRole) {
         for state in self.logs.values_mut() {
             state.checked.role = role_of(state.checked.certificate.member);
@@ -252,7 +254,7 @@ impl Logs {
         self.logs.iter()
     }
 
-    /// The height past which entries are no longer of a log: it forked there, or a revocation ends it.
+    /// Returns the first sequence number that a fork or revocation excludes from `log`, or `u64::MAX` if there is none.
     pub(crate) fn end(&self, log: &LogId) -> u64 {
         self.logs.get(log).map_or(u64::MAX, LogState::end)
     }
@@ -265,18 +267,19 @@ impl Logs {
         self.logs.iter().map(|(log, state)| (*log, state.durable.height))
     }
 
-    /// The hash of the strays of a forked log.
+    /// Returns the hash of a forked log's stray set.
     pub(crate) fn stray_set(&self, log: &LogId) -> Option<EntryHash> {
         self.logs.get(log)?.fork.as_ref()?.set()
     }
 
-    /// Whether an entry may be of its log as far as revocations tell. A log is only forgotten if nothing may be of it.
+    /// Returns whether no revocation invalidates `entry`. An unknown log counts as invalid, because a log is removed
+    /// only when none of it remains valid.
     pub(crate) fn covers(&self, entry: &CheckedEntry) -> bool {
         let header = entry.header();
         self.logs.get(&header.log).is_some_and(|state| state.covers(header.seq.0, entry.hash()))
     }
 
-    /// How many logs there are.
+    /// Returns the number of logs.
     pub(crate) fn len(&self) -> usize {
         self.logs.len()
     }
@@ -287,7 +290,7 @@ impl Logs {
         Some(state)
     }
 
-    /// The rows and forks that a batch must write.
+    /// Returns the log rows and fork proofs that the next batch must write.
     pub(crate) fn unsaved(&mut self) -> (Vec<(LogId, LogRow)>, Vec<CheckedFork>) {
         let (mut rows, mut forks) = (Vec::new(), Vec::new());
         let logs = &self.logs;
@@ -310,8 +313,8 @@ impl Logs {
         (rows, forks)
     }
 
-    /// Marks what a batch wrote as durable. Entries accepted since then stay staged. Gives the logs whose strays
-    /// became more.
+    /// Marks the contents of `batch` as durable, and returns the strays that became durable. Entries accepted after the
+    /// batch was built remain staged.
     pub(crate) fn mark_durable(&mut self, batch: &Batch) -> Vec<(LogId, (u64, EntryHash))> {
         let mut forked = BTreeSet::new();
         for (log, row) in &batch.logs {
@@ -320,7 +323,8 @@ impl Logs {
                     forked.insert(*log);
                 }
                 state.unsaved = false;
-                // A row from before the log was found to be forked may go further than its trunk.
+                // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in
+                // flight.
                 if row.head.height > state.durable.height && row.head.height <= state.accepted.height {
                     state.durable = row.head;
                     state.closing = state.closing.split_off(&row.head.height);
@@ -360,8 +364,9 @@ impl Logs {
         strays
     }
 
-    /// Forgets what is held, to be restored from what is on disk. Logs stay described: their descriptors are told
-    /// once on each link and would not come again.
+    /// Clears the entry state of all logs, in preparation for restoring it from disk.
+    ///
+    /// Descriptors are kept, because peers send them only once per link.
     pub(crate) fn reset_entries(&mut self) {
         self.touched.extend(self.logs.keys());
         for state in self.logs.values_mut() {
@@ -375,18 +380,19 @@ impl Logs {
         }
     }
 
-    /// What may be told: durable contiguous heights, and of forked logs what they came to.
+    /// Returns the frontier (version vector): the advertised head of every non-empty log.
     pub(crate) fn frontier(&self) -> Frontier {
         let heads = self.logs.iter().filter_map(|(log, state)| Some((*log, state.advertised_head()?)));
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
     }
 
-    /// Whether the next entry of a log can be appended to it: nothing conflicting lies in its way.
+    /// Returns whether a new entry can safely be appended: the log is known, is not forked, and has no entries beyond a
+    /// gap.
     pub(crate) fn can_append(&self, log: &LogId) -> bool {
         self.logs.get(log).is_some_and(|state| state.ahead.is_empty() && state.fork.is_none())
     }
 
-    /// The next place and predecessor of a log.
+    /// Returns the sequence number and `prev` hash for the next entry of `log`.
     pub(crate) fn next(&self, log: &LogId) -> (Seq, EntryHash) {
         let head = self.logs.get(log).map_or(Head::EMPTY, |state| state.accepted);
         (Seq(head.height), head.head)

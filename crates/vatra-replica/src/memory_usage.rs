@@ -1,5 +1,5 @@
-//! About how many bytes a replica holds in memory: counted by hand from what it keeps, so that a bound can be
-//! tested without an allocator.
+//! Estimate of a replica's memory usage, computed from its collections so that tests can check bounds without
+//! instrumenting the allocator.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use crate::log::LogState;
 use crate::peer::Peer;
 use crate::replica::Replica;
 
-/// A log with its descriptor and certificate.
+/// Approximate size of a log with its descriptor and certificate, in bytes.
 const LOG_BYTES: usize = 700;
-/// What is known of a node, or of an entry that waits or cannot be read, beside what it says.
+/// Approximate overhead of a known node, a buffered entry or a corrupt entry, excluding its payload, in bytes.
 const RECORD_BYTES: usize = 300;
-/// An entry beyond a gap or past a fork, a log in a frontier that is remembered, a request under way.
+/// Approximate size of an entry beyond a gap, a stray, a head in a cached frontier or an in-flight request, in bytes.
 const ITEM_BYTES: usize = 110;
-/// A height or key in a map.
+/// Approximate size of a height or key in a map, in bytes.
 const HEIGHT_BYTES: usize = 40;
 
 impl Replica {
-    /// Bytes held, to within a small factor.
+    /// Returns the memory that this replica uses in bytes, accurate to within a small factor.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let logs: usize = self.logs.iter().map(|(_, log)| log_bytes(log)).sum();
@@ -57,7 +57,7 @@ fn peer_bytes(peer: &Peer) -> usize {
     named * HEIGHT_BYTES + peer.requests.iter().len() * ITEM_BYTES
 }
 
-/// What a node said is kept as it came and as it reads.
+/// Returns the size of a node's beacon and pulse, which are kept both encoded and decoded.
 fn beacon_bytes(known: &KnownBeacon) -> usize {
     let pulse = known.pulse.as_ref().map_or(0, |(_, signed)| signed.body.len());
     RECORD_BYTES + 2 * (known.signed.body.len() + pulse) + known.heights.len() * HEIGHT_BYTES

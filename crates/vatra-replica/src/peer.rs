@@ -1,4 +1,4 @@
-//! The other ends of our links: what each holds, what it is asked for, and what it is to be told.
+//! Per-peer state: reported heights, in-flight requests and queued outgoing messages.
 
 mod cache;
 mod frontiers;
@@ -28,30 +28,30 @@ use path::Path;
 use requests::Requests;
 pub(crate) use requests::{BUDGET_MAX, BUDGET_MIN, OpenRequest};
 
-/// A request that is this old is given up even if it trickles, in milliseconds, and four times its patience.
+/// Maximum duration of a request that keeps making progress, in milliseconds. Four link timeouts are added to it.
 const REQUEST_MS_MAX: u64 = 60_000;
-/// The same for urgent entries alone.
+/// The equivalent of `REQUEST_MS_MAX` for urgent requests.
 const URGENT_REQUEST_MS_MAX: u64 = 10_000;
 
-/// One live link.
+/// The state of one live link.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) since: MonoMs,
-    /// Its hello was accepted.
+    /// Whether the peer's hello was accepted.
     pub(crate) greeted: bool,
-    /// Its clock minus ours when it said hello, in milliseconds.
+    /// The peer's clock minus ours at the time of its hello, in milliseconds.
     pub(crate) clock_ahead_ms: i64,
     pub(crate) path: Path,
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
     pub(crate) outgoing: Outgoing,
-    /// Logs of which it was given entries from beyond a gap on this link.
+    /// How far the stranded entries of each log have been sent on this link.
     pub(crate) stranded_progress: BTreeMap<LogId, StrandedProgress>,
-    /// Its hello, which the charter in force does not admit and the one that it names may.
+    /// The peer's hello, kept until the newer charter that it names arrives and possibly admits the peer.
     pending_hello: Option<Box<Hello>>,
-    /// The state of our charter that it was told last, and how often there was reason to since.
+    /// The state hash of the last charter sent to the peer, and the number of mismatches seen since.
     charter_sent: Option<([u8; 32], u32)>,
-    /// The frontier of ours that it says it heard last, until it is told the next.
+    /// The frontier hash from the peer's last `Resume`, kept until we send it the next frontier.
     resume_from: Option<[u8; 32]>,
 }
 
@@ -72,26 +72,27 @@ impl Peer {
         }
     }
 
-    /// How long a request may go without progress, in milliseconds: from the round trip, and from the time that
-    /// what was asked for takes at the rate at which answers come.
+    /// Returns how long a request may go without progress, in milliseconds: the link timeout plus the expected transfer
+    /// time.
     pub(crate) fn timeout_ms(&self) -> u64 {
         self.path.timeout_ms() + self.requests.transfer_ms()
     }
 
-    /// When a request is given up, unless it moves on: it stands still, or it trickles for ever.
+    /// Returns the time at which `request` times out, either for lack of progress or for exceeding its maximum
+    /// duration.
     fn request_deadline(&self, request: &OpenRequest) -> MonoMs {
         let duration_max = if request.want.classes.is_urgent() { URGENT_REQUEST_MS_MAX } else { REQUEST_MS_MAX };
         let endless = request.sent_at.plus(duration_max + 4 * self.path.timeout_ms());
         request.progress_at.plus(self.timeout_ms()).min(endless)
     }
 
-    /// When its next request is given up, unless it moves on, or it may be asked again.
+    /// Returns the time of the next request timeout or the end of the backoff, whichever is earlier.
     fn next_stall(&self) -> Option<MonoMs> {
         let requests = self.requests.iter().map(|request| self.request_deadline(request));
         requests.chain(self.requests.backoff_until()).min()
     }
 
-    /// Gives up requests without progress.
+    /// Cancels and returns the requests that have timed out.
     pub(crate) fn drop_stalled(&mut self, now: MonoMs) -> Vec<OpenRequest> {
         let stalled: Vec<_> =
             self.requests.iter().filter(|request| self.request_deadline(request) <= now).copied().collect();
@@ -100,21 +101,21 @@ impl Peer {
     }
 }
 
-/// All live links, and what is kept of the nodes at their other ends when they break.
+/// All live links, and the peer state that outlives a link.
 #[derive(Default)]
 pub(crate) struct Peers {
     links: BTreeMap<NodeKey, Peer>,
-    /// Nothing is to be said to any peer before this, so that not all are looked at in every step.
+    /// A lower bound on the time of the next queued message to any peer. It avoids scanning all peers on every input.
     due: Option<MonoMs>,
     pub(crate) cache: PeerCache,
-    /// When the last link with a node that has none ended; admitted nodes only.
+    /// The time at which the last link ended, for each admitted node that is not linked now.
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
-    /// Nodes whose charter goes another way than ours, as far as it came to light when they sent it.
+    /// Nodes that sent a charter which diverges from ours.
     pub(crate) with_other_charter: BTreeSet<NodeKey>,
-    /// Number of the next request. Numbers go on over all links, so that a late answer to a lost link's request is never
-    /// taken for another's.
+    /// The next request ID. IDs are shared by all links, so that a late response from a closed link cannot match a
+    /// newer request.
     next_request: u32,
-    /// The peer that was last asked, in turn, for its frontier.
+    /// The last peer polled for its frontier, which is the round-robin cursor.
     last_polled: Option<NodeKey>,
 }
 
@@ -139,7 +140,7 @@ impl Peers {
         self.links.iter_mut()
     }
 
-    /// Those whose hello was accepted.
+    /// Returns the peers whose hello was accepted.
     pub(crate) fn greeted(&self) -> impl Iterator<Item = (&NodeKey, &Peer)> {
         self.links.iter().filter(|(_, peer)| peer.greeted)
     }
@@ -148,18 +149,18 @@ impl Peers {
         self.links.get(peer).is_some_and(|peer| peer.greeted)
     }
 
-    /// The greatest height of a log that any linked peer is known to hold.
+    /// Returns the highest height of `log` reported by any linked peer.
     pub(crate) fn highest(&self, log: &LogId) -> u64 {
         self.links.values().map(|peer| peer.heights.of(log)).max().unwrap_or(0)
     }
 
-    /// How long a push may take at most, over all links, in milliseconds.
+    /// Returns the longest time that a push may take over any link, in milliseconds.
     pub(crate) fn push_wait_ms(&self) -> u64 {
-        // Without links there is nothing to wait for; the time only must not be zero.
+        // Without links no push can arrive, so any non-zero value works.
         self.links.values().map(|peer| peer.path.push_wait_ms()).max().unwrap_or(1_000)
     }
 
-    /// Asks a peer for entries of a log; the number of the request, unless the link is gone.
+    /// Sends a range request and returns its ID, or `None` if the peer is not linked and greeted.
     pub(crate) fn request(&mut self, now: Now, peer: NodeKey, want: Want, effects: &mut Vec<Effect>) -> Option<u32> {
         let want = Want { request: self.next_request_id(), ..want };
         self.links.get_mut(&peer).filter(|peer| peer.greeted)?.requests.begin(now.mono, want);
@@ -167,7 +168,7 @@ impl Peers {
         Some(want.request)
     }
 
-    /// A request was answered to its end, with `more` to be had; what came of it.
+    /// Completes a request on receipt of `Done`, and returns its final state.
     pub(crate) fn finish(&mut self, now: Now, peer: &NodeKey, request: u32, more: bool) -> Option<OpenRequest> {
         let peer = self.links.get_mut(peer)?;
         peer.requests.finish(now.mono, request, peer.path.idle_rtt_ms(), more)
@@ -179,7 +180,7 @@ impl Peers {
         request
     }
 
-    /// Notes logs to announce to each peer for which `due` gives a time, by then at the latest.
+    /// Queues `logs` for announcement to each peer for which `due` returns a deadline.
     pub(crate) fn announce(&mut self, logs: &[LogId], due: impl Fn(&NodeKey, &Peer) -> Option<MonoMs>) {
         for (key, peer) in self.links.iter_mut() {
             if let Some(due) = due(key, peer) {
@@ -189,7 +190,8 @@ impl Peers {
         }
     }
 
-    /// Notes beacons and pulses of nodes to pass on to a peer after a while, more seldom over a metered link.
+    /// Lets `enqueue` add beacons or pulses to a peer's queue. If it returns `true`, schedules sending after `wait_ms`,
+    /// or later on a metered link.
     pub(crate) fn queue_gossip(
         &mut self,
         now: Now,
@@ -204,7 +206,7 @@ impl Peers {
         }
     }
 
-    /// The peers that are to be told something now: of other nodes, and of heights.
+    /// Returns the peers with gossip due and the peers with announcements due.
     pub(crate) fn due_now(&mut self, now: Now) -> (Vec<NodeKey>, Vec<NodeKey>) {
         let is_due = |due: Option<MonoMs>| due.is_some_and(|due| due <= now.mono);
         let due = |which: fn(&Outgoing) -> Option<MonoMs>| {
@@ -216,17 +218,17 @@ impl Peers {
         (gossip_due, announces)
     }
 
-    /// When the next request is given up, unless it moves on, or a peer may be asked again.
+    /// Returns the time of the next request timeout or end of backoff of any peer.
     pub(crate) fn next_stall(&self) -> Option<MonoMs> {
         self.links.values().filter_map(Peer::next_stall).min()
     }
 
-    /// When to look at the peers again; never late.
+    /// Returns the time at which the peers next need attention. It may be early, but is never late.
     pub(crate) fn deadline(&self) -> Option<MonoMs> {
         self.due.into_iter().chain(self.next_stall()).min()
     }
 
-    /// Whether a linked peer has told all that it holds.
+    /// Returns whether the frontier of at least one linked peer is known.
     pub(crate) fn has_any_frontier(&self) -> bool {
         self.greeted().any(|(key, _)| self.cache.get(key).is_some_and(|known| known.received.is_some()))
     }

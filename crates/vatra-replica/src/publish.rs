@@ -1,4 +1,4 @@
-//! This node's own logs: local changes become signed entries, each in the log of its audience.
+//! Local publication: groups local changes into signed entries in this node's log for each audience.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,21 +14,23 @@ use crate::log::{InsertOutcome, LogState};
 use crate::replica::Replica;
 use crate::writes::{EntrySource, Placement};
 
-/// Changes of one `flash` entry: few, so that an urgent alert never waits for the signing, checking and
-/// transfer of a crowd of others, yet more than one, so that a burst does not cost a signature each.
+/// Maximum number of changes in one `flash` entry (ADR 0004).
+///
+/// The limit is low so that an urgent alert does not wait for many others to be signed, verified and transferred. It is
+/// above one so that a burst does not need a signature per change.
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
-/// Bytes of changes of one `flash` entry that has more than one.
+/// Maximum total size of the changes in a `flash` entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 
-/// Logs of exercises that a node's key has at most, until they are pruned: the rest of its room is for real audiences.
+/// Maximum number of unpruned exercise logs per node key. The rest of its log quota is kept for real audiences.
 const EXERCISE_LOGS_MAX: usize = 16;
 
-/// An exercise travels behind all that is urgent, however grave it plays.
+/// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real alerts.
 fn lane(class: Class, readers: &Readers) -> Class {
     if readers.audience().exercise().is_some() { Class::Bulk } else { class }
 }
 
-/// Local changes that wait to be signed.
+/// Local publications that are waiting to be signed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     waiting: Vec<PendingPublication>,
@@ -42,7 +44,7 @@ struct PendingPublication {
     changes: Vec<Vec<u8>>,
 }
 
-/// Where the changes of one call went.
+/// The locations of the changes of one signed publication.
 #[derive(Clone, Debug)]
 pub(crate) struct SignedPublication {
     pub(crate) token: u64,
@@ -56,12 +58,13 @@ impl Outbox {
     }
 }
 
-/// Changes collected for one entry, with the place in `Placed` that each answers.
+/// The changes collected for one entry.
 struct Group {
     class: Class,
     audience: AudienceId,
     changes: Vec<Vec<u8>>,
     bytes: usize,
+    /// For each change, the index of its publication and its index within that publication.
     sources: Vec<(usize, usize)>,
 }
 
@@ -81,7 +84,7 @@ impl Group {
 }
 
 impl Replica {
-    /// Takes changes to be signed; those that no entry can hold are refused.
+    /// Queues a publication for signing, or rejects it if any change is too large for an entry.
     pub(crate) fn handle_publication(
         &mut self,
         (token, class, readers): (u64, Class, Option<Arc<Readers>>),
@@ -99,14 +102,16 @@ impl Replica {
         self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
     }
 
-    /// Goes on writing a sealed log after a start, if it is one of this node's present ones.
+    /// Restores the key of a sealed log after a restart, if this node writes that log in its current incarnation.
     pub fn resume_sealed(&mut self, log: Arc<SealedLog>) {
         if self.is_own(&log.id()) {
             self.identity.sealer.resume(log);
         }
     }
 
-    /// Whether these readers have a log of this node, `me`, or there is room for one. Each new key of a reader takes another.
+    /// Returns whether this node, `me`, already has a log for `readers` or has quota to create one.
+    ///
+    /// Each change to a reader's key requires a new log.
     #[must_use]
     pub fn has_log_quota_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
         self.identity.sealer.has_log(readers)
@@ -114,7 +119,10 @@ impl Replica {
                 && (readers.audience().exercise().is_none() || self.exercise_logs() < EXERCISE_LOGS_MAX))
     }
 
-    /// Whether the node may write to an exercise without a person's word. Anybody can invite it to any number of them.
+    /// Returns whether this node may write to an exercise automatically, without a user's action.
+    ///
+    /// Any member can invite it to any number of exercises, so automatic writes may use only half of the exercise log
+    /// quota.
     #[must_use]
     pub fn has_spare_exercise_quota(&self, audience: &Audience) -> bool {
         self.writes_to(audience) || self.exercise_logs() < EXERCISE_LOGS_MAX / 2
@@ -127,46 +135,48 @@ impl Replica {
         left.count() + self.own_audiences().iter().filter(|audience| audience.exercise().is_some()).count()
     }
 
-    /// The audiences that this node has written to in its present incarnation, or is about to.
+    /// Returns the sealed audiences that this node has written to in its current incarnation, or has queued writes for.
     #[must_use]
     pub fn own_audiences(&self) -> BTreeSet<&Audience> {
         let waiting = self.writes.outbox.waiting.iter().filter_map(|waiting| waiting.readers.as_deref());
         self.identity.sealer.audiences().chain(waiting.map(Readers::audience)).collect()
     }
 
-    /// Whether an audience is among these.
+    /// Returns whether `audience` is one of [`Replica::own_audiences`].
     #[must_use]
     pub fn writes_to(&self, audience: &Audience) -> bool {
         self.identity.sealer.audiences().any(|known| known == audience) || self.own_audiences().contains(audience)
     }
 
-    /// Local changes that wait to be signed.
+    /// Returns the number of local changes that are waiting to be signed.
     #[must_use]
     pub fn unsigned_count(&self) -> usize {
         self.writes.outbox.waiting.iter().map(|waiting| waiting.changes.len()).sum()
     }
 
-    /// What nobody has confirmed in time may be an old copy of itself that shows it nowhere. What waits to be written
-    /// then goes into a new incarnation, so that nothing is numbered twice.
+    /// Starts a new incarnation if a local write is waiting and no peer has confirmed our log in time.
+    ///
+    /// The store may be stale without any local sign of it, and a new incarnation guarantees that no sequence number is
+    /// reused.
     pub(crate) fn confirm_or_begin_incarnation(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.confirm_deadline().is_some_and(|due| due <= now.mono) {
             self.begin_incarnation(IncarnationReason::Unconfirmed, effects);
         }
     }
 
-    /// When a local write that waits for confirmation has waited enough.
+    /// Returns the confirmation deadline, if a local write is waiting for it.
     pub(crate) fn confirm_deadline(&self) -> Option<MonoMs> {
         self.identity.unconfirmed_until().filter(|_| !self.writes.outbox.waiting.is_empty())
     }
 
-    /// Signs what waits, most urgent first, and stages it. Gives each call's places.
+    /// Signs and stages the queued publications, most urgent class first, and returns their locations.
     pub(crate) fn sign_outbox(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<SignedPublication> {
         if self.writes.outbox.waiting.is_empty() || self.identity.unconfirmed_until().is_some() {
             return Vec::new();
         }
         let mut waiting = Vec::new();
         for mut call in std::mem::take(&mut self.writes.outbox.waiting) {
-            // Sealed only now, when the incarnation, and with it the log, is certain.
+            // Seal only now, when the incarnation and therefore the log are final.
             let (audience, sealed) =
                 call.readers.as_ref().map(|readers| self.identity.seal(readers, &mut call.changes)).unzip();
             let audience = audience.unwrap_or(AudienceId::FEDERATION);
@@ -219,8 +229,10 @@ impl Replica {
         seq
     }
 
-    /// Writes entry 0 of this incarnation's log for an audience, unless it is there. `false` if this node may not write: it
-    /// is an observer's, or revoked, or its log cannot be opened.
+    /// Writes entry 0 of this incarnation's log for `audience`, unless it exists.
+    ///
+    /// Returns `false` if this node cannot write, because it is an observer or revoked, or the log cannot be opened or
+    /// appended to.
     fn open_own_log(
         &mut self,
         now: Now,
@@ -250,14 +262,14 @@ impl Replica {
             previous: self.previous_log(audience),
             sealing: sealed.map(SealedLog::sealing),
         };
-        // No sealed alert can be read before entry 0 is there, however urgent it is.
+        // Readers need entry 0 to decrypt any sealed alert, so it must be as urgent as the most urgent of them.
         let class = sealed.map_or(Class::Priority, |log| lane(Class::Flash, log.readers()));
         self.sign_entry(now, class, audience, vec![Change::Open(open).encode()]);
         true
     }
 
-    /// The log of this node's incarnation before, as far as it is held: the one of its logs with the latest entry 0
-    /// is not known here, so the longest is named.
+    /// Returns a reference to this node's log from an earlier incarnation. The order of earlier incarnations is not
+    /// known here, so the longest log is chosen.
     fn previous_log(&self, audience: AudienceId) -> Option<PreviousLog> {
         let me = self.identity.owner();
         let is_earlier = |log: &LogId, state: &LogState| {
@@ -269,7 +281,7 @@ impl Replica {
         Some(PreviousLog { log: *log, height: Seq(head.height), head: head.head })
     }
 
-    /// Whether this node writes a log in its present incarnation, for whichever audience.
+    /// Returns whether this node writes `log` in its current incarnation, for any audience.
     pub fn is_own(&self, log: &LogId) -> bool {
         let is_written_here = |state: &LogState| {
             state.origin() == self.identity.key() && state.checked.descriptor.incarnation == self.identity.incarnation()
@@ -277,7 +289,7 @@ impl Replica {
         *log == self.own_log() || self.logs.get(log).is_some_and(is_written_here)
     }
 
-    /// Leaves this node's own logs, as at a start, and goes on in new ones.
+    /// Stops writing to this node's current logs and starts a new incarnation.
     pub fn abandon_own_logs(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
         self.begin_incarnation(reason, effects);
     }

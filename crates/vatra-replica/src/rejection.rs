@@ -1,58 +1,59 @@
-//! Why something that a peer said or sent is refused.
+//! Reasons for rejecting input from a peer or a file.
 
 use thiserror::Error;
 use vatra_model::charter::AdmitError;
 use vatra_model::fork::ForkError;
 use vatra_model::{EntryError, LogId};
 
-/// A peer's misbehaviour or mistake. Our state did not change by what was refused.
+/// The reason why a message, entry, log or charter was rejected. The rejected item does not change the replicated
+/// state.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Reject {
-    /// It speaks versions that do not overlap with ours.
+    /// The peer's range of protocol versions does not include ours.
     #[error("incompatible protocol version: the peer supports versions {min} to {max}")]
     Version { min: u16, max: u16 },
-    /// It belongs to another federation.
+    /// The peer belongs to a different federation.
     #[error("the two nodes have charters of different federations")]
     OtherFederation,
-    /// Its certificate, or that of a log that it sent, does not hold.
+    /// The certificate of the peer, or of a log that it sent, is invalid or not admitted by the charter.
     #[error(transparent)]
     Admit(#[from] AdmitError),
-    /// A frame or message that cannot be read.
+    /// A frame or message cannot be decoded or is inconsistent.
     #[error("malformed {what}: {detail}")]
     Malformed { what: &'static str, detail: String },
-    /// Entries of a log that it has not described.
+    /// Entries arrived for a log whose descriptor has not been received.
     #[error("received entries of log {0} without its descriptor")]
     UndescribedLog(LogId),
-    /// An entry that does not check.
+    /// An entry failed verification.
     #[error("invalid entry {seq} of log {log}: {source}")]
     Entry {
         log: LogId,
-        /// The place it claims.
+        /// The sequence number that the entry claims.
         seq: u64,
         #[source]
         source: EntryError,
     },
-    /// A log of an exercise in clear.
+    /// A log belongs to an exercise but is not sealed.
     #[error("exercise log {0} is not sealed")]
     ForeignLog(LogId),
-    /// An observer, or a revoked node past its last valid entry, wrote.
+    /// An entry was written by an observer, or with a revoked key after its last valid entry.
     #[error("entry {seq} of log {log} was written by an observer or with a revoked key")]
     NotEntitled { log: LogId, seq: u64 },
-    /// A fork proof that proves nothing.
+    /// A fork proof is invalid.
     #[error("invalid fork proof for log {log}: {source}")]
     Fork {
         log: LogId,
         #[source]
         source: ForkError,
     },
-    /// A bound was reached; what was refused will be asked for again.
+    /// A quota, size limit or rate limit was reached. Rejected data is requested again later.
     #[error("too many {what} (limit {limit})")]
     Full { what: &'static str, limit: usize },
-    /// A charter that does not verify or does not extend ours.
+    /// A charter failed verification or does not extend ours.
     #[error("charter rejected: {0}")]
     Charter(String),
-    /// Something before its hello, or a second hello.
-    #[error("unexpected {0}")]
+    /// A message is not allowed at this point, such as one before the hello or a second hello.
+    #[error("protocol violation: unexpected {0}")]
     Unexpected(&'static str),
 }

@@ -1,5 +1,4 @@
-//! The replica: takes inputs, keeps the state, gives effects. Each concern has its own file; this one decides
-//! which of them an input belongs to.
+//! The [`Replica`] state machine: construction, input dispatch and timers.
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
@@ -17,43 +16,44 @@ use crate::peer::Peers;
 use crate::trust::Trust;
 use crate::writes::Writes;
 
-/// Time between looks at everything that could be missing, in milliseconds.
+/// Interval between full anti-entropy passes, which recover from any missed trigger, in milliseconds.
 const BACKSTOP_MS: u64 = 10_000;
 
-/// What a replica is told once.
+/// The static configuration of a [`Replica`].
 pub struct ReplicaConfig {
-    /// This node's secret key: signs entries and beacons.
+    /// This node's secret key, which signs entries, beacons and pulses.
     pub secret: Secret,
-    /// This node's certificate.
+    /// This node's certificate, which the charter must admit.
     pub certificate: SignedCertificate,
-    /// The charter in force.
+    /// The current charter.
     pub charter: Charter,
-    /// Certificates of other nodes known from configuration or an earlier run.
+    /// Certificates of other nodes, from the configuration or an earlier run.
     pub certificates: Vec<SignedCertificate>,
-    /// Software version, told to peers.
+    /// The software version that is sent to peers in the hello.
     pub software: String,
-    /// Seed of everything that looks random in here, keys of sealed logs included: secret, and new at each start.
+    /// The seed for all randomness, including the keys of sealed logs. It must be secret and different on every start.
     pub seed: [u8; 32],
 }
 
-/// What was found on disk.
+/// The state read from the store at startup.
 #[derive(Debug)]
 pub struct Restored {
-    /// The present incarnation of the store.
+    /// The current incarnation of the store.
     pub incarnation: Incarnation,
-    /// When it began.
+    /// The time at which that incarnation started.
     pub opened: WallMs,
-    /// Starts of this node in this incarnation, this one included.
+    /// Number of times that the node has started in this incarnation, including this start.
     pub boot: u64,
-    /// The highest stamp given or seen.
+    /// The highest hybrid logical clock (HLC) timestamp issued or observed.
     pub hlc: Hlc,
-    /// The logs.
+    /// The state of every stored log.
     pub logs: Vec<RestoredLog>,
 }
 
-/// One node's replica. See the crate documentation for the rules of use.
+/// The replication state machine of one node. See the [crate documentation](crate) for the call sequence.
 ///
-/// Each part owns its state. What takes several parts borrows just those, as `crate::fetch::Fetcher` does.
+/// Each component owns its state. An operation that spans components borrows only those that it needs, as `Fetcher`
+/// does.
 pub struct Replica {
     pub(crate) identity: Identity,
     pub(crate) trust: Trust,
@@ -64,19 +64,21 @@ pub struct Replica {
     pub(crate) fetch: Fetch,
     pub(crate) forks: Forks,
     pub(crate) stranded: StrandedEntries,
-    /// When everything that could be missing is looked at next.
+    /// The time of the next full anti-entropy pass.
     backstop: MonoMs,
-    /// Why stored logs were left out at the start.
+    /// The reasons why stored logs were skipped at startup.
     skipped_logs: Vec<Reject>,
 }
 
 impl Replica {
-    /// A replica with what was found on disk.
+    /// Creates a replica from its configuration and the state read from the store.
     ///
-    /// A stored log that the charter does not admit is left out; [`Replica::left_out`] tells which.
+    /// Stored logs that the charter does not admit are skipped and reported by [`Replica::skipped_logs`].
     ///
     /// # Errors
-    /// [`Reject`] if this node's own certificate is not admitted by the charter, or its own log cannot be restored.
+    ///
+    /// Returns [`Reject`] if the charter does not admit this node's certificate, or if a log of its current incarnation
+    /// cannot be restored.
     pub fn new(mut config: ReplicaConfig, restored: Restored, now: Now) -> Result<Replica, Reject> {
         let mut trust = Trust::new(config.charter.clone()).with_scheme(config.secret.scheme());
         trust.learn_from_node(&config.certificate)?;
@@ -98,7 +100,7 @@ impl Replica {
         };
         let (me, incarnation) = (replica.identity.key(), replica.incarnation());
         for log in restored.logs {
-            // Without an own log its places would be numbered again.
+            // Skipping one of our current logs would reuse its sequence numbers, so that failure is fatal.
             let descriptor = &log.row.descriptor;
             let is_mine = |signed: SignedCertificate| signed.certificate().key == me;
             let is_own = descriptor.incarnation == incarnation
@@ -110,21 +112,24 @@ impl Replica {
         }
         let has_written = replica.next_seq().0 > 0;
         let has_others = replica.trust.nodes().any(|certificate| certificate.key != me);
-        // A copy may be of before the first entry as well; of an incarnation that begins with this start nobody holds any.
+        // A backup may also predate our first entry. Only an incarnation that starts with this boot needs no
+        // confirmation.
         if has_others && (has_written || replica.identity.boot > 1) {
             replica.identity.await_confirmation(now);
         }
         Ok(replica)
     }
 
-    /// Why stored logs were left out at the start: the charter does not admit them, as when a newer one that did was not
-    /// written. They are taken from peers again once a charter admits them.
+    /// Returns the reasons why stored logs were skipped at startup.
+    ///
+    /// This happens if the stored charter does not admit a log, for example because a newer one was never written. The
+    /// log is fetched from peers again once a charter admits it.
     #[must_use]
     pub fn skipped_logs(&self) -> &[Reject] {
         &self.skipped_logs
     }
 
-    /// Takes a log as the disk has it.
+    /// Verifies a stored log against the charter and loads its state.
     pub(crate) fn restore_log(&mut self, log: RestoredLog) -> Result<(), Reject> {
         let checked = self.trust.check_log(log.row.descriptor)?;
         let id = checked.id;
@@ -136,14 +141,16 @@ impl Replica {
             None => None,
         };
         self.logs.restore(checked, log.row.head, log.ahead, fork);
-        // A revoked or departed origin keeps its log but is not admitted again.
+        // A revoked or departed origin keeps its log, but is not admitted as a node again.
         self.learn_writer(&id);
         self.end_log(&id);
         self.forks.check_broken_chain(&id, &mut self.logs);
         Ok(())
     }
 
-    /// Takes one input. Call [`Replica::flush`] after a round of them.
+    /// Processes one input and any expired timers, appending the resulting actions to `effects`.
+    ///
+    /// Call [`Replica::flush`] after each round of inputs.
     pub fn handle(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.identity.set_wall(now.wall);
         match input {
@@ -185,14 +192,14 @@ impl Replica {
         if self.fetch.repair.begin_poll(now.mono) && self.writes.can_write() {
             let lost = self.fetcher().request_repairs(now, effects);
             if lost.iter().any(|log| self.is_own(log)) {
-                // Others may lack it too: what is written from now on must not stand behind it.
+                // Peers may be missing the lost entry too, so new entries must not sit behind a gap that never closes.
                 self.begin_incarnation(IncarnationReason::Corrupt, effects);
             }
         }
         self.forks.issue_lookups(&self.writes, &self.logs, effects);
     }
 
-    /// Does what is due.
+    /// Runs all expired timers.
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
@@ -226,7 +233,7 @@ impl Replica {
         self.fork_exchange().run_timers(now, effects);
     }
 
-    /// When [`crate::Input::Tick`] is due at the latest.
+    /// Returns the time by which the driver must deliver the next input, which may be [`crate::Input::Tick`].
     #[must_use]
     pub fn deadline(&self) -> MonoMs {
         let fetch =
@@ -236,50 +243,50 @@ impl Replica {
         fetch.into_iter().chain(others).flatten().fold(always, MonoMs::min)
     }
 
-    /// Durable contiguous heights: what this node tells others that it holds.
+    /// Returns the frontier (version vector) that this node advertises: the durable contiguous head of each log.
     #[must_use]
     pub fn frontier(&self) -> Frontier {
         self.logs.frontier()
     }
 
-    /// The charter and the nodes known under it.
+    /// Returns the current charter and the nodes known under it.
     #[must_use]
     pub fn trust(&self) -> &Trust {
         &self.trust
     }
 
-    /// What is needed to check a log's entries.
+    /// Returns the descriptor needed to verify the entries of `log`, if the log is known.
     #[must_use]
     pub fn descriptor(&self, log: &LogId) -> Option<&LogDescriptor> {
         self.logs.get(log).map(|state| &state.checked.descriptor)
     }
 
-    /// This node's present incarnation.
+    /// Returns this node's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.identity.incarnation()
     }
 
-    /// The stamp of the last entry written here, or a later one seen.
+    /// Returns the highest hybrid logical clock (HLC) timestamp issued or observed.
     #[must_use]
     pub fn latest_hlc(&self) -> Hlc {
         self.identity.latest_hlc()
     }
 
-    /// This node's present log for the whole federation.
+    /// Returns the ID of this node's current log for the whole federation.
     #[must_use]
     pub fn own_log(&self) -> LogId {
         self.identity.own_log(AudienceId::FEDERATION)
     }
 
-    /// The highest place that this node's next entry gets, in any of its present logs.
+    /// Returns the highest next sequence number across this node's current logs.
     #[must_use]
     pub fn next_seq(&self) -> Seq {
         let own = self.logs.iter().map(|(log, _)| log).filter(|log| self.is_own(log));
         own.map(|log| self.logs.next(log).0).max().unwrap_or_default()
     }
 
-    /// Hash of the last durable entry and how many there are, of any log.
+    /// Returns the durable contiguous height and last hash of `log`. An unknown log has height 0.
     #[must_use]
     pub fn head(&self, log: &LogId) -> Head {
         self.logs.get(log).map_or(Head { height: 0, head: EntryHash::ZERO }, |state| state.durable())

@@ -1,8 +1,8 @@
-//! Numbers from a seed: the core's only source of chance.
+//! Deterministic pseudo-random numbers, derived from a seed that the driver supplies.
 
 use sha2::{Digest, Sha256};
 
-/// A stream of numbers that is a function of its seed (SHA-256 in counter mode).
+/// A deterministic pseudo-random number generator (SHA-256 in counter mode).
 #[derive(Clone, Debug)]
 pub struct SeededRng {
     seed: [u8; 32],
@@ -10,13 +10,13 @@ pub struct SeededRng {
 }
 
 impl SeededRng {
-    /// The stream of this seed.
+    /// Creates a generator. Equal seeds produce equal sequences.
     #[must_use]
     pub fn new(seed: [u8; 32]) -> SeededRng {
         SeededRng { seed, counter: 0 }
     }
 
-    /// The next number.
+    /// Returns the next pseudo-random number.
     pub fn next_u64(&mut self) -> u64 {
         let mut hash = Sha256::new();
         hash.update(self.seed);
@@ -26,7 +26,7 @@ impl SeededRng {
         u64::from_le_bytes(*bytes.first_chunk().expect("a SHA-256 hash has 32 bytes"))
     }
 
-    /// A number below `bound`, or 0 when `bound` is 0.
+    /// Returns a pseudo-random number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64().checked_rem(bound).unwrap_or(0)
     }

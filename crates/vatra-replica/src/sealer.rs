@@ -1,4 +1,4 @@
-//! The keys of the sealed logs that this node writes in its present incarnation.
+//! Key management and encryption for the sealed logs that this node writes in its current incarnation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use vatra_model::pack::Packer;
 use vatra_model::{Audience, AudienceId, LogId, Realm};
 use vatra_seal::{LogKey, Readers, SealedLog};
 
-/// One log for each audience and set of keys.
+/// This node's sealed logs, one for each combination of audience and reader keys.
 pub(crate) struct Sealer {
     seed: [u8; 32],
     key_count: u64,
     logs: BTreeMap<Readers, (AudienceId, Arc<SealedLog>)>,
-    /// Made for the first sealed change: it is large.
+    /// The compressor. It is large, so it is allocated on the first sealed change.
     packer: Option<Packer>,
 }
 
@@ -21,7 +21,8 @@ impl Sealer {
         Sealer { seed, key_count: 0, logs: BTreeMap::new(), packer: None }
     }
 
-    /// Seals changes in the log of their readers, which gets a key if it is new; `id_of` names this node's logs.
+    /// Encrypts `changes` in place with the log key for `readers`, deriving a new key if needed. `id_of` maps an
+    /// audience ID to this node's log ID.
     pub(crate) fn seal(
         &mut self,
         readers: &Readers,
@@ -61,7 +62,7 @@ impl Sealer {
         self.logs.keys().map(Readers::audience)
     }
 
-    /// A new incarnation has new logs with new keys.
+    /// Drops all keys, because a new incarnation writes new logs with new keys.
     pub(crate) fn clear(&mut self) {
         self.logs.clear();
     }

@@ -1,4 +1,4 @@
-//! What a replica can say about itself and the federation, honestly: from what it holds and has heard.
+//! Status reports on this replica and the federation, based only on local state and on what other nodes advertised.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,131 +8,132 @@ use crate::gossip::Cost;
 use crate::input::Now;
 use crate::replica::Replica;
 
-/// Everything that status views show.
+/// A snapshot of the replica's state for status pages and health checks.
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
-    /// This node.
+    /// This node's key.
     pub node: NodeKey,
-    /// Its member.
+    /// This node's member.
     pub member: MemberCode,
-    /// The incarnation of its store.
+    /// The current incarnation of the store.
     pub incarnation: Incarnation,
-    /// When that incarnation began.
+    /// The time at which that incarnation started.
     pub opened: WallMs,
-    /// Charter epoch in force.
+    /// The current charter epoch.
     pub charter_epoch: u64,
-    /// Hash of that epoch.
+    /// The hash of that epoch.
     pub charter_hash: [u8; 32],
-    /// Hash of the durable frontier.
+    /// The hash of the durable frontier.
     pub frontier_hash: [u8; 32],
-    /// Live links, by node.
+    /// The live links, sorted by node key.
     pub links: Vec<LinkStatus>,
-    /// Every other node heard of or admitted, by key.
+    /// All other nodes that are admitted or have sent a beacon, sorted by key.
     pub nodes: Vec<NodeStatus>,
-    /// What is missing, per member that wrote it.
+    /// The replication lag for each member's logs.
     pub behind: BTreeMap<MemberCode, MemberLag>,
-    /// Logs held, by id.
+    /// The known logs, sorted by ID.
     pub logs: Vec<LogStatus>,
-    /// Logs that peers hold and this node does not take: there is no room for them, or nothing may be of them.
+    /// Number of peers' logs that this node rejected, because they exceed a quota or cannot contain valid entries.
     pub rejected_logs: usize,
-    /// Entries held that cannot be read and are being fetched again.
+    /// Number of corrupt entries awaiting repair.
     pub corrupt: usize,
 }
 
-/// A live link.
+/// The status of a live link.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
-    /// The node at the other end.
+    /// The peer at the other end.
     pub node: NodeKey,
-    /// Measured round trip in milliseconds.
+    /// The measured round-trip time, in milliseconds.
     pub rtt_ms: u32,
-    /// Cost class.
+    /// The higher of the cost classes reported by the two ends.
     pub cost: Cost,
-    /// Since when.
+    /// The time at which the link was established.
     pub since: MonoMs,
-    /// Hellos were exchanged.
+    /// Whether the peer's hello was accepted.
     pub greeted: bool,
-    /// Its clock minus ours, in milliseconds.
+    /// The peer's clock minus ours, in milliseconds.
     pub clock_ahead_ms: i64,
 }
 
-/// Another node as its beacons show it.
+/// The status of another node, derived from its beacons and our links.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
-    /// The node.
+    /// The node's key.
     pub node: NodeKey,
-    /// Its member, if its certificate is known.
+    /// The node's member, if its certificate is known.
     pub member: Option<MemberCode>,
-    /// When its last beacon came; `None` if none did.
+    /// The time at which its last beacon or pulse arrived, or `None` if none has.
     pub last_seen: Option<MonoMs>,
-    /// The incarnation of its store, as that beacon tells.
+    /// The incarnation reported in its last beacon.
     pub incarnation: Option<Incarnation>,
-    /// Its store takes writes.
+    /// Whether it last advertised its store as writable.
     pub writable: bool,
-    /// Its frontier hash.
+    /// The frontier hash that it last advertised, or zeros if there is none.
     pub frontier_hash: [u8; 32],
-    /// A path of live links leads to it, and it was heard over one since our own link with it ended.
+    /// Whether a path of live links leads to the node. If our own link to it has ended, its advertisements must also
+    /// confirm that path.
     pub reachable: bool,
-    /// Hellos were exchanged on a live link with it.
+    /// Whether there is a live link to the node, on which its hello was accepted.
     pub linked: bool,
-    /// When the last link with it ended; `None` while one is live, or if there was none since the start.
+    /// The time at which the last link to it ended. `None` while it is linked, or if it has not been linked since
+    /// startup.
     pub unlinked_since: Option<MonoMs>,
-    /// Its charter has another epoch than ours under the same number.
+    /// Whether its charter has diverged from ours, with different contents for the same epoch number.
     pub has_other_charter: bool,
 }
 
-/// How far this node is behind one member's logs, and how it hears of the member, as far as it can know.
+/// This node's replication lag behind one member's logs, and its connectivity to that member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberLag {
-    /// Entries known to exist and not held.
+    /// Number of entries that are known to exist but are missing here.
     pub entries: u64,
-    /// For how long some were missing, in milliseconds.
+    /// The duration of the longest current lag, in milliseconds.
     pub behind_ms: u64,
-    /// Milliseconds until they are here, at the pace of the last seconds; `None` if nothing is missing or comes.
+    /// Estimated milliseconds to catch up at the recent rate. `None` if nothing is missing or no entries are arriving.
     pub eta_ms: Option<u64>,
-    /// A link with one of its nodes is live. Never for the member of this node, unless it has others.
+    /// Whether there is a live link to one of the member's nodes. For this node's own member, only other nodes count.
     pub linked: bool,
-    /// A path of live links leads to one of its nodes.
+    /// Whether a path of live links leads to one of the member's nodes.
     pub reachable: bool,
-    /// When the last link with any of its nodes ended; `None` while one is live, or if there was none.
+    /// The time at which the last link to any of its nodes ended. `None` while one is linked, or if none ever was.
     pub unlinked_since: Option<MonoMs>,
-    /// When any of its nodes was last heard of.
+    /// The time at which a beacon or pulse of any of its nodes last arrived.
     pub last_seen: Option<MonoMs>,
 }
 
-/// One log.
+/// The status of one log.
 #[derive(Clone, Debug)]
 pub struct LogStatus {
-    /// Its id.
+    /// The ID of the log.
     pub log: LogId,
-    /// Who writes it.
+    /// The node that writes the log.
     pub origin: NodeKey,
-    /// Of which member.
+    /// The member of that node.
     pub member: MemberCode,
-    /// Durable contiguous entries.
+    /// The height and last hash of the durable contiguous prefix.
     pub head: Head,
-    /// Entries held beyond a gap.
+    /// Number of entries beyond a gap.
     pub ahead: usize,
-    /// Where the log ends because its origin contradicted itself.
+    /// The fork point, if the origin has equivocated.
     pub forked: Option<u64>,
-    /// Entries held at and past that place.
+    /// Number of entries at or after the fork point.
     pub strays: usize,
 }
 
-/// Which nodes hold an entry.
+/// The delivery state of an entry: the nodes that are known to have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reach {
-    /// Nodes that hold it, this one included if it does, by key.
+    /// The nodes that have the entry, including this node if it does.
     pub holders: BTreeSet<NodeKey>,
-    /// Admitted nodes that are not known to hold it.
+    /// The admitted nodes that are not known to have the entry.
     pub others: BTreeSet<NodeKey>,
-    /// Contiguous entries of the log that each node is known to hold; nodes that said nothing of the log are left
-    /// out.
+    /// The contiguous height of the entry's log at each node. Nodes that have not reported the log are omitted.
     pub heights: BTreeMap<NodeKey, u64>,
 }
 
 impl Replica {
-    /// The state of this replica and what it knows of others.
+    /// Returns a snapshot of this replica's state and of its knowledge about other nodes.
     #[must_use]
     pub fn status(&self, now: Now) -> ReplicaStatus {
         ReplicaStatus {
@@ -187,7 +188,7 @@ impl Replica {
         others.map(status).collect()
     }
 
-    /// Whether a node has another epoch than this one under the same number.
+    /// Returns whether a node's charter has different contents from ours for the same epoch number.
     fn has_other_charter(&self, node: &NodeKey) -> bool {
         let differs = |latest: &crate::gossip::KnownBeacon| {
             let ours = self.trust.charter().short_hash(latest.beacon.charter_epoch);
@@ -196,15 +197,17 @@ impl Replica {
         self.peers.with_other_charter.contains(node) || self.gossip.beacons().get(node).is_some_and(differs)
     }
 
-    /// The nodes to which a path of live links leads. The map itself is renewed only when something is to be sent along it.
+    /// Returns the other nodes to which a path of live links leads, according to the latest beacons.
     #[must_use]
     pub fn reachable(&self) -> BTreeSet<NodeKey> {
         let me = self.identity.key();
         self.gossip.topology_snapshot(me, &self.peers).reachable(&me)
     }
 
-    /// Whether what was last heard of a node can have come after our own link with it ended. Until its other neighbours
-    /// notice that it is gone, the map alone has a path to it.
+    /// Returns whether a node's latest advertisement could postdate the end of our own link to it.
+    ///
+    /// The topology alone is not enough, because it keeps a path to a failed node until its other neighbours notice the
+    /// failure.
     fn is_seen_since_unlink(&self, node: &NodeKey) -> bool {
         let (Some(unlinked_at), Some(latest)) = (self.peers.unlinked.get(node), self.gossip.beacons().get(node)) else {
             return true;
@@ -213,7 +216,7 @@ impl Replica {
             || latest.beacon.neighbours.iter().all(|neighbour| neighbour.node != self.identity.key())
     }
 
-    /// Per member: the heights that are believed to exist, minus what is held.
+    /// Returns the lag and connectivity of each member.
     fn behind(&self, now: Now) -> BTreeMap<MemberCode, MemberLag> {
         let mut lags: BTreeMap<MemberCode, MemberLag> = BTreeMap::new();
         for member in &self.trust.charter().current().members {
@@ -250,13 +253,13 @@ impl Replica {
         self.logs.iter().map(status).collect()
     }
 
-    /// Which nodes hold an entry, from what they announced.
+    /// Returns the nodes that are known to have an entry, based on their advertised heights.
     #[must_use]
     pub fn reach(&self, log: &LogId, seq: Seq) -> Reach {
         let (state, heights) = (self.logs.get(log), self.known_heights(log));
         let is_stray = state.is_some_and(|state| state.end() <= seq.0);
         let nodes = heights.iter().filter(|(node, height)| match is_stray {
-            // Heights tell nothing of strays: those that are known to hold the same of them hold this one.
+            // Heights do not cover strays. A peer has this stray if its set hash equals ours.
             true => self.forks.strays.are_shared(node, log, &self.logs),
             false => **height > seq.0,
         });
@@ -269,7 +272,7 @@ impl Replica {
         Reach { holders, others, heights }
     }
 
-    /// How far every node is known to hold a log, this one included.
+    /// Returns the highest known height of `log` at each node, including this one.
     fn known_heights(&self, log: &LogId) -> BTreeMap<NodeKey, u64> {
         let own = self.logs.get(log).map(|state| (self.identity.key(), state.durable().height));
         let announced =
@@ -283,21 +286,23 @@ impl Replica {
         heights
     }
 
-    /// How many logs that peers hold this node does not take, as [`ReplicaStatus::rejected_logs`].
+    /// Returns the number of rejected logs, as in [`ReplicaStatus::rejected_logs`].
     #[must_use]
     pub fn rejected_logs(&self) -> usize {
         self.fetch.rejected_count()
     }
 
-    /// Whether an entry is held, durable or about to be.
+    /// Returns whether an entry has been accepted, whether or not it is durable yet.
     #[must_use]
     pub fn has_entry(&self, log: &LogId, seq: Seq) -> bool {
         self.logs.get(log).is_some_and(|state| state.contains(seq.0))
     }
 
-    /// The heights that a node has told, in its beacons and over a link. Empty for a node that was not heard since
-    /// this one started. A log of which it seems to hold another chain is left out until the fork is found: what it holds
-    /// there may be other entries than ours, and pruning their places would lose them.
+    /// Returns the heights that `node` has reported in gossip or over a link. The map is empty if it has reported none
+    /// since startup.
+    ///
+    /// A log is omitted while a fork is being located with that node. The node may have different entries at the same
+    /// sequence numbers, and pruning on the basis of its height would lose them.
     #[must_use]
     pub fn heights_of(&self, node: &NodeKey) -> BTreeMap<LogId, u64> {
         let mut heights = self.gossip.beacons().get(node).map(|latest| latest.heights.clone()).unwrap_or_default();
@@ -309,7 +314,7 @@ impl Replica {
         heights
     }
 
-    /// The median of what the clocks of other nodes showed when they were last heard.
+    /// Returns the median of the wall-clock times in other nodes' latest advertisements, or `None` if there are none.
     #[must_use]
     pub fn median_remote_clock(&self) -> Option<WallMs> {
         let latest = self
@@ -322,13 +327,13 @@ impl Replica {
         clocks.get(clocks.len() / 2).copied()
     }
 
-    /// The hash of what each node said last that it holds.
+    /// Returns the frontier hash that each node last advertised.
     #[must_use]
     pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, [u8; 32]> {
         self.gossip.beacons().iter().map(|(node, latest)| (*node, latest.frontier_hash())).collect()
     }
 
-    /// All logs of which anything is described, by id.
+    /// Returns the IDs of all registered logs, in ascending order.
     pub fn known_logs(&self) -> impl Iterator<Item = LogId> {
         self.logs.iter().map(|(log, _)| *log)
     }

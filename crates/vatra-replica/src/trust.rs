@@ -1,4 +1,4 @@
-//! Whom we believe: the charter in force and the node certificates seen under it.
+//! Trust store: the current charter and the node certificates that it admits.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,23 @@ use vatra_model::{AudienceId, ForkProof, InjectedScheme, LogId, MemberCode, Node
 use crate::input::Reject;
 use crate::log::CheckedFork;
 
-/// Node certificates that are remembered; and of one member, so that none keeps the nodes of others out.
+/// Maximum number of stored node certificates.
 const CERTIFICATES_MAX: usize = 4096;
+/// Maximum number of stored certificates per member, so that one member cannot displace the nodes of others.
 const CERTIFICATES_PER_MEMBER_MAX: usize = 256;
 
-/// The charter and the nodes known under it. Cheap to clone behind an `Arc`; never changes by arrival order.
+/// The current charter and the nodes known under it, used to verify logs, beacons, pulses and fork proofs.
+///
+/// Put a clone behind an `Arc` to verify on other threads. Of two certificates from the same member for one node, the
+/// higher serial wins regardless of arrival order.
 #[derive(Clone, Debug)]
 pub struct Trust {
     charter: Charter,
-    /// How nodes sign entries and beacons; certificates and charters are always Ed25519.
+    /// The signature scheme for entries and beacons. Certificates and charters always use Ed25519.
     scheme: InjectedScheme,
     nodes: BTreeMap<NodeKey, KnownNode>,
-    /// Certificates known from the start; a newer charter may admit those that an older one did not.
+    /// The certificates supplied at startup. They are kept because a newer charter may admit those that the current one
+    /// does not.
     configured: Vec<SignedCertificate>,
 }
 
@@ -30,44 +35,45 @@ struct KnownNode {
     signed: SignedCertificate,
     public: Public,
     role: MemberRole,
-    /// The node itself has shown the certificate, or signs what it writes for this member.
+    /// Whether the node has consented to this membership, by presenting the certificate itself or by writing under it.
     has_consented: bool,
 }
 
-/// A log whose descriptor was checked against the charter.
+/// A log whose descriptor has been verified against the charter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedLog {
-    /// Its id.
+    /// The ID of the log.
     pub id: LogId,
-    /// What was checked.
+    /// The verified descriptor.
     pub descriptor: LogDescriptor,
-    /// Whose log it is.
+    /// The certificate of the node that writes the log.
     pub certificate: NodeCertificate,
-    /// What may be of it: entries of members, and of those that were members in any epoch.
+    /// The role that decides whether the log may contain entries. It is `Member` if the owner was a full member in any
+    /// epoch (ADR 0033).
     pub role: MemberRole,
-    /// The origin's key.
+    /// The origin's public key, which verifies the entries.
     pub public: Public,
 }
 
-/// A beacon whose signature and certificate were checked.
+/// A beacon whose signature has been verified against an admitted node's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedBeacon {
-    /// As it came, to be passed on.
+    /// The beacon as received, for relaying.
     pub signed: SignedBeacon,
-    /// What it says.
+    /// The decoded contents.
     pub beacon: Beacon,
-    /// The certificate that it brought.
+    /// The certificate that the beacon carried, if any.
     pub certificate: Option<SignedCertificate>,
 }
 
 impl Trust {
-    /// Trust in a charter's members, with no node known yet.
+    /// Creates a trust store for `charter` with no known nodes.
     #[must_use]
     pub fn new(charter: Charter) -> Trust {
         Trust { charter, scheme: None, nodes: BTreeMap::new(), configured: Vec::new() }
     }
 
-    /// The same trust, verifying entries and beacons as a simulated world signs them.
+    /// Replaces the signature scheme for entries and beacons, for use in simulations (ADR 0019).
     #[must_use]
     pub fn with_scheme(self, scheme: InjectedScheme) -> Trust {
         Trust { scheme, ..self }
@@ -77,27 +83,33 @@ impl Trust {
         Ok(Public::new(&key.0)?.with_scheme(self.scheme.clone()))
     }
 
-    /// The charter in force.
+    /// Returns the current charter.
     #[must_use]
     pub fn charter(&self) -> &Charter {
         &self.charter
     }
 
-    /// Remembers the node of a certificate that somebody else than this node gave, such as an operator; `true` if it
-    /// was new or its certificate newer. A certificate shows nobody's consent but its member's, so one that gives a
-    /// known node to another member changes nothing.
+    /// Adds a certificate supplied by a third party, such as an operator. Returns `true` if the node is new or the
+    /// certificate is newer.
+    ///
+    /// A certificate proves only the member's consent and not the node's, so one that assigns a known node to a
+    /// different member is ignored.
     ///
     /// # Errors
-    /// [`AdmitError`] if the charter does not admit it.
+    ///
+    /// Returns [`AdmitError`] if the charter does not admit the certificate.
     pub fn learn(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
         self.remember(signed, false)
     }
 
-    /// The same of a certificate that the node itself has shown, or under which it writes. Where somebody else had
-    /// given it to another member, that counts no more; the first member that it agreed to stays its own.
+    /// Adds a certificate that the node presented itself or has written under. Returns `true` if it was stored.
+    ///
+    /// It overrides a third party's certificate that assigned the node to a different member. The first member that a
+    /// node consents to is final.
     ///
     /// # Errors
-    /// [`AdmitError`] if the charter does not admit it.
+    ///
+    /// Returns [`AdmitError`] if the charter does not admit the certificate.
     pub fn learn_from_node(&mut self, signed: &SignedCertificate) -> Result<bool, AdmitError> {
         self.remember(signed, true)
     }
@@ -138,23 +150,23 @@ impl Trust {
         Ok(true)
     }
 
-    /// Whether another node of this one's member can be remembered.
+    /// Returns whether another certificate of this member fits within the limits.
     fn has_capacity(&self, signed: &SignedCertificate) -> bool {
         let member = signed.certificate().member;
         let of_member = self.nodes.values().filter(|known| known.signed.certificate().member == member).count();
         self.nodes.len() < CERTIFICATES_MAX && of_member < CERTIFICATES_PER_MEMBER_MAX
     }
 
-    /// Remembers the nodes of certificates that are known from configuration or an earlier run.
+    /// Adds the certificates known from the configuration or an earlier run.
     pub(crate) fn configure(&mut self, certificates: Vec<SignedCertificate>) {
         for certificate in &certificates {
-            // One that the charter does not admit is simply not trusted.
+            // A certificate that the charter does not admit is not an error: the node is just not trusted.
             let _ = self.learn(certificate);
         }
         self.configured = certificates;
     }
 
-    /// Replaces the charter and forgets the nodes that it no longer admits. `own` is this node's certificate.
+    /// Replaces the charter and drops the nodes that it no longer admits. `own` is this node's certificate.
     pub(crate) fn install(&mut self, charter: Charter, own: &SignedCertificate) {
         self.charter = charter;
         let charter = &self.charter;
@@ -165,49 +177,52 @@ impl Trust {
             }
             Err(_) => false,
         });
-        // Ours was forgotten if an epoch named our member no more, and this one does again.
+        // Our own certificate was dropped if an earlier epoch removed our member, and this epoch may list it again.
         let _ = self.learn_from_node(own);
         let configured = std::mem::take(&mut self.configured);
         self.configure(configured);
     }
 
-    /// Admitted nodes, by key.
+    /// Returns the certificates of all admitted nodes, sorted by key.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeCertificate> {
         self.nodes.values().map(|known| known.signed.certificate())
     }
 
-    /// The certificate of an admitted node.
+    /// Returns the certificate of an admitted node.
     #[must_use]
     pub fn node(&self, key: &NodeKey) -> Option<&NodeCertificate> {
         self.nodes.get(key).map(|known| known.signed.certificate())
     }
 
-    /// The member of an admitted node.
+    /// Returns the member of an admitted node.
     #[must_use]
     pub fn member(&self, key: &NodeKey) -> Option<MemberCode> {
         self.node(key).map(|certificate| certificate.member)
     }
 
-    /// What an admitted node may do.
+    /// Returns the role of an admitted node.
     pub(crate) fn role(&self, key: &NodeKey) -> Option<MemberRole> {
         self.nodes.get(key).map(|known| known.role)
     }
 
-    /// Whether a pulse is its node's; `Ok(false)` when the node is not known.
+    /// Verifies that `node` signed a pulse. Returns `Ok(false)` if the node is unknown.
     ///
     /// # Errors
-    /// [`Reject`] if it does not verify.
+    ///
+    /// Returns [`Reject`] if the signature is invalid.
     pub fn check_pulse(&self, signed: &SignedPulse, node: &NodeKey) -> Result<bool, Reject> {
         let Some(known) = self.nodes.get(node) else { return Ok(false) };
         let malformed = |e: VerifyError| Reject::Malformed { what: "pulse", detail: e.to_string() };
         signed.verify(&known.public).map(|()| true).map_err(malformed)
     }
 
-    /// Checks whose log it is. The log of a member that has left, or of a revoked node, is still a log: what was
-    /// written in time stays valid.
+    /// Verifies a log descriptor against the charter.
+    ///
+    /// Logs of former members and revoked nodes are accepted, because their earlier entries remain valid.
     ///
     /// # Errors
-    /// [`Reject`] if the certificate does not hold or the log is not one that this version keeps.
+    ///
+    /// Returns [`Reject`] if the certificate is invalid, or if the log belongs to an exercise but is not sealed.
     pub fn check_log(&self, descriptor: LogDescriptor) -> Result<CheckedLog, Reject> {
         let signed = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let certificate = signed.certificate().clone();
@@ -226,10 +241,11 @@ impl Trust {
         Ok(CheckedLog { id, descriptor, certificate, role, public })
     }
 
-    /// Checks a fork proof: whose log it is of, and that its origin signed both headers.
+    /// Verifies a fork proof: the log's descriptor, and the origin's signatures on two conflicting headers.
     ///
     /// # Errors
-    /// [`Reject`] if it proves nothing.
+    ///
+    /// Returns [`Reject`] if the descriptor or the proof is invalid.
     pub fn check_fork(&self, proof: ForkProof) -> Result<(CheckedLog, CheckedFork), Reject> {
         let log = self.check_log(proof.log.clone())?;
         let fork_seq = proof.check(log.id, &log.public).map_err(|source| Reject::Fork { log: log.id, source })?;
@@ -237,11 +253,13 @@ impl Trust {
         Ok((log, fork))
     }
 
-    /// Checks a beacon: its node must be known, or bring a certificate that the charter admits.
-    /// `Ok(None)` when it is of an unknown node and brings none: a complete one will follow.
+    /// Verifies a beacon. Its node must be known, or the beacon must carry a certificate that the charter admits.
+    ///
+    /// Returns `Ok(None)` for a beacon of an unknown node without a certificate. A later beacon will carry one.
     ///
     /// # Errors
-    /// [`Reject`] if it is malformed or does not verify.
+    ///
+    /// Returns [`Reject`] if the beacon is malformed, its signature is invalid, or its certificate is not admitted.
     pub fn check_beacon(&self, signed: SignedBeacon) -> Result<Option<CheckedBeacon>, Reject> {
         let malformed = |detail: String| Reject::Malformed { what: "beacon", detail };
         let beacon = signed.beacon().map_err(|e| malformed(e.to_string()))?;

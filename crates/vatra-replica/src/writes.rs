@@ -1,4 +1,4 @@
-//! What waits for the disk: one batch at a time is made of everything staged, and what becomes of it is told.
+//! Group commit: collects all staged changes into one batch at a time, and handles the result of writing it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use crate::input::{Batch, Effect, Event, IncarnationReason, Now, RestoredLog};
 use crate::publish::{Outbox, SignedPublication};
 use crate::replica::Replica;
 
-/// Time after a failed write before the next is tried, in milliseconds.
+/// Delay after a failed write before the next attempt, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 
-/// How an entry came.
+/// The way in which an entry reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntrySource {
     Local,
@@ -22,7 +22,7 @@ pub(crate) enum EntrySource {
 }
 
 impl EntrySource {
-    /// The peer that gave it.
+    /// Returns the peer that sent the entry, if any.
     pub(crate) fn peer(self) -> Option<NodeKey> {
         match self {
             EntrySource::Pushed(peer) | EntrySource::Fetched(peer) => Some(peer),
@@ -30,13 +30,13 @@ impl EntrySource {
         }
     }
 
-    /// Whether it came along the tree of its origin, or is its first.
+    /// Returns whether the entry was written here or arrived by push, and so travels along its origin's broadcast tree.
     pub(crate) fn is_along_tree(self) -> bool {
         matches!(self, EntrySource::Local | EntrySource::Pushed(_))
     }
 }
 
-/// An accepted entry that is not yet durable.
+/// An accepted entry that is not in a batch yet.
 #[derive(Clone, Debug)]
 struct Staged {
     entry: Arc<CheckedEntry>,
@@ -44,18 +44,18 @@ struct Staged {
     placement: Placement,
 }
 
-/// Where an entry is kept.
+/// The way in which an entry is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// In its place in its log.
+    /// At its sequence number in its log.
     InPlace,
-    /// Beside its log, which is forked.
+    /// As a stray of its forked log.
     Stray,
-    /// In its place, where it was before and can no longer be read.
+    /// At its sequence number, replacing a corrupt copy.
     Repair,
 }
 
-/// A batch that the caller is writing.
+/// A batch that the driver is writing.
 #[derive(Debug)]
 struct InFlight {
     batch: Arc<Batch>,
@@ -63,7 +63,7 @@ struct InFlight {
     publications: Vec<SignedPublication>,
 }
 
-/// What is to be written, and what is being written.
+/// The staged changes and the in-flight batch.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     pub(crate) outbox: Outbox,
@@ -72,9 +72,9 @@ pub(crate) struct Writes {
     incarnation: Option<IncarnationReason>,
     in_flight: Option<InFlight>,
     last_batch: u64,
-    /// The store takes no writes; told in beacons.
+    /// Whether the store is read-only. This is advertised in beacons and pulses.
     is_read_only: bool,
-    /// The last write failed: none is tried before.
+    /// The time before which no write is attempted, after a failed write.
     retry: Option<MonoMs>,
 }
 
@@ -83,25 +83,25 @@ impl Writes {
         self.staged.push(Staged { entry, source, placement });
     }
 
-    /// A newer charter is in force.
+    /// Stages a newly installed charter.
     pub(crate) fn stage_charter(&mut self, bytes: Vec<u8>) {
         self.charter = Some(bytes);
     }
 
-    /// Drops staged entries of a log that do not belong to it any more.
+    /// Drops the staged entries of `log` for which `belongs` returns `false`.
     pub(crate) fn retain_of(&mut self, log: &LogId, belongs: impl Fn(&CheckedEntry) -> bool) {
         self.staged.retain(|staged| {
-            // What is put back is only a row.
+            // Keep repairs: they only rewrite a row that is already stored.
             staged.placement == Placement::Repair || staged.entry.header().log != *log || belongs(&staged.entry)
         });
     }
 
-    /// Entries of the batch that is being written.
+    /// Returns the entries of the in-flight batch.
     pub(crate) fn in_flight(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.in_flight.iter().flat_map(|flight| &flight.batch.entries)
     }
 
-    /// All entries that are not known to be durable.
+    /// Returns all staged and in-flight entries.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.staged.iter().map(|staged| &staged.entry).chain(self.in_flight())
     }
@@ -110,7 +110,7 @@ impl Writes {
         !self.is_read_only
     }
 
-    /// Whether a batch may be written now.
+    /// Returns whether the store is writable and no retry delay is pending.
     pub(crate) fn can_write(&self) -> bool {
         !self.is_read_only && self.retry.is_none()
     }
@@ -119,16 +119,20 @@ impl Writes {
         self.retry
     }
 
-    /// Whether the wait after a failed write is over now.
+    /// Clears the retry delay if it has expired, and returns whether it did.
     pub(crate) fn end_retry(&mut self, now: Now) -> bool {
         self.retry.take_if(|due| *due <= now.mono).is_some()
     }
 }
 
 impl Replica {
-    /// Makes one batch of everything staged, unless one is being written.
+    /// Ends a round of inputs: plans catch-up requests, signs local publications, and emits one [`Effect::Persist`]
+    /// with all staged changes.
+    ///
+    /// No batch is emitted while another is in flight or if nothing is staged. Publications are rejected while the
+    /// store cannot be written.
     pub fn flush(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        // Once for all inputs of a round.
+        // Plan here rather than in `handle`, so that it runs once per round.
         if self.fetch.is_plan_stale() {
             let takes_writes = self.writes.can_write();
             self.fetcher().plan(now, takes_writes, effects);
@@ -180,6 +184,7 @@ impl Replica {
         writes.in_flight = Some(InFlight { batch, source, publications: tokens });
     }
 
+    /// Handles a durable batch. Only now are publications acknowledged and entries sent to peers.
     pub(crate) fn handle_persisted(&mut self, now: Now, batch: u64, effects: &mut Vec<Effect>) {
         let Some(done) = self.writes.in_flight.take() else { return };
         assert_eq!(done.batch.id, batch, "only one batch is in flight at a time");
@@ -189,14 +194,14 @@ impl Replica {
             self.forks.check_broken_chain(&log, &mut self.logs);
         }
         if done.batch.incarnation.is_some() {
-            // Pulses of an incarnation that no beacon told of are taken by nobody.
+            // Peers ignore the pulses of an incarnation until a beacon has announced it.
             self.gossip.schedule.beacon_changed(now.mono);
         }
         self.handle_forks_saved(&done.batch, effects);
         self.forks.queue_deferred_lookups(&self.logs);
         let forked = |log: &LogId| self.logs.get(log).is_some_and(|state| state.complete_trunk_hash().is_some());
         for log in done.batch.logs.iter().map(|(log, _)| *log).filter(forked).collect::<Vec<_>>() {
-            // Its trunk may have become whole: what stands at the place of the fork must follow it.
+            // The trunk may have just become complete, so check that the strays at the fork point chain to it.
             self.forks.strays.announce(now, log, None);
             self.forks.check_broken_chain(&log, &mut self.logs);
         }
@@ -208,7 +213,7 @@ impl Replica {
             });
         }
         let is_apart = |hash| done.batch.strays.contains(&hash) || done.batch.repaired.contains(&hash);
-        // A revocation that came while it was written may have ended its log before it.
+        // A revocation that arrived during the write may have invalidated the entry.
         let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
         let spread = done.batch.entries.iter().zip(&done.source).filter(|(entry, _)| is_spread(entry));
         let (entries, source): (Vec<_>, Vec<_>) = spread.map(|(entry, source)| (entry.clone(), *source)).unzip();
@@ -226,7 +231,7 @@ impl Replica {
         self.fetch.invalidate_plan();
     }
 
-    /// A damaged entry was put back.
+    /// Completes the repair of an entry whose replacement is now durable.
     fn finish_repair(&mut self, now: Now, entry: &CheckedEntry, effects: &mut Vec<Effect>) {
         let (log, seq) = (entry.header().log, entry.header().seq);
         if !self.fetch.repair.complete(log, seq) {
@@ -234,12 +239,13 @@ impl Replica {
         }
         let height = self.logs.get(&log).map_or(0, |state| state.accepted().height);
         if seq.0 >= height && !self.fetch.repair.has_corrupt_entries(&log, height..u64::MAX) {
-            // Peers were given the entries beyond the gap without it.
+            // The stranded entries were sent to peers without this one.
             self.stranded.resend(now, log, &mut self.peers);
         }
         effects.push(Effect::Event(Event::Repaired { log, seq }));
     }
 
+    /// Handles a failed write: rejects pending publications, and rolls all logs back to their state on disk.
     pub(crate) fn handle_persist_failed(
         &mut self,
         now: Now,
@@ -259,10 +265,11 @@ impl Replica {
         self.logs.reset_entries();
         let before: BTreeMap<LogId, u64> = self.logs.durable_heights().collect();
         for log in logs {
-            // The rows were admitted before, and the charter only grows; one that cannot be read is fetched again.
+            // Errors can be ignored: these logs were admitted before and the charter only grows. A log that cannot be
+            // restored is fetched again.
             let _ = self.restore_log(log);
         }
-        // What was written of the batch all the same is told, though no longer pushed.
+        // Announce any part of the batch that did reach the disk. It is no longer pushed.
         let grown = self.logs.durable_heights().filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0));
         let grown: Vec<LogId> = grown.map(|(log, _)| log).collect();
         self.announce_logs(now, &grown);
@@ -272,26 +279,28 @@ impl Replica {
                 self.fetcher().record_unsaved(peer, log, seq.0);
             }
         }
-        // What was refused is asked for again when the backstop comes round.
+        // The dropped entries are requested again by the next full anti-entropy pass.
         self.writes.retry = Some(now.mono.plus(RETRY_MS));
         self.fetcher().drop_requests();
         self.forks.queue_deferred_lookups(&self.logs);
         self.fetch.clear_responses();
     }
 
-    /// Refuses what local callers want published and is not signed yet. Entries of others wait for the next flush as ever.
+    /// Rejects the local publications that have not been signed yet. Entries from other nodes remain staged for the
+    /// next flush.
     pub fn reject_publications(&mut self, effects: &mut Vec<Effect>) {
         self.writes.outbox.reject_all(effects);
     }
 
-    /// Begins a new incarnation of this node.
+    /// Starts a new incarnation, and stages it for the next batch.
     pub(crate) fn begin_incarnation(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
         self.identity.begin_incarnation();
         self.writes.incarnation = Some(reason);
         effects.push(Effect::Event(Event::NewIncarnation { incarnation: self.identity.incarnation(), reason }));
     }
 
-    /// Tells peers in beacons whether the store takes writes; while it does not, nothing is asked for.
+    /// Sets whether the store accepts writes, which is advertised to other nodes. Catch-up pauses while the store is
+    /// read-only.
     pub fn set_writable(&mut self, writable: bool) {
         if writable == self.writes.is_read_only {
             self.gossip.schedule.state_changed();
@@ -302,7 +311,7 @@ impl Replica {
         }
         self.writes.is_read_only = !writable;
         if !writable {
-            // Answers could not be kept.
+            // The responses could not be stored.
             self.fetcher().drop_requests();
         }
     }

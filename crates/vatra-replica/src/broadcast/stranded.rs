@@ -1,7 +1,8 @@
-//! Entries beyond a gap that no linked peer can fill: the disk that held what is missing was lost or put back.
+//! Dissemination of stranded entries: those beyond a gap that no linked peer can fill, for example after a disk was
+//! lost or restored from a backup.
 //!
-//! Heights tell nothing of such entries, so nobody would ask for them. They are given to every peer unasked, a few at a
-//! time and once on each link, and apply there alone; what is still missing may come later all the same.
+//! No height covers such entries, so no peer would request them. They are sent unsolicited to every peer, a few at a
+//! time and once per link. Receivers apply them independently of the gap, which may still be filled later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,60 +14,64 @@ use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{BUDGET_MAX, Peers};
 
-/// Number of the request that an unasked answer names; real requests begin at 1.
+/// The request ID of an unsolicited response. Real request IDs are never 0.
 pub const UNSOLICITED: u32 = 0;
-/// Logs of which entries are given in one round.
+/// Maximum number of logs whose entries are sent in one round.
 const LOGS_PER_ROUND: usize = 16;
-/// Entries of one log given to one peer in one round: not more than a budget holds, however large they are.
+/// Maximum number of entries per log and peer in one round. They fit in one budget even at the maximum entry size.
 const ENTRIES_PER_ROUND: usize = 32;
-/// Time for which a peer that says that it can fill a gap is waited for, in milliseconds, while nothing comes.
+/// Time to wait without progress for a peer that claims it can fill a gap, in milliseconds.
 const CLAIMED_MS: u64 = 15_000;
-/// Time between two rounds while there is something to give, in milliseconds; what was given is durable by then.
+/// Interval between rounds while entries remain to be sent, in milliseconds. It gives the previous round time to become
+/// durable.
 const ROUND_MS: u64 = 500;
-/// Time after which a log is given from its beginning again, if entries came that lie below what was given, in
-/// milliseconds; twice as long each time up to the second, or one entry now and then would make all be sent again.
+/// Initial delay before a log's stranded entries are all resent because new ones arrived below those already sent, in
+/// milliseconds.
+///
+/// It doubles up to `RESEND_MS_MAX`. Otherwise an occasional single entry would keep triggering a full resend.
 const RESEND_MS: u64 = 10_000;
 const RESEND_MS_MAX: u64 = 640_000;
-/// Entries beyond a gap up to which that time stays short: so few cost little.
+/// Number of stranded entries up to which resending is cheap and the delay does not grow.
 const FEW_ENTRIES: usize = 2 * ENTRIES_PER_ROUND;
 
-/// How far a peer was given the stranded entries of a log on this link.
+/// Progress in sending one log's stranded entries on one link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StrandedProgress {
-    /// The place after the last one.
+    /// The sequence number after the last entry sent.
     next: u64,
-    /// How many were given, and how many were contiguous when that began.
+    /// The number of entries sent, plus the contiguous height when this pass started.
     count: u64,
-    /// When they were given from the beginning.
+    /// The start time of this pass.
     started: MonoMs,
-    /// How long after that they may be again.
+    /// Minimum time from `started` to the next pass, in milliseconds.
     resend_ms: u64,
 }
 
-/// A log of which entries lie beyond a gap.
+/// The last observed state of a log with entries beyond a gap.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GapState {
-    /// Contiguous entries and those beyond the gap, at the last look; `None` if it need not be waited for more.
+    /// The contiguous height and the number of entries beyond the gap, or `None` if the entries are known to be
+    /// stranded.
     counts: Option<(u64, usize)>,
-    /// Since when these are the same.
+    /// The time at which `counts` last changed.
     since: MonoMs,
 }
 
 impl GapState {
-    /// Whatever is held, it need not be waited for.
+    /// The state of a log whose entries are known to be stranded and need no further wait.
     const STRANDED: GapState = GapState { counts: None, since: MonoMs(0) };
 }
 
-/// Logs with entries beyond a gap, as they were at the last look.
+/// The logs that had entries beyond a gap at the last scan.
 #[derive(Debug, Default)]
 pub(crate) struct StrandedEntries {
     logs: BTreeMap<LogId, GapState>,
-    /// When some of them are to be given.
+    /// The time of the next round.
     due: Option<MonoMs>,
 }
 
 impl StrandedEntries {
-    /// A peer gave entries unasked: they are given onward soon.
+    /// Schedules the forwarding of entries that arrived unsolicited.
     pub(crate) fn record_unsolicited(&mut self, now: Now, request: Option<u32>, entries: &[Arc<CheckedEntry>]) {
         if request == Some(UNSOLICITED) {
             for log in entries.iter().map(|entry| entry.header().log).collect::<BTreeSet<_>>() {
@@ -76,7 +81,7 @@ impl StrandedEntries {
         }
     }
 
-    /// More of a log can be given than before: every peer gets it from the beginning.
+    /// Restarts sending a log's stranded entries to every peer, because more of them have become readable.
     pub(crate) fn resend(&mut self, now: Now, log: LogId, peers: &mut Peers) {
         for (_, peer) in peers.iter_mut() {
             peer.stranded_progress.remove(&log);
@@ -93,7 +98,7 @@ impl StrandedEntries {
         self.due
     }
 
-    /// Gives entries from beyond gaps to peers that were not given them.
+    /// Runs one round: finds the logs with stranded entries, and sends each peer its next batch.
     pub(crate) fn send_round(&mut self, now: Now, logs: &Logs, peers: &mut Peers, effects: &mut Vec<Effect>) {
         self.due = None;
         let mut beyond_gap = BTreeMap::new();
@@ -103,8 +108,8 @@ impl StrandedEntries {
             let before = self.logs.get(log).copied();
             let same = before.filter(|before| before.counts.is_none_or(|before| before == counts));
             let is_claimed = peers.highest(log).min(state.end()) > counts.0;
-            // Not at the first look: a push or an announcement may just be on its way. And what a peer says that it
-            // has, and does not give, is waited for some time longer.
+            // Skip a gap the first time it is seen, because a push or announcement may be in flight. Wait longer if a
+            // peer claims that it can fill the gap.
             let is_stranded = match is_claimed {
                 false => before.is_some(),
                 true => same.is_some_and(|same| now.mono.since(same.since) >= CLAIMED_MS),
@@ -131,7 +136,7 @@ impl StrandedEntries {
     }
 }
 
-/// Gives the next entries of a log to every peer; whether any peer was given some, and is to be given more.
+/// Sends the next stranded entries of `log` to every peer. Returns whether any were sent, and whether any remain.
 fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut Vec<Effect>) -> (bool, bool) {
     let Some(state) = logs.get(&log) else { return (false, false) };
     let (mut is_sent, mut is_more) = (false, false);
@@ -139,7 +144,8 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
         let height = state.accepted().height;
         let fresh = StrandedProgress { next: 0, count: height, started: now.mono, resend_ms: RESEND_MS };
         let mut progress = peer.stranded_progress.get(&log).copied().unwrap_or(fresh);
-        // Together with what is contiguous: a gap that closed takes some away from beyond it, while others come.
+        // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
+        // number of new arrivals.
         let beyond = state.ahead_durable().take_while(|seq| *seq < progress.next).count() as u64;
         let below = height.min(progress.next) + beyond;
         if below != progress.count && now.mono.since(progress.started) >= progress.resend_ms {
@@ -152,7 +158,7 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
         let (more, last) = others.fold((1_u64, from), |(count, _), seq| (count + 1, seq));
         is_more |= seqs.next().is_some();
         let to = last.saturating_add(1);
-        // Not how many lie below now: those that came since were not given.
+        // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
         peer.stranded_progress.insert(log, StrandedProgress { next: to, count: progress.count + more, ..progress });
         let want = Want { request: UNSOLICITED, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
         effects.push(Effect::Serve { peer: *key, want });

@@ -1,8 +1,9 @@
-//! What this node believes to be missing here: heights that carry a signature of the log's own node, or are told by a
-//! peer that gives what it tells of.
+//! Replication lag: how many entries are known to exist but are missing locally.
 //!
-//! A height of somebody else's log is a bare word. It is taken at once, as there may be nobody else left to tell, and
-//! counts no more once the peer was asked and gave nothing, however often it is said again, until it gives an entry.
+//! A height is credible if the log's origin signed it in a beacon or pulse, or if a peer reported it and serves entries
+//! on request. A peer's report about another node's log cannot be verified. It is accepted immediately, because that
+//! peer may be the only remaining source. Once the peer fails to serve the log, its reports are ignored until it
+//! delivers an entry.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use crate::peer::Peers;
 use crate::replica::Replica;
 
 impl Replica {
-    /// Whether a linked peer has told what it holds, and none has anything more to give.
+    /// Returns whether at least one linked peer has sent its frontier and no peer credibly has entries that are missing
+    /// here.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         let is_current = |peer: &crate::peer::Peer, log| {
@@ -29,7 +31,9 @@ impl Replica {
             && self.peers.iter().all(|(_, peer)| peer.heights.iter().all(|(log, _)| is_current(peer, log)))
     }
 
-    /// Whether this store has all that its node's key ever wrote, as far as a linked peer knows that has told what it holds.
+    /// Returns whether the store has every entry written with this node's key, as far as linked peers know.
+    ///
+    /// Returns `false` until at least one linked peer has sent its frontier.
     #[must_use]
     pub fn has_complete_own_logs(&self) -> bool {
         let is_whole = |log: &LogId| match self.logs.get(log) {
@@ -37,7 +41,7 @@ impl Replica {
                 state.durable().height >= credible_height(&self.logs, &self.peers, self.gossip.beacons(), log)
             }
             Some(_) => true,
-            // Whose log it is shows with its first entry.
+            // An unknown log could be ours: its owner is known only once an entry has arrived.
             None => self.fetch.rejected_logs.contains_key(log),
         };
         let mut reported = self.peers.iter().flat_map(|(_, peer)| peer.heights.iter());
@@ -45,21 +49,20 @@ impl Replica {
     }
 }
 
-/// The height of a log that is believed to exist.
+/// Returns the highest credible height of a log, capped at the log's end.
 fn credible_height(logs: &Logs, peers: &Peers, beacons: &Beacons, log: &LogId) -> u64 {
     let confirmed = peers.iter().map(|(_, peer)| peer.heights.credible(log)).max().unwrap_or(0);
     let signed = logs.get(log).map_or(0, |state| origin_height(beacons, log, state));
     confirmed.max(signed).min(logs.end(log))
 }
 
-/// What the node that writes a log signed of its height.
+/// Returns the height that the log's origin signed in its beacons and pulses, or 0 if there is none.
 fn origin_height(beacons: &Beacons, log: &LogId, state: &LogState) -> u64 {
     beacons.get(&state.origin()).and_then(|known| known.heights.get(log)).copied().unwrap_or(0)
 }
 
 impl Fetch {
-    /// Of each member, how many entries are believed to exist and are not held, and for how many milliseconds some were
-    /// missing.
+    /// Returns, for each lagging member, the number of missing entries and the duration of the lag in milliseconds.
     pub(crate) fn missing(
         &self,
         now: Now,
@@ -86,13 +89,13 @@ impl Fetcher<'_> {
         credible_height(self.logs, self.peers, self.beacons, log)
     }
 
-    /// A peer says how much it holds of these logs.
+    /// Records the heights that a peer reported, and schedules a fetch for each log on which the peer is ahead.
     pub(crate) fn learn_heights(&mut self, now: Now, key: NodeKey, heights: impl IntoIterator<Item = (LogId, u64)>) {
         let (mut ahead, mut may_repair) = (Vec::new(), false);
         let Some(peer) = self.peers.get_mut(&key) else { return };
         let wait = peer.path.push_wait_ms();
         for (log, height) in heights {
-            // Nothing past its end is of the log, whoever announces it.
+            // Entries past a fork or revocation are not part of the log, whichever peer announces them.
             let height = height.min(self.logs.end(&log));
             may_repair |= height > peer.heights.of(&log) && self.fetch.repair.has_corrupt_entries(&log, 0..height);
             if peer.heights.raise(log, height) && height > accepted_height(self.logs.get(&log)) {
@@ -109,14 +112,14 @@ impl Fetcher<'_> {
         }
     }
 
-    /// A height of a log was told.
+    /// Starts the lag timer of a log if its credible height exceeds ours.
     pub(super) fn mark_behind(&mut self, now: Now, log: LogId) {
         if self.credible_height(&log) > accepted_height(self.logs.get(&log)) {
             self.fetch.behind_since.entry(log).or_insert(now.mono);
         }
     }
 
-    /// Heights that a node which is no peer told of its own logs.
+    /// Starts lag timers from the heights that a node without a direct link reported for its own logs.
     pub(crate) fn record_origin_heights(&mut self, now: Now, node: &NodeKey, heights: &[(LogId, u64)]) {
         for (log, height) in heights {
             if self.logs.get(log).is_some_and(|state| state.origin() == *node && state.accepted().height < *height) {
@@ -125,7 +128,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Less of a log may be believed to exist than before.
+    /// Stops the lag timer of a log if its credible height no longer exceeds ours.
     pub(crate) fn clear_behind(&mut self, log: &LogId) {
         if self.fetch.behind_since.contains_key(log) && self.credible_height(log) <= accepted_height(self.logs.get(log))
         {
@@ -133,7 +136,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// More of a log is durable.
+    /// Records a new durable height, and emits `CaughtUp` if it ends the log's lag.
     pub(crate) fn record_progress(&mut self, log: LogId, height: u64, effects: &mut Vec<Effect>) {
         if self.fetch.behind_since.contains_key(&log) && height >= self.credible_height(&log) {
             self.fetch.behind_since.remove(&log);

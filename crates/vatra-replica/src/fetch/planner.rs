@@ -1,8 +1,8 @@
-//! Catch-up: which missing range is asked of which peer. [`super::answers`] follows what becomes of it.
+//! Anti-entropy planner: decides which missing range to request from which peer.
 //!
-//! A missing range is asked of exactly one peer at a time; another gets it only when the first stops making
-//! progress or says it is done. Urgent entries of a large gap are asked for first; then the rest of it is swept,
-//! newest first, without them.
+//! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
+//! response (see `responses`). For a large gap, the urgent entries are requested first. A *sweep* then requests the
+//! remaining classes, newest first, so that no entry is transferred twice. See ADR 0018.
 
 use std::collections::BTreeSet;
 
@@ -17,45 +17,47 @@ use crate::input::{Effect, Now};
 use crate::log::LogState;
 use crate::peer::{OpenRequest, Peer};
 
-/// Requests under way per peer; and those for urgent entries alone, which never wait for the others.
+/// Maximum number of in-flight non-urgent requests per peer.
 const WANTS_PER_PEER: usize = 3;
+/// Maximum number of in-flight urgent requests per peer. The limit is separate so that they never wait for other
+/// requests.
 const URGENT_WANTS_PER_PEER: usize = 3;
-/// Requests given out by one planning, over all peers.
+/// Maximum number of requests that one plan issues across all peers.
 const WANTS_PER_PLAN: usize = 64;
-/// Held entries in a row that are worth being left out of a sweep.
+/// Minimum number of consecutive stored entries for which a sweep is split in two.
 const STORED_RUN_MIN: u64 = 32;
-/// How long a push is waited on at most while pushes of the log keep coming, in milliseconds.
+/// Maximum time to defer a fetch while pushes keep extending the log, in milliseconds.
 const PUSHES_WAIT_MS_MAX: u64 = 10_000;
-/// Gaps of one log that a planning looks at.
+/// Maximum number of gaps per log that the planner considers for one request.
 const GAPS_MAX: usize = 16;
 
-/// Heights announced and given time to come by push before they are pulled.
+/// Catch-up state of one log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FetchState {
-    /// Entries below this may be pulled.
+    /// The height below which entries may be requested.
     fetch_below: u64,
-    /// A height that becomes ripe after a while.
+    /// An announced height that may be requested once its grace period ends.
     grace: Option<GracePeriod>,
     pub(crate) urgent: UrgentCoverage,
-    /// Ranges of which the urgent entries were asked for and the rest was not.
+    /// Ranges whose urgent entries have been requested but whose other entries have not.
     sweeps: Vec<(u64, u64)>,
-    /// Ranges below this were put into `sweeps` before.
+    /// The height up to which ranges have been added to `sweeps`.
     swept_to: u64,
-    /// When something of this log was asked for last: the longest waiting comes first.
+    /// The time of the last request for this log. The log that has waited longest is requested first.
     last_requested: MonoMs,
 }
 
-/// An announced height that pushes may still bring.
+/// A delay that lets announced entries arrive by push before they are requested.
 #[derive(Clone, Copy, Debug)]
 struct GracePeriod {
     height: u64,
     due: MonoMs,
-    /// However long pushes keep coming, it is not waited on after this.
+    /// The limit to which `due` can be extended while pushes keep arriving.
     latest: MonoMs,
 }
 
 impl FetchState {
-    /// Urgent entries of a range are asked for: the rest of it is to be swept, but for long runs that are held.
+    /// Queues a sweep for a range whose urgent entries were just requested, omitting long runs of stored entries.
     fn begin_sweep(&mut self, (from, to): (u64, u64), state: Option<&LogState>) {
         let from = from.max(self.swept_to);
         if from < to {
@@ -67,7 +69,7 @@ impl FetchState {
         }
     }
 
-    /// The next part to sweep: above what is held, below what the peer holds; the newest, or the oldest.
+    /// Returns the next range to sweep between our height and the peer's, taken from the oldest or the newest end.
     fn next_sweep(&self, height: u64, top: u64, max_entries: u64, oldest: bool) -> Option<(u64, u64)> {
         let clipped = self.sweeps.iter().map(|(from, to)| ((*from).max(height), (*to).min(top)));
         let open = clipped.filter(|(from, to)| from < to);
@@ -79,8 +81,7 @@ impl FetchState {
         }
     }
 
-    /// A request was answered to its end by a node of a member, or will not be; what is left of it may be asked for
-    /// again.
+    /// Records that a request completed or was cancelled. The unserved remainder of a sweep is queued again.
     pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
         self.urgent.record_response(request, is_whole, by);
         let served_to = if is_whole { request.want.to } else { request.next.min(request.want.to) };
@@ -89,7 +90,7 @@ impl FetchState {
         }
     }
 
-    /// How many ranges are remembered.
+    /// Returns the number of tracked ranges.
     pub(crate) fn ranges(&self) -> usize {
         self.urgent.len() + self.sweeps.len()
     }
@@ -98,7 +99,7 @@ impl FetchState {
         self.sweeps.clear();
     }
 
-    /// What came was lost again.
+    /// Discards sweeps and urgent responses, but keeps the fetch limit and the timers.
     pub(crate) fn clear_responses(&mut self) {
         *self = FetchState {
             fetch_below: self.fetch_below,
@@ -114,14 +115,14 @@ impl FetchState {
 }
 
 impl Fetch {
-    /// When the next announcement ripens.
+    /// Returns the time at which the next grace period ends.
     pub(crate) fn next_grace_end(&self) -> Option<MonoMs> {
         self.states.values().filter_map(|fetch| fetch.grace.map(|grace| grace.due)).min()
     }
 }
 
 impl Fetcher<'_> {
-    /// Entries below `height` were announced; those that have not come by `due` are pulled.
+    /// Gives the announced entries below `height` up to `wait_ms` to arrive by push before they are requested.
     pub(crate) fn expect_push(&mut self, now: Now, log: LogId, height: u64, wait_ms: u64) {
         if self.fetch.rejected_logs.contains_key(&log) {
             return;
@@ -136,7 +137,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Everything that peers are known to hold of a log may be pulled now.
+    /// Allows all entries of a log that peers are known to have to be requested immediately.
     pub(crate) fn allow_fetch(&mut self, log: LogId) {
         if self.fetch.rejected_logs.contains_key(&log) {
             return;
@@ -148,8 +149,9 @@ impl Fetcher<'_> {
         self.fetch.changed.insert(log);
     }
 
-    /// Ends the grace periods whose time has come. What pushes are just bringing is given more time, so that a
-    /// slow link does not carry it twice.
+    /// Ends expired grace periods.
+    ///
+    /// A period is extended while pushes are still arriving, so that a slow link does not carry the same entries twice.
     pub(crate) fn end_grace_periods(&mut self, now: Now) {
         if self.fetch.next_grace_end().is_none_or(|due| due > now.mono) {
             return;
@@ -168,6 +170,7 @@ impl Fetcher<'_> {
             self.fetch.changed.insert(*log);
             expired.push(*log);
         }
+        // Heights announced during a grace period get a grace period of their own.
         for log in expired {
             let target = self.target(&log);
             if target > self.fetch.states[&log].fetch_below {
@@ -176,7 +179,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Everything that peers are known to hold and no push is just bringing may be pulled now.
+    /// Allows every lagging log to be requested. Logs that are still receiving pushes get a grace period first.
     pub(crate) fn allow_fetch_of_all(&mut self, now: Now) {
         let wait = self.peers.push_wait_ms();
         let known: BTreeSet<LogId> =
@@ -195,12 +198,12 @@ impl Fetcher<'_> {
         self.fetch.is_plan_stale = true;
     }
 
-    /// The greatest height of a log that any linked peer is known to hold.
+    /// Returns the highest height of a log reported by any linked peer, capped at the log's end.
     fn target(&self, log: &LogId) -> u64 {
         self.peers.highest(log).min(self.logs.end(log))
     }
 
-    /// Drops requests without progress; then, if what comes can be written, asks for what is missing and free.
+    /// Cancels stalled requests and, if the store accepts writes, requests missing ranges that are not in flight.
     pub(crate) fn plan(&mut self, now: Now, takes_writes: bool, effects: &mut Vec<Effect>) {
         self.fetch.is_plan_stale = false;
         self.drop_stalled(now);
@@ -210,14 +213,16 @@ impl Fetcher<'_> {
         self.request_unsaved(now, effects);
         let mut left = WANTS_PER_PLAN;
         for urgent in [true, false] {
-            // Once a peer takes no more, its claims are left out: however many it makes, looking at them takes little.
+            // Each pass excludes peers that have no free request slot, so planning stays cheap however many logs they
+            // claim.
             while left > 0 && self.request_round_robin(now, urgent, &mut left, effects) {}
         }
         self.remove_completed();
     }
 
-    /// Asks for one range of each log in turn, so that one with a long backlog delays no other, until a peer takes no
-    /// more requests or all had their turn; whether anything was asked for.
+    /// Requests one range per log in round-robin order, so that a long backlog does not starve other logs.
+    ///
+    /// The pass ends early when a peer runs out of request slots. Returns whether any request was sent.
     fn request_round_robin(&mut self, now: Now, urgent: bool, left: &mut usize, effects: &mut Vec<Effect>) -> bool {
         let mut is_sent = false;
         for log in self.lagging_logs(urgent) {
@@ -234,7 +239,7 @@ impl Fetcher<'_> {
         is_sent
     }
 
-    /// Logs of which peers that take requests hold more, the longest waiting first.
+    /// Returns the logs on which a peer with a free request slot is ahead, least recently requested first.
     fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
         let mut open = BTreeSet::new();
         for peer in self.peers.iter().map(|(_, peer)| peer).filter(|peer| has_free_slot(peer, urgent)) {
@@ -249,7 +254,7 @@ impl Fetcher<'_> {
         open.into_iter().map(|(_, log)| log).collect()
     }
 
-    /// Of logs that grew, or of which peers hold less than was said, nothing more may be left to ask for.
+    /// Drops the catch-up state of changed logs that have nothing left to request.
     fn remove_completed(&mut self) {
         for log in std::mem::take(&mut self.fetch.changed) {
             let Some(fetch) = self.fetch.states.get(&log).filter(|fetch| fetch.grace.is_none()) else { continue };
@@ -259,10 +264,10 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Asks one peer for one range of a log; that peer, or `None` when nothing of it is both missing and free.
+    /// Requests one range of a log from the best available peer, and returns that peer.
     ///
-    /// Each peer is only considered for what it is known to hold, so that one that claims too much keeps nobody
-    /// else from being asked.
+    /// Returns `None` if no peer has a missing range that is not already in flight. Each peer is considered only up to
+    /// its own reported height, so a peer that overstates its height does not block requests to others.
     fn request_range(&mut self, now: Now, log: LogId, urgent: bool, effects: &mut Vec<Effect>) -> Option<NodeKey> {
         let height = accepted_height(self.logs.get(&log));
         let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
@@ -290,16 +295,20 @@ impl Fetcher<'_> {
         Some(key)
     }
 
-    /// Requests for a log that keep a peer from being asked for the same: those of peers that let no more requests go
-    /// than it. One that claims much and gives nothing delays others by one time-out.
+    /// Returns the in-flight requests for `log` whose ranges must not also be requested from `peer`.
+    ///
+    /// Requests to peers with more stalls than `peer` are excluded. A peer that claims entries and never serves them
+    /// therefore delays the others by only one timeout.
     pub(crate) fn blocking_requests(&self, log: &LogId, peer: &Peer) -> Vec<Want> {
         let others = self.peers.iter().map(|(_, other)| &other.requests);
         let others = others.filter(|other| other.stalls() <= peer.requests.stalls());
         others.flat_map(|other| other.iter()).map(|request| request.want).filter(|want| want.log == *log).collect()
     }
 
-    /// The newest missing range below `top` that is not being asked for; the oldest while much is held beyond
-    /// the gap, or will be. What is to be swept comes first, as it has holes where urgent entries came already.
+    /// Returns the next non-urgent range below `top` to request from `peer`.
+    ///
+    /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
+    /// precedence, because they skip the urgent entries that have already arrived.
     fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<((u64, u64), WantClasses)> {
         let (state, max_entries) = (self.logs.get(log), peer.requests.entries_per_request());
         let in_flight = self.blocking_requests(log, peer);
@@ -313,7 +322,7 @@ impl Fetcher<'_> {
         if expected + max_entries > AHEAD_ENTRIES_MAX as u64
             && in_flight.iter().any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
         {
-            // The oldest missing entry is on its way; until it comes there is no room for more.
+            // The oldest missing entry is in flight. Until it arrives, no more entries fit beyond the gap.
             return None;
         }
         let fetch = &self.fetch.states[log];
@@ -337,7 +346,7 @@ impl Fetcher<'_> {
     }
 }
 
-/// Missing ranges, with what is held between them where that is not worth being left out.
+/// Merges gaps that are separated by fewer than `STORED_RUN_MIN` stored entries.
 fn coalesce_gaps(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     let mut sweeps: Vec<(u64, u64)> = Vec::new();
     for (from, to) in gaps {
@@ -349,14 +358,14 @@ fn coalesce_gaps(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     sweeps
 }
 
-/// Whether a peer may be asked for something more.
+/// Returns whether `peer` can be sent another urgent or non-urgent request.
 fn has_free_slot(peer: &Peer, urgent: bool) -> bool {
     let same = || peer.requests.iter().filter(|request| request.want.classes.is_urgent() == urgent).count();
     let limit = if urgent { URGENT_WANTS_PER_PEER } else { WANTS_PER_PEER };
     peer.greeted && peer.requests.backoff_until().is_none() && same() < limit
 }
 
-/// Whether pushes have lately made the contiguous part of a log longer.
+/// Returns whether pushes have recently extended the contiguous part of a log.
 pub(crate) fn is_growing(state: Option<&LogState>, now: MonoMs, within_ms: u64) -> bool {
     state.is_some_and(|state| state.is_growing(now, within_ms))
 }

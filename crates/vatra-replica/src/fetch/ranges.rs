@@ -1,16 +1,16 @@
-//! Ranges of places in a log, from the first to before the second: what is missing, asked for, answered.
+//! Operations on half-open ranges of sequence numbers, written `(from, to)`.
 
-/// Answered ranges of one log that are remembered.
+/// Maximum number of ranges in a `Ranges` set.
 const RANGES_MAX: usize = 64;
-/// The newest so many entries of a range are asked for before those below them.
+/// Size of the window at the newest end of a gap that is requested before older entries.
 const WINDOW_ENTRIES: u64 = 4096;
 
-/// Ranges in order that do not touch.
+/// A bounded, sorted set of ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ranges(pub(crate) Vec<(u64, u64)>);
 
 impl Ranges {
-    /// These too.
+    /// Inserts a range, merging it with any that it overlaps or touches.
     pub(crate) fn add(&mut self, (from, to): (u64, u64)) {
         if from >= to {
             return;
@@ -21,15 +21,17 @@ impl Ranges {
         apart.push((from, to));
         apart.sort_unstable();
         if apart.len() > RANGES_MAX {
-            // What is forgotten is asked for once more.
+            // Evicting the oldest range is safe: it is only requested again.
             apart.remove(0);
         }
         self.0 = apart;
     }
 }
 
-/// The first entries of the newest part of some ranges: within a part entries come in order, so that a height grows
-/// with it and others can be told.
+/// Returns the first missing run in the newest window of `ranges`, truncated to `max_entries`.
+///
+/// Entries within the window are fetched in ascending order, so that the height grows as they arrive and can be
+/// announced to other peers.
 pub(crate) fn newest(mut ranges: Vec<(u64, u64)>, max_entries: u64) -> Option<(u64, u64)> {
     ranges.retain(|(from, to)| from < to);
     let part = ranges.iter().map(|(_, to)| *to).max()?.saturating_sub(WINDOW_ENTRIES);
@@ -38,12 +40,12 @@ pub(crate) fn newest(mut ranges: Vec<(u64, u64)>, max_entries: u64) -> Option<(u
     Some((from, to.min(from.saturating_add(max_entries))))
 }
 
-/// What another range leaves of some.
+/// Removes `cut` from each range.
 pub(crate) fn without(ranges: Vec<(u64, u64)>, cut: (u64, u64)) -> Vec<(u64, u64)> {
     ranges.into_iter().flat_map(|range| subtract(range, cut)).collect()
 }
 
-/// The parts of a range that another does not cover.
+/// Returns the non-empty parts of the first range that the second does not cover.
 fn subtract((from, to): (u64, u64), (cut_from, cut_to): (u64, u64)) -> Vec<(u64, u64)> {
     let parts = [(from, to.min(cut_from)), (from.max(cut_to), to)];
     parts.into_iter().filter(|(from, to)| from < to).collect()

@@ -1,17 +1,17 @@
-//! How fast entries of each member come in: what an estimate of the rest of a catch-up rests on.
+//! Sliding-window estimate of each member's ingest rate, used to predict when catch-up will finish.
 
 use std::collections::BTreeMap;
 
 use vatra_model::{MemberCode, MonoMs};
 
-/// Length of one of the two windows over which entries are counted, in milliseconds.
+/// Length of each of the two counting windows, in milliseconds.
 const WINDOW_MS: u64 = 5_000;
 
-/// Entries that became durable here, per member that wrote them. Members are few: the charter bounds them.
+/// Rate at which entries become durable, by the member that wrote them. The charter bounds the number of members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IngestRates(BTreeMap<MemberCode, RateWindow>);
 
-/// Counts of the present window and of the one before it.
+/// Entry counts of the current and the previous window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RateWindow {
     started: MonoMs,
@@ -20,30 +20,30 @@ struct RateWindow {
 }
 
 impl IngestRates {
-    /// So many entries of a member became durable.
+    /// Records that `entries` entries of `member` became durable.
     pub(crate) fn record(&mut self, now: MonoMs, member: MemberCode, entries: u64) {
         let pace = self.0.entry(member).or_insert(RateWindow { started: now, current: 0, previous: 0 });
         *pace = pace.at(now);
         pace.current = pace.current.saturating_add(entries);
     }
 
-    /// Milliseconds until so many more have come at the pace of the last seconds; `None` if nothing came lately.
+    /// Estimates the milliseconds until `missing` more entries have arrived. Returns `None` if none arrived recently.
     pub(crate) fn eta_ms(&self, now: MonoMs, member: &MemberCode, missing: u64) -> Option<u64> {
         let pace = self.0.get(member)?.at(now);
         let counted = pace.current.saturating_add(pace.previous);
         let over_ms = now.since(pace.started) + if pace.previous > 0 { WINDOW_MS } else { 0 };
-        // Half a second at least: one batch right at the start tells little.
+        // Average over at least half a second, so that a single early batch does not inflate the rate.
         missing.saturating_mul(over_ms.max(WINDOW_MS / 10)).checked_div(counted)
     }
 
-    /// Forgets members that the charter no longer names.
+    /// Keeps only the members that match the predicate.
     pub(crate) fn retain(&mut self, named: impl Fn(&MemberCode) -> bool) {
         self.0.retain(|member, _| named(member));
     }
 }
 
 impl RateWindow {
-    /// The counts as they stand at a time.
+    /// Returns the counts with the windows advanced to `now`.
     fn at(self, now: MonoMs) -> RateWindow {
         match now.since(self.started) {
             age if age < WINDOW_MS => self,
@@ -68,7 +68,7 @@ mod tests {
             paces.record(MonoMs(second * 1_000), member, 100);
         }
         assert_eq!(paces.eta_ms(MonoMs(4_000), &member, 1_000), Some(10_000), "rate is 100 entries per second");
-        // The next window counts ten a second; the one before still counts with it.
+        // The second window has 10 entries per second, and the first window still contributes.
         for second in 5..9 {
             paces.record(MonoMs(second * 1_000), member, 10);
         }

@@ -1,7 +1,7 @@
-//! Logs that peers hold and this node does not begin: there is no room for them, or nothing may be of them.
+//! Negative cache of logs that this node rejected, because they exceed a quota or cannot contain valid entries.
 //!
-//! Whose log it is shows only once an entry of it came, so it is asked for at least once. From then on it is left alone
-//! until a charter gives room, or the right to write: nothing else does, so asking again would be in vain.
+//! The owner of a log is known only once an entry has arrived, so every log is requested at least once. A rejected log
+//! is not requested again until a new charter frees quota or grants write permission.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,25 @@ use vatra_model::{LogId, MemberCode, NodeKey};
 
 use super::{Fetch, Fetcher};
 
-/// Logs that are remembered: as many as many peers hold that each began others than this node. Past that the first make
-/// room, and are asked for once more.
+/// Maximum number of cached rejections, enough for 16 peers that each store a full set of other logs. An evicted log is
+/// requested once more.
 const REJECTED_MAX: usize = 16 * LOGS_MAX;
 
-/// Whose log it is.
+/// The member and node that write a log.
 type Owner = (MemberCode, NodeKey);
 
-/// Logs that were rejected, with their owners.
+/// The rejected logs and their owners.
 pub(super) type RejectedLogs = BTreeMap<LogId, Owner>;
 
-/// Whether a charter lets nothing be of a log: its member only observes, or its key is revoked and no entry of it valid.
+/// Returns whether the charter allows no entries in a log: its member is an observer, or its key is revoked with no
+/// valid entry.
 pub(crate) fn is_void_log(charter: &Charter, log: &LogId, (member, key): Owner) -> bool {
     charter.log_role(member) == MemberRole::Observer
         || charter.log_end(member, &key, log).is_some_and(|end| end.height() == 0)
 }
 
 impl Fetch {
-    /// A log is not begun. Nothing of it is asked for from now on, and nothing of it counts as missing.
+    /// Marks a log as rejected. It is no longer requested and does not count towards replication lag.
     pub(crate) fn reject_log(&mut self, log: LogId, owner: Owner) {
         if self.rejected_logs.len() >= REJECTED_MAX && !self.rejected_logs.contains_key(&log) {
             self.rejected_logs.pop_first();
@@ -38,19 +39,19 @@ impl Fetch {
         self.behind_since.remove(&log);
     }
 
-    /// A log was begun after all.
+    /// Removes a log from the cache because it has been admitted.
     pub(crate) fn admit_log(&mut self, log: &LogId) {
         self.rejected_logs.remove(log);
     }
 
-    /// How many logs that peers hold are not begun here.
+    /// Returns the number of rejected logs.
     pub(crate) fn rejected_count(&self) -> usize {
         self.rejected_logs.len()
     }
 }
 
 impl Fetcher<'_> {
-    /// A newer charter is in force: logs that it gives room, or the right to be, may be asked for again.
+    /// Resumes fetching the rejected logs that a newly installed charter permits and that now fit the quotas.
     pub(crate) fn readmit_logs(&mut self, me: Owner) {
         let charter = self.trust.charter();
         let usage = self.logs.quota_usage();

@@ -1,8 +1,9 @@
-//! Entries that the store holds but can no longer read: they are fetched again and put back as they were.
+//! Repair of corrupt entries from peers' copies, verified against the hash chain (ADR 0030).
 //!
-//! A damaged row leaves a hole below a height that was told to others, so the height stays. What belongs into the hole
-//! is known before anybody is asked: the entry after it names its hash, or the log's head does. Whatever else comes for
-//! that place is no repair, whoever signed it. Holes that touch are asked for together and filled from the top.
+//! A corrupt entry lies below a height that was already advertised, so the height does not change. The expected hash
+//! comes from the `prev` field of the next entry or from the log's head, and only an entry with that hash is accepted,
+//! even if the origin signed another. Consecutive corrupt entries are requested together and verified from the highest
+//! down, because each one supplies the hash of its predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,82 +15,83 @@ use super::Fetcher;
 use crate::input::{Effect, Event, Now};
 use crate::peer::{BUDGET_MAX, Peer};
 
-/// Damaged entries that are kept in mind; a later look through the store finds the others.
+/// Maximum number of corrupt entries tracked at once. A later scan of the store finds the rest again.
 const CORRUPT_ENTRIES_MAX: usize = 4096;
-/// Entries that one request asks for at most.
+/// Maximum number of entries in one repair request.
 const RUN_MAX: u64 = 64;
-/// Requests of this kind that one peer has at once.
+/// Maximum number of in-flight repair requests per peer.
 const REQUESTS_PER_PEER: usize = 2;
-/// Runs of holes that are looked at in one go.
+/// Maximum number of runs of corrupt entries that one poll handles.
 const RUNS_PER_POLL: usize = 64;
-/// While there are holes, peers that have come are found within this time, in milliseconds.
+/// Interval between polls while corrupt entries remain, in milliseconds.
 const POLL_MS: u64 = 2_000;
-/// Time until all peers are asked anew when none of them had an entry, in milliseconds; twice as long each time.
+/// Initial delay before all peers are retried after none had an entry, in milliseconds. It doubles with each round.
 const RETRY_MS: u64 = 4_000;
-/// The longest such time, and that while holes are so few that asking often costs next to nothing.
+/// Maximum retry delay, in milliseconds.
 const RETRY_MS_MAX: u64 = 300_000;
+/// Maximum retry delay while at most `FEW_ENTRIES` entries are corrupt and retries are cheap, in milliseconds.
 const RETRY_FEW_MS_MAX: u64 = 30_000;
 const FEW_ENTRIES: usize = 16;
-/// How often all are asked anew, over about a minute, before an entry of our own log counts as lost although nobody
-/// told that it has it.
+/// Number of retry rounds (about one minute) after which an entry counts as lost even though no peer claimed to have
+/// it.
 const ROUNDS_UNTIL_LOST: u32 = 4;
 
-/// All holes.
+/// Repair state of all corrupt entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Repair {
     corrupt_entries: BTreeMap<(LogId, u64), CorruptEntry>,
-    /// Requests for what belongs into them.
+    /// In-flight repair requests, by peer and request ID.
     requests: BTreeSet<(NodeKey, u32)>,
-    /// When to look what can be asked of whom.
+    /// The time of the next poll.
     due: Option<MonoMs>,
 }
 
-/// A place whose entry cannot be read.
+/// Repair state of one corrupt entry.
 #[derive(Clone, Debug, Default)]
 struct CorruptEntry {
-    /// The hash of what belongs here, once it is known.
+    /// The hash of the original entry, once known.
     expected: Option<EntryHash>,
-    /// The entry that named that hash is pruned: whatever its origin signed for the place will do.
+    /// Whether the next entry is pruned, so that the hash is unknown. Any entry that the origin signed for this
+    /// sequence number is then accepted.
     is_unchained: bool,
-    /// What came for it before that was known.
+    /// An entry that arrived before `expected` was known.
     candidate: Option<Arc<CheckedEntry>>,
-    /// Who has said that it does not hold it, since the last time that all were asked; whether its height told
-    /// otherwise then.
+    /// Peers that did not have the entry in the current round, each with whether its reported height covered the entry.
     tried: BTreeMap<NodeKey, bool>,
-    /// It was asked for before, with a run below it, and did not come: it is asked for alone.
+    /// Whether the entry was already requested as the top of a run. Retries request it alone.
     is_alone: bool,
-    /// Where the request is that it waits for.
+    /// The peer and ID of the in-flight request for this entry.
     request: Option<(NodeKey, u32)>,
-    /// Nobody has it: all are asked anew at this time.
+    /// The time at which to start the next round of requests.
     retry_at: Option<MonoMs>,
-    /// How often all were asked anew.
+    /// Number of rounds in which no peer had the entry.
     rounds: u32,
-    /// What belongs here is being written.
+    /// Whether a verified replacement is staged or being written.
     is_found: bool,
 }
 
 impl Repair {
-    /// How many entries wait for their repair.
+    /// Returns the number of entries awaiting repair.
     pub(crate) fn len(&self) -> usize {
         self.corrupt_entries.len()
     }
 
-    /// Whether any of them are in a part of a log.
+    /// Returns whether a range of `log` contains an entry awaiting repair.
     pub(crate) fn has_corrupt_entries(&self, log: &LogId, seqs: std::ops::Range<u64>) -> bool {
         self.corrupt_entries.range((*log, seqs.start)..(*log, seqs.end)).next().is_some()
     }
 
-    /// What came and is not known to belong here yet.
+    /// Returns the received entries that cannot be verified yet.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.corrupt_entries.values().filter_map(|corrupt| corrupt.candidate.as_ref())
     }
 
-    /// When to look again.
+    /// Returns the time of the next poll.
     pub(crate) fn due(&self) -> Option<MonoMs> {
         self.due
     }
 
-    /// Whether it is time to look what can be asked of whom.
+    /// Returns whether a poll is due, and schedules the following one if so.
     pub(crate) fn begin_poll(&mut self, now: MonoMs) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         if is_due {
@@ -98,12 +100,14 @@ impl Repair {
         is_due
     }
 
-    /// Whether a request is for what is to be put back.
+    /// Returns whether a request is a repair request.
     pub(crate) fn is_repair_request(&self, peer: NodeKey, request: u32) -> bool {
         self.requests.contains(&(peer, request))
     }
 
-    /// Whether there is room for one more; of a run the upper end is worth more, as it is filled from there.
+    /// Ensures capacity for one more corrupt entry, and returns whether that succeeded.
+    ///
+    /// When full, evicts the lowest idle entry below this one in the same log, because runs are verified from the top.
     fn reserve_slot(&mut self, log: LogId, seq: u64) -> bool {
         if self.corrupt_entries.len() < CORRUPT_ENTRIES_MAX {
             return true;
@@ -115,26 +119,26 @@ impl Repair {
         lowest.is_some_and(|lowest| self.corrupt_entries.remove(&lowest).is_some())
     }
 
-    /// A peer that tells these heights has answered a request whole.
+    /// Records a complete response from `peer`, whose reported heights `height` returns.
     pub(crate) fn record_response(&mut self, peer: NodeKey, request: u32, height: impl Fn(&LogId) -> u64) {
         for ((log, seq), corrupt) in
             self.corrupt_entries.iter_mut().filter(|(_, corrupt)| corrupt.request == Some((peer, request)))
         {
-            // It gave what it has of a run, although not all of that is known to belong there yet.
+            // An unverified candidate counts as delivered, so that the peer can be asked for it again.
             if !corrupt.is_found && corrupt.candidate.is_none() {
                 corrupt.tried.insert(peer, height(log) > *seq);
             }
         }
     }
 
-    /// There is a new link with a peer, which may hold more than before.
+    /// Allows requests to a peer again after it has reconnected, because it may have more entries now.
     pub(crate) fn reset_peer(&mut self, peer: &NodeKey) {
         for corrupt in self.corrupt_entries.values_mut() {
             corrupt.tried.remove(peer);
         }
     }
 
-    /// Nothing of what was found has been written.
+    /// Requests the staged replacements again after their batch failed to be written.
     pub(crate) fn handle_write_failure(&mut self, now: MonoMs) {
         for corrupt in self.corrupt_entries.values_mut().filter(|corrupt| corrupt.is_found) {
             corrupt.is_found = false;
@@ -143,8 +147,10 @@ impl Repair {
         self.schedule_poll(now);
     }
 
-    /// An entry may be what belongs into a hole; `None` if it is not. Else what is to be put back now: it, and those
-    /// below it that were known only by it.
+    /// Checks whether `entry` replaces a corrupt entry. Returns `None` if it does not.
+    ///
+    /// Otherwise returns the entries to write: `entry` and any candidates below it that its hash chain now verifies.
+    /// The list is empty if `entry` cannot be verified yet or is already staged.
     pub(crate) fn accept_replacement(
         &mut self,
         now: MonoMs,
@@ -168,7 +174,7 @@ impl Repair {
             if !std::mem::replace(&mut corrupt.is_found, true) {
                 found.push(entry);
             }
-            // The hole below is known by this entry now.
+            // This entry's `prev` is the expected hash of its predecessor.
             let below = seq.checked_sub(1).and_then(|below| self.corrupt_entries.get_mut(&(log, below)));
             next = below.and_then(|below| {
                 below.expected = Some(prev);
@@ -179,23 +185,24 @@ impl Repair {
         Some(found)
     }
 
-    /// What was found for a place is on disk; `false` if it was no hole.
+    /// Records that a replacement is durable. Returns `false` if the entry was not awaiting repair.
     pub(crate) fn complete(&mut self, log: LogId, seq: Seq) -> bool {
         self.corrupt_entries.remove(&(log, seq.0)).is_some()
     }
 
-    /// Something may be asked for at this time.
+    /// Schedules a poll no later than `at`, or cancels polling if no corrupt entries remain.
     pub(crate) fn schedule_poll(&mut self, at: MonoMs) {
         self.due = (!self.corrupt_entries.is_empty()).then(|| self.due.map_or(at, |due| due.min(at)));
     }
 }
 
 impl Fetcher<'_> {
-    /// The store cannot read entries that it holds.
+    /// Starts the repair of stored entries that have become unreadable.
     pub(crate) fn handle_corruption(&mut self, now: Now, log: LogId, seqs: &[Seq], effects: &mut Vec<Effect>) {
         let Some(state) = self.logs.get(&log) else { return };
         for fork_seq in seqs.iter().map(|seq| seq.0) {
-            // What is past a gap or a fork, and was found damaged at the start, counts as missing and is fetched.
+            // Skip entries that are not tracked as durable parts of the log. Entries past a gap or fork that were
+            // already corrupt at startup count as missing, and ordinary catch-up fetches them.
             let is_stored = fork_seq < state.end() && state.contains_durable(fork_seq);
             if !is_stored
                 || self.fetch.repair.corrupt_entries.contains_key(&(log, fork_seq))
@@ -209,7 +216,7 @@ impl Fetcher<'_> {
         self.fetch.repair.schedule_poll(now.mono);
     }
 
-    /// A peer told what it holds: it may have what others did not.
+    /// Cancels the retry delay of entries that `peer` has not been asked for, or that its height now covers.
     pub(crate) fn retry_repairs_with(&mut self, now: Now, key: NodeKey) {
         let Some(peer) = self.peers.get(&key) else { return };
         let retryable = |((log, seq), corrupt): (&(LogId, u64), &CorruptEntry)| {
@@ -227,8 +234,9 @@ impl Fetcher<'_> {
         self.fetch.repair.schedule_poll(now.mono);
     }
 
-    /// The store was looked through from a place on: its entry, if it can be read, tells what belongs before it. If it
-    /// cannot, it is a hole as well, and so is what lies between it and the next that can.
+    /// Derives the expected hash of the corrupt entry before `from`, using headers loaded from the store.
+    ///
+    /// If the entry at `from` is unreadable too, it and the entries up to the next readable one are marked as corrupt.
     pub(crate) fn learn_expected(
         &mut self,
         now: Now,
@@ -248,7 +256,7 @@ impl Fetcher<'_> {
                 self.fetch.repair.schedule_poll(now.mono);
             }
             next => {
-                // Others are looked at meanwhile.
+                // Defer this entry so that the poll can handle others in the meantime.
                 corrupt.retry_at = Some(now.mono.plus(RETRY_MS));
                 let end = next.map_or(from + 1, |header| header.seq.0);
                 let unknown: Vec<Seq> = (from..end).rev().take(RUN_MAX as usize).map(Seq).collect();
@@ -257,8 +265,8 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Asks for what belongs into holes, each of one peer at a time. Gives the logs of which an entry is lost: nobody has
-    /// it.
+    /// Requests corrupt entries, each from one peer at a time. Returns the logs that have an entry which counts as
+    /// lost.
     pub(crate) fn request_repairs(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<LogId> {
         let logs = self.logs;
         let is_stored =
@@ -287,7 +295,7 @@ impl Fetcher<'_> {
         lost
     }
 
-    /// The upper ends of runs of holes that nobody is being asked for.
+    /// Returns the highest entry of each run of corrupt entries that is ready to be requested.
     fn run_tops(&self) -> Vec<(LogId, u64)> {
         let corrupt_entries = &self.fetch.repair.corrupt_entries;
         let is_top = |(log, seq): &(LogId, u64)| !corrupt_entries.contains_key(&(*log, seq + 1));
@@ -299,7 +307,8 @@ impl Fetcher<'_> {
         tops.map(|(id, _)| *id).take(RUNS_PER_POLL).collect()
     }
 
-    /// Asks one peer for a hole and those below it; `true` if nobody has what belongs there.
+    /// Requests the corrupt entry at `top` and the run below it from one peer. Returns `true` if the entry counts as
+    /// lost.
     fn request_run(&mut self, now: Now, log: LogId, top: u64, effects: &mut Vec<Effect>) -> bool {
         let expected =
             self.fetch.repair.corrupt_entries[&(log, top)].expected.or_else(|| self.hash_from_log_state(&log, top));
@@ -318,7 +327,8 @@ impl Fetcher<'_> {
         let is_open = |seq: &u64| {
             corrupt_entries.get(&(log, *seq)).is_some_and(|corrupt| corrupt.request.is_none() && !corrupt.is_found)
         };
-        // Answers begin at the lower end: that of a run may never get to the top, which all below wait for.
+        // A response starts at the lowest entry and may end before the top, which is needed to verify all the others.
+        // Retries therefore request the top alone.
         let others = if corrupt_entries[&(log, top)].is_alone { 0 } else { RUN_MAX as usize - 1 };
         let from = (0..top).rev().take(others).take_while(is_open).last().unwrap_or(top);
         let want = Want { request: 0, log, from, to: top + 1, classes: WantClasses::All, budget: BUDGET_MAX };
@@ -334,7 +344,7 @@ impl Fetcher<'_> {
         false
     }
 
-    /// The hash at a place, if the log's own state tells it.
+    /// Returns the hash of an entry if the in-memory log state has it, as the head or as an entry beyond a gap.
     fn hash_from_log_state(&self, log: &LogId, seq: u64) -> Option<EntryHash> {
         let state = self.logs.get(log)?;
         let Head { height, head } = state.accepted();
@@ -344,8 +354,10 @@ impl Fetcher<'_> {
         state.hash_ahead(seq)
     }
 
-    /// The best peer that may hold an entry and was not asked for it. One whose height tells nothing of it comes last:
-    /// it may hold the entry beyond a gap of its own, which only this may close.
+    /// Selects the best available peer that has not been asked for an entry.
+    ///
+    /// Peers whose height does not cover the entry rank last but are still tried, because they may store it beyond a
+    /// gap.
     fn select_repair_peer(&self, log: &LogId, seq: u64, tried: &BTreeMap<NodeKey, bool>) -> Option<NodeKey> {
         let busy =
             |key: &NodeKey| self.fetch.repair.requests.range((*key, 0)..=(*key, u32::MAX)).count() >= REQUESTS_PER_PEER;
@@ -366,20 +378,21 @@ impl Fetcher<'_> {
         .map(|(key, _)| *key)
     }
 
-    /// No peer at hand has what belongs into a hole: all are asked anew after a while. Whether it counts as lost.
+    /// Schedules a retry with exponential backoff once every peer has been tried. Returns whether the entry counts as
+    /// lost.
     fn schedule_retry(&mut self, now: Now, log: LogId, seq: u64) -> bool {
         let is_few = self.fetch.repair.corrupt_entries.len() <= FEW_ENTRIES;
         let corrupt =
             self.fetch.repair.corrupt_entries.get_mut(&(log, seq)).expect("the caller passes a tracked corrupt entry");
         if self.peers.greeted().any(|(key, _)| !corrupt.tried.contains_key(key)) {
-            // Some peer is busy, or rests.
+            // An untried peer is only busy or in backoff.
             return false;
         }
-        // While nobody is known to hold it, nobody is asked in vain either: heights may come any time.
+        // Do not back off while there are no peers to ask, because one may connect at any time.
         let rounds = if corrupt.tried.is_empty() { 0 } else { corrupt.rounds };
         let delay_max = if is_few { RETRY_FEW_MS_MAX } else { RETRY_MS_MAX };
         corrupt.retry_at = Some(now.mono.plus(RETRY_MS.saturating_mul(1 << rounds.min(16)).min(delay_max)));
-        // One that told no such height may only be behind.
+        // A peer that never reported a covering height may just be behind, so allow it several rounds.
         let is_exhausted = corrupt.rounds >= ROUNDS_UNTIL_LOST && !corrupt.tried.is_empty();
         is_exhausted || corrupt.tried.values().any(|was_claimed| *was_claimed)
     }

@@ -1,4 +1,4 @@
-//! Requests under way: how they move on, end and stall.
+//! Progress, completion and timeout of in-flight range requests.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,13 @@ use crate::log::Logs;
 use crate::peer::OpenRequest;
 
 impl Fetcher<'_> {
-    /// A request without progress is given up, and its peer asked last until it has made up for it.
+    /// Cancels requests that have timed out. Their peers rank last until they have served as many requests as they
+    /// stalled.
     pub(super) fn drop_stalled(&mut self, now: Now) {
         let mut dropped: Vec<OpenRequest> = Vec::new();
         for (_, peer) in self.peers.iter_mut() {
             let stalled = peer.drop_stalled(now.mono);
-            // However many requests for a log are left open at once, they are one failure.
+            // Count one failure per log, however many requests for it timed out together.
             let unanswered = stalled.iter().filter(|request| !request.has_delivered);
             let logs: BTreeMap<LogId, Want> = unanswered.map(|request| (request.want.log, request.want)).collect();
             for want in logs.values().filter(|want| self.logs.get(&want.log).is_some()) {
@@ -32,13 +33,13 @@ impl Fetcher<'_> {
         self.release(&dropped);
     }
 
-    /// Gives up every request.
+    /// Cancels all in-flight requests.
     pub(crate) fn drop_requests(&mut self) {
         let dropped: Vec<OpenRequest> = self.peers.iter_mut().flat_map(|(_, peer)| peer.requests.drain()).collect();
         self.release(&dropped);
     }
 
-    /// Requests that will not be answered to their end: what is left of them may be asked of others.
+    /// Makes the unserved part of each cancelled request available to other peers.
     pub(super) fn release(&mut self, dropped: &[OpenRequest]) {
         for request in dropped {
             if let Some(state) = self.fetch.states.get_mut(&request.want.log) {
@@ -47,7 +48,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// An entry came that was asked for: the peer has some of what it tells of the log.
+    /// Records that a requested entry arrived, which makes the peer's reported height for the log credible again.
     pub(crate) fn record_delivery(&mut self, now: Now, peer: &NodeKey, request: u32) {
         let Some(peer) = self.peers.get_mut(peer) else { return };
         if let Some(want) = peer.requests.mark_delivered(request) {
@@ -56,7 +57,7 @@ impl Fetcher<'_> {
         }
     }
 
-    /// A request was answered to its end, with `more` to be had.
+    /// Handles the `Done` that ends a response. `more` means that the peer stopped before the end of the range.
     pub(crate) fn finish_request(&mut self, now: Now, key: NodeKey, request: u32, more: bool) {
         let Some(request) = self.peers.finish(now, &key, request, more) else { return };
         let Some(peer) = self.peers.get_mut(&key) else { return };
@@ -64,10 +65,11 @@ impl Fetcher<'_> {
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
             peer.requests.defer(now.mono);
         }
-        // Entries that are refused here were there all the same.
+        // Entries that we rejected still show that the peer had data.
         let is_of_use = request.received > 0 || request.bytes > 0 || more;
         let repairs = self.fetch.repair.is_repair_request(key, want.request);
-        // Most ranges hold no urgent entry, and for what was lost whoever might have it is asked.
+        // Do not penalise empty responses that are expected: most ranges have no urgent entries, and repair requests
+        // also go to peers that never claimed to have the entry.
         if !want.classes.is_urgent() && (is_of_use || !repairs) {
             peer.requests.count_empty(!is_of_use);
         }
@@ -76,7 +78,7 @@ impl Fetcher<'_> {
             if !more {
                 self.fetch.repair.record_response(key, want.request, |log| peer.heights.of(log));
             }
-            // Who has lost the same entry may hold all others.
+            // Leave the peer's height unchanged: a peer that is missing this entry may still have all the others.
             self.fetch.repair.schedule_poll(now.mono);
         } else {
             self.learn_from_response(&key, &request, more);
@@ -89,7 +91,7 @@ impl Fetcher<'_> {
         self.fetch.is_plan_stale = true;
     }
 
-    /// What an answer tells of what its peer holds.
+    /// Revises the peer's reported height and credibility after a completed response.
     fn learn_from_response(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
         let (want, log) = (request.want, request.want.log);
         let Some(peer) = self.peers.get_mut(peer) else { return };
@@ -97,7 +99,8 @@ impl Fetcher<'_> {
         if !request.has_delivered && self.logs.get(&log).is_some() {
             let is_at_last = match want.classes {
                 WantClasses::All => !more,
-                // The range may be held, or hold nothing but urgent entries.
+                // An empty response is legitimate if the range is now stored, because it may have contained only urgent
+                // entries.
                 WantClasses::Rest => !more && !is_complete,
                 WantClasses::Flash | WantClasses::Priority | WantClasses::Urgent => false,
             };
@@ -109,9 +112,9 @@ impl Fetcher<'_> {
             return;
         }
         if want.classes == WantClasses::All {
-            // It does not hold what it said, or nothing of it can be accepted. Of a log that nobody has told of it holds
-            // nothing; otherwise what lies too far to be taken is forgotten and the rest halved, so that few requests
-            // are wasted. What it does hold it says again.
+            // The peer overstated its height, or none of its entries are acceptable. For an unknown log, assume that it
+            // has nothing. Otherwise halve the distance to the requested range, capped at the number of entries that
+            // fit beyond a gap, so that few requests are wasted. The peer's next announcement restores its true height.
             let left = self.logs.get(&log).map_or(0, |state| {
                 let height = accepted_height(Some(state));
                 height + (want.from.saturating_sub(height) / 2).min(AHEAD_ENTRIES_MAX as u64)
@@ -119,8 +122,8 @@ impl Fetcher<'_> {
             peer.heights.lower(&log, left);
             self.fetch.changed.insert(log);
         }
-        // If the range is not held, it was not all urgent either: the peer claims too much, and gaps are asked for one by
-        // one, which finds out what it holds.
+        // The sweep returned nothing although the range is still incomplete, so the peer overstated its height. Fall
+        // back to requesting the gaps individually, which reveals how much the peer has.
         if want.classes == WantClasses::Rest
             && !is_complete
             && let Some(state) = self.fetch.states.get_mut(&log)
@@ -130,7 +133,7 @@ impl Fetcher<'_> {
     }
 }
 
-/// Whether all of a range is held.
+/// Returns whether the requested range has no gaps locally.
 fn is_range_complete(logs: &Logs, want: &Want) -> bool {
     match logs.get(&want.log) {
         Some(state) => state.gaps(want.from, want.to).next().is_none(),

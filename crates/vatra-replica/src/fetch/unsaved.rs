@@ -1,4 +1,4 @@
-//! What peers gave unasked and could not be written here.
+//! Recovery of unsolicited entries that arrived while the store could not be written.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,18 @@ use super::Fetcher;
 use crate::input::{Effect, Now};
 use crate::peer::BUDGET_MAX;
 
-/// Peers and logs of which it is remembered what could not be written; a new link gives all anew.
+/// Maximum number of tracked (peer, log) pairs. Untracked entries are sent again on the peer's next link.
 const UNSAVED_MAX: usize = 256;
+/// Maximum number of tracked logs per peer.
 const UNSAVED_PER_PEER_MAX: usize = 16;
 
-/// Whose, of which log, from where to where.
+/// The range of dropped entries for each peer and log.
 pub(super) type Unsaved = BTreeMap<(NodeKey, LogId), (u64, u64)>;
 
 impl Fetcher<'_> {
-    /// An entry that no height tells of came from a peer and could not be written. Nobody would ask for it and nobody
-    /// gives it again, so that peer is asked once writing works.
+    /// Records a dropped entry that no reported height covers, to request it from `peer` once writes succeed again.
+    ///
+    /// Ordinary catch-up would never request such an entry, and the peer sends it only once per link.
     pub(crate) fn record_unsaved(&mut self, peer: NodeKey, log: LogId, seq: u64) {
         let is_reported = self.peers.highest(&log) > seq || self.logs.end(&log) <= seq;
         let unsaved = &mut self.fetch.unsaved;

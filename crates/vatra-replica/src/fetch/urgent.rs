@@ -1,7 +1,8 @@
-//! The urgent entries of a backlog: asked for before the rest of it, class by class.
+//! Prioritised catch-up: requests the flash and then the priority entries of a backlog before the rest.
 //!
-//! An answer without any is normal, as most ranges hold none, but it is also all that a peer needs to say to have them
-//! come last. So it counts once a peer of another member has said the same, where one can be asked.
+//! An empty response is normal, because most ranges have no urgent entries. However, a malicious peer could also use it
+//! to delay them. It is therefore trusted only once a peer of a different member confirms it, if such a peer is
+//! available.
 
 use vatra_model::wire::WantClasses;
 use vatra_model::{Class, LogId, MemberCode, NodeKey};
@@ -11,14 +12,15 @@ use super::planner::accepted_height;
 use super::ranges::{Ranges, without};
 use crate::peer::{OpenRequest, Peer};
 
-/// Missing entries of a log from which on urgent ones are asked for first, however small all are.
+/// Number of missing entries from which a gap always gets an urgent pass, however small the entries are.
 const URGENT_PASS_MIN: u64 = 32;
-/// The newest entries of a gap whose flash entries come before all others: a fresh alert does not wait for old ones.
+/// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new alert does not
+/// wait for old ones.
 const FRESH_ENTRIES: u64 = 16;
-/// Answers without an entry that wait for a second one; the oldest is believed when there are more.
+/// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
 const UNCONFIRMED_MAX: usize = 32;
 
-/// For which ranges of a log its urgent entries came, as far as the peers that were asked hold them.
+/// The ranges of a log whose urgent entries have been served, as far as the responding peers have them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UrgentCoverage {
     flash: Ranges,
@@ -26,7 +28,7 @@ pub(crate) struct UrgentCoverage {
     unconfirmed: Vec<EmptyClaim>,
 }
 
-/// Somebody says that a range holds no entry of a class.
+/// A member's claim that a range has no entries of a class.
 #[derive(Clone, Copy, Debug)]
 struct EmptyClaim {
     class: Class,
@@ -35,7 +37,7 @@ struct EmptyClaim {
 }
 
 impl UrgentCoverage {
-    /// A request was answered by a node of a member, whole or up to where its answer got.
+    /// Records the range that a complete or partial response covered. `by` is the member of the responding peer.
     pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
         let (from, to) = (request.want.from, request.want.to);
         let range = (from, if is_whole { to } else { request.next.min(to) });
@@ -51,6 +53,7 @@ impl UrgentCoverage {
         }
     }
 
+    /// Records an empty response, and marks as covered its overlap with claims from other members.
     fn record_empty(&mut self, new: EmptyClaim) {
         let (from, to) = new.range;
         let confirmed = |known: &&EmptyClaim| known.class == new.class && known.by != new.by;
@@ -69,8 +72,10 @@ impl UrgentCoverage {
         if class == Class::Flash { &mut self.flash } else { &mut self.priority }
     }
 
-    /// Ranges of which a peer need not be asked: their answers came, or it was asked itself, or its member was, or
-    /// nobody else could be.
+    /// Returns the ranges that need not be requested from a peer of member `by`.
+    ///
+    /// These are the served ranges, those that the same member reported as empty, and those for which `is_last` reports
+    /// that no other member could confirm the claim.
     fn covered(&self, class: Class, by: Option<MemberCode>, is_last: impl Fn(MemberCode) -> bool) -> Vec<(u64, u64)> {
         let served = if class == Class::Flash { &self.flash } else { &self.priority };
         let claims = self.unconfirmed.iter().filter(|claim| claim.class == class);
@@ -78,20 +83,21 @@ impl UrgentCoverage {
         served.0.iter().copied().chain(claims).collect()
     }
 
-    /// How many ranges are remembered.
+    /// Returns the number of tracked ranges.
     pub(crate) fn len(&self) -> usize {
         self.flash.0.len() + self.priority.0.len() + self.unconfirmed.len()
     }
 }
 
 impl Fetcher<'_> {
-    /// The newest range of which a peer is to be asked for its urgent entries, if one answer would not bring all of it
-    /// or others are being filled: first for those of class flash, then for those of class priority.
+    /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority.
+    ///
+    /// A range qualifies if it is large, if one response would not cover it, or if non-urgent requests are in flight.
     pub(crate) fn urgent_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<((u64, u64), WantClasses)> {
         let peer = self.peers.get(key)?;
         let (height, fetch) = (accepted_height(self.logs.get(log)), self.fetch.states.get(log)?);
         let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
-        // However few entries others are asked for, they may be large and the line thin.
+        // Even a small in-flight request can take long if its entries are large and the link is slow.
         let busy = wants.any(|in_flight| !in_flight.want.classes.is_urgent());
         let min_entries = if busy { 1 } else { URGENT_PASS_MIN.min(peer.requests.entries_per_request() + 1) };
         let in_flight = self.blocking_requests(log, peer);

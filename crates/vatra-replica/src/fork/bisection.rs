@@ -1,5 +1,7 @@
-//! Two nodes that hold different chains of one height halve their way to the place where these part, by telling each
-//! other single headers. Each peer is searched with for itself, so that one that leads astray holds up no other.
+//! Binary search for the point at which two hash chains of the same log diverge.
+//!
+//! Each step requests one signed header from the peer and compares it with ours. Searches are per peer, so a peer that
+//! responds slowly or misleadingly does not delay searches with others.
 
 use std::collections::BTreeMap;
 
@@ -10,26 +12,26 @@ use super::{ForkExchange, Forks};
 use crate::input::{Effect, Now, Reject};
 use crate::log::CheckedFork;
 
-/// A search that has no answer for this long is given up, in milliseconds; a later comparison begins it again.
+/// Time without progress after which a search is abandoned, in milliseconds. A later frontier comparison restarts it.
 const SEARCH_MS: u64 = 60_000;
-/// Searches under way with one peer at once: one that leads ours astray keeps nobody else's waiting.
+/// Maximum number of concurrent searches with one peer.
 const SEARCHES_PER_PEER: usize = 8;
 
-/// Searches under way, by log and the peer that is searched with.
+/// Active searches, by log and peer.
 pub(crate) type ForkBisections = BTreeMap<(LogId, NodeKey), ForkBisection>;
 
-/// Looks for the lowest place at which a peer's chain differs from ours.
+/// A search for the lowest sequence number at which a peer's chain differs from ours.
 #[derive(Clone, Debug)]
 pub(crate) struct ForkBisection {
-    /// Below this they are equal.
+    /// Lower bound: the chains are equal below this sequence number.
     low: u64,
-    /// Here they differ.
+    /// Upper bound: the chains differ at this sequence number.
     high: u64,
-    /// The place that is being compared.
+    /// The sequence number being compared.
     probed: u64,
     since: MonoMs,
     theirs: Option<SignedHeader>,
-    /// Both headers at `high`, once they are known.
+    /// Our header and the peer's at `high`, once both are known.
     found: Option<(SignedHeader, SignedHeader)>,
 }
 
@@ -38,35 +40,35 @@ fn bisections_of(bisections: &ForkBisections, log: LogId) -> impl Iterator<Item 
 }
 
 impl Forks {
-    /// Whether the place at which a log parts from a peer's is being looked for.
+    /// Returns whether a search on `log` is active with any peer.
     pub(crate) fn is_bisecting(&self, log: &LogId) -> bool {
         bisections_of(&self.bisections, *log).next().is_some()
     }
 
-    /// The same with one peer.
+    /// Returns whether a search on `log` is active with `peer`.
     pub(crate) fn is_bisecting_with(&self, log: LogId, peer: NodeKey) -> bool {
         self.bisections.contains_key(&(log, peer))
     }
 
-    /// The peers whose header at a place of a log is to be compared with ours.
+    /// Returns the peers whose header at `seq` has arrived and awaits comparison with ours.
     pub(super) fn peers_awaiting_comparison(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
         let is_at_seq = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;
         bisections_of(&self.bisections, log).filter(is_at_seq).map(|((_, peer), _)| *peer).collect()
     }
 
-    /// Gives up searches with a peer that is gone.
+    /// Abandons all searches with a disconnected peer.
     pub(crate) fn end_bisections(&mut self, peer: &NodeKey) {
         self.bisections.retain(|(_, with), _| with != peer);
     }
 
-    /// Gives up searches without an answer.
+    /// Abandons searches that have timed out.
     pub(crate) fn end_stale_bisections(&mut self, now: Now) {
         self.bisections.retain(|_, bisection| now.mono.since(bisection.since) < SEARCH_MS);
     }
 }
 
 impl ForkExchange<'_> {
-    /// A peer holds another chain of a log: from some place at or below `high` on it differs from ours.
+    /// Starts a search with a peer whose chain diverges from ours at or below `high`.
     pub(crate) fn bisect(&mut self, now: Now, peer: NodeKey, log: LogId, high: u64, effects: &mut Vec<Effect>) {
         let of_peer = self.forks.bisections.keys().filter(|(_, with)| *with == peer).count();
         if self.peers.get(&peer).is_none()
@@ -84,7 +86,7 @@ impl ForkExchange<'_> {
         let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else { return };
         bisection.theirs = None;
         let (low, high) = (bisection.low, bisection.high);
-        // Nobody has the header of a pruned entry.
+        // Probe the midpoint, but skip pruned entries, whose headers no node has.
         let kept =
             [low + (high - low) / 2, low].map(|seq| self.logs.get(&log).map_or(seq, |state| state.next_kept(seq)));
         let seq = kept.into_iter().find(|seq| *seq < high).unwrap_or(high);
@@ -92,7 +94,7 @@ impl ForkExchange<'_> {
         effects.push(Effect::Send { peer, message: Message::Probe { log, seq } });
     }
 
-    /// A peer tells the header that it holds at a place.
+    /// Verifies a peer's response to a probe, and queues a lookup of our header at the same sequence number.
     pub(crate) fn handle_header(
         &mut self,
         peer: NodeKey,
@@ -121,7 +123,7 @@ impl ForkExchange<'_> {
         Ok(())
     }
 
-    /// Compares our own header at a place with a peer's. Gives the fork, once its place is known.
+    /// Compares our header at `seq` with the peer's and narrows the search. Returns the fork once it is located.
     pub(super) fn step(
         &mut self,
         now: Now,
@@ -144,7 +146,7 @@ impl ForkExchange<'_> {
             bisection.high = seq;
             bisection.found = Some((ours, theirs));
             if prev(&ours) == prev(&theirs) {
-                // Equal before, by the chain of hashes.
+                // Equal `prev` hashes imply that all earlier entries are equal.
                 bisection.low = seq;
             }
         }

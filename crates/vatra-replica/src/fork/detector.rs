@@ -1,8 +1,8 @@
-//! How a fork is found, proved and told.
+//! Equivocation detection and fork proofs.
 //!
-//! An entry that contradicts another one, or may, is a suspect until the store was looked through. Where two nodes hold
-//! different chains of one height, [`super::bisection`] finds the place where these part. A proof is two signed headers;
-//! it goes to all peers as soon as it is durable.
+//! An entry that may conflict with a stored one is a *suspect* until the relevant headers have been loaded from the
+//! store. If two nodes have different heads at the same height, `bisection` locates the divergence instead. A proof
+//! consists of two conflicting signed headers, and is sent to all peers once it is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,31 +18,31 @@ use crate::replica::Replica;
 use crate::trust::CheckedLog;
 use crate::writes::{EntrySource, Writes};
 
-/// Suspects that are kept; more are dropped, and come again with their log's next comparison.
+/// Maximum number of pending suspects. Further ones are dropped; a real fork is found when the log is next compared.
 const SUSPECTS_MAX: usize = 64;
-/// Headers that settle whether two neighbours fit.
+/// Number of headers needed to check that an entry chains to its predecessor.
 pub(crate) const PAIR: usize = 2;
 
-/// What is looked up in the store: log, first place, count, a stray.
+/// A header lookup: log, first sequence number, maximum count, and optionally the sequence number and hash of a stray.
 pub(super) type HeaderLookup = (LogId, u64, usize, Option<(u64, EntryHash)>);
 
 impl Forks {
-    /// The entry at a place, and the one before it, are to be looked up in the store.
+    /// Queues a lookup of an entry's header and its predecessor's.
     fn queue_pair_lookup(&mut self, log: LogId, seq: Seq) {
         self.lookups.insert((log, seq.0.saturating_sub(1), PAIR, None));
     }
 
-    /// What the store holds past the place of a fork is to be looked up.
+    /// Queues a scan of the last trunk entry and the stored entries after the fork point.
     fn queue_fork_scan(&mut self, log: LogId, fork: &Fork) {
         self.lookups.insert((log, fork.seq.saturating_sub(1), fork.scan_count(), None));
     }
 
-    /// What is being written of a log decides how much of it is left.
+    /// Defers the lookup of a revoked log's last valid entry until the in-flight write has finished.
     pub(crate) fn defer_lookup(&mut self, log: LogId) {
         self.after_write.insert(log);
     }
 
-    /// A batch was written, or was not: what waited for that is looked up.
+    /// Queues the deferred lookups after a write has succeeded or failed.
     pub(crate) fn queue_deferred_lookups(&mut self, logs: &Logs) {
         for log in std::mem::take(&mut self.after_write) {
             if let Some(last) = logs.get(&log).and_then(LogState::unresolved_end) {
@@ -51,7 +51,7 @@ impl Forks {
         }
     }
 
-    /// Looks up again how much is left of logs of which that is not known yet; and what they hold past their forks.
+    /// Queues lookups again for every unresolved revocation end and unfinished fork scan.
     pub(crate) fn queue_unresolved_lookups(&mut self, logs: &Logs) {
         for (log, state) in logs.iter() {
             if let Some(last) = state.unresolved_end() {
@@ -63,7 +63,7 @@ impl Forks {
         }
     }
 
-    /// A revocation ends a log: what is in doubt past that need not be looked into, but its last place may.
+    /// Drops the suspects that a revocation invalidates, and queues a lookup of the last valid entry if one is needed.
     pub(crate) fn end_log(&mut self, log: &LogId, end: &LogEnd, lookup: Option<Seq>) {
         self.suspects.retain(|(of, seq, hash), _| of != log || end.covers(Seq(*seq), *hash));
         if let Some(last) = lookup {
@@ -71,12 +71,13 @@ impl Forks {
         }
     }
 
-    /// Entries that are to be looked into.
+    /// Returns the entries that await a fork check.
     pub(crate) fn suspects(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.suspects.values()
     }
 
-    /// An entry that may contradict what is held.
+    /// Queues a fork check for an entry that may conflict with a stored one. Emits `ForkCheckDropped` if the queue is
+    /// full.
     pub(crate) fn add_suspect(&mut self, entry: Arc<CheckedEntry>, effects: &mut Vec<Effect>) {
         let header = *entry.header();
         let key = (header.log, header.seq.0, entry.hash());
@@ -88,7 +89,7 @@ impl Forks {
         }
     }
 
-    /// Looks into a log that was just changed, if an entry of it turned out not to follow the one before it.
+    /// Queues a fork check if a change to the log revealed an entry that does not chain to its predecessor.
     pub(crate) fn check_broken_chain(&mut self, log: &LogId, logs: &mut Logs) {
         if let Some((seq, stray)) = logs.get_mut(log).and_then(LogState::take_broken) {
             let stray = stray.map(|hash| (seq, hash));
@@ -96,7 +97,7 @@ impl Forks {
         }
     }
 
-    /// Asks the store for what is to be looked for, but for logs of which something is not yet durable.
+    /// Emits `LoadHeaders` for the queued lookups. A lookup waits while entries that it may cover are not yet durable.
     pub(crate) fn issue_lookups(&mut self, writes: &Writes, logs: &Logs, effects: &mut Vec<Effect>) {
         if self.lookups.is_empty() {
             return;
@@ -113,7 +114,7 @@ impl Forks {
 }
 
 impl Replica {
-    /// What the store holds of a log.
+    /// Passes headers loaded from the store to the fork scan, fork checks and bisections that await them.
     pub(crate) fn handle_loaded_headers(
         &mut self,
         now: Now,
@@ -127,7 +128,8 @@ impl Replica {
         if open.is_some_and(|fork| (fork.seq.saturating_sub(1), fork.scan_count()) == (from, count_max)) {
             self.finish_fork_scan(now, log, headers, effects);
         }
-        // One header alone settles nothing between neighbours, and those in doubt wait for their own look.
+        // A single header is a bisection lookup. It cannot decide a fork check, so leave the suspects for their own
+        // lookup.
         if count_max > 1 {
             self.check_for_fork(now, log, from, headers.iter().chain(stray), effects);
         }
@@ -152,7 +154,7 @@ impl Replica {
         self.retry_entries(now, waiting, effects);
     }
 
-    /// Offers entries that waited for what the store holds.
+    /// Retries entries that were waiting for a store lookup.
     fn retry_entries(&mut self, now: Now, entries: Vec<Arc<CheckedEntry>>, effects: &mut Vec<Effect>) {
         for entry in entries {
             if let Err(reject) = self.ingest_entry(now, &entry, EntrySource::File, effects) {
@@ -161,7 +163,8 @@ impl Replica {
         }
     }
 
-    /// Whether what is known of two neighbouring places can be one chain; if not, the log forks there.
+    /// Checks whether the stored and suspect headers at `from` and `from + 1` form one chain, and records a fork if
+    /// not.
     fn check_for_fork<'h>(
         &mut self,
         now: Now,
@@ -171,7 +174,8 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let next = from.saturating_add(1);
-        // Each suspect is judged together with the place before it.
+        // A suspect is checked together with its predecessor, so this lookup decides the suspects at `from` only if
+        // `from` is 0.
         let first = if from == 0 { 0 } else { next };
         let suspects = (log, first, EntryHash::ZERO)..(log, next.saturating_add(1), EntryHash::ZERO);
         let suspects = self.forks.suspects.range(suspects).map(|(key, entry)| (*key, entry.clone()));
@@ -192,13 +196,13 @@ impl Replica {
             let proof = ForkProof::new(descriptor, a, b);
             self.accept_fork(CheckedFork { log, seq: fork_seq, proof }, effects);
         }
-        // Those past the fork are strays now; one below it is what the store holds there.
+        // Suspects at or after the fork point are now strays. Any suspect below it duplicates a stored entry.
         let end = self.logs.end(&log);
         let strays = suspects.into_iter().filter(|((_, seq, _), _)| *seq >= end).map(|(_, entry)| entry).collect();
         self.retry_entries(now, strays, effects);
     }
 
-    /// A fork whose proof was checked. Its log ends there for good, unless it is found to end earlier.
+    /// Records a verified fork. The log ends there permanently, unless an earlier fork is found later.
     pub(crate) fn accept_fork(&mut self, fork: CheckedFork, effects: &mut Vec<Effect>) {
         if !self.logs.set_fork(&fork.log, fork.seq, fork.proof) {
             return;
@@ -207,12 +211,12 @@ impl Replica {
         effects.push(Effect::Event(Event::Forked { log: fork.log, seq: fork.seq }));
         self.fetch.invalidate_plan();
         if self.is_own(&fork.log) {
-            // Another incarnation of this node wrote there too: leave the log to it.
+            // Another process with this node's key also wrote to the log, so continue in a new one.
             self.begin_incarnation(IncarnationReason::StaleStore, effects);
         }
     }
 
-    /// A proof came from a peer or in a file; whose log it is of may be news as well.
+    /// Handles a verified fork from a peer or a file, and registers its log if that is unknown.
     pub(crate) fn handle_fork(
         &mut self,
         log: CheckedLog,
@@ -225,7 +229,7 @@ impl Replica {
     }
 
     pub(crate) fn handle_proof(&mut self, proof: ForkProof, effects: &mut Vec<Effect>) -> Result<(), Reject> {
-        // Signatures are checked only of what would be news.
+        // Verify signatures only if the proof would lower the end of the log.
         let signed = vatra_model::certificate::SignedCertificate::decode(&proof.log.certificate)
             .map_err(vatra_model::charter::AdmitError::Certificate)?;
         let log = signed.certificate().described_log(&proof.log);
@@ -237,7 +241,7 @@ impl Replica {
         self.handle_fork(log, fork, effects)
     }
 
-    /// A batch with proofs is durable: peers hear of them, and what the store holds past their places is looked for.
+    /// Sends a durable batch's fork proofs to all peers, and queues a scan of the entries after each fork point.
     pub(crate) fn handle_forks_saved(&mut self, batch: &Batch, effects: &mut Vec<Effect>) {
         for fork in &batch.forks {
             if let Some(known) = self.logs.get(&fork.log).and_then(|state| state.fork.as_ref()) {
@@ -255,7 +259,7 @@ fn seq_of(signed: &SignedHeader) -> Option<u64> {
     signed.header().map(|header| header.seq.0).ok()
 }
 
-/// The lowest place at which headers of two neighbouring places contradict each other, and two that do.
+/// Returns the lowest fork point that the headers at `from` and `from + 1` prove, with the two conflicting headers.
 fn find_conflict(
     by_seq: &BTreeMap<u64, BTreeMap<EntryHash, SignedHeader>>,
     from: u64,
@@ -272,5 +276,7 @@ fn find_conflict(
         let (_, second) = at(next).find(|(_, signed)| unchained(signed))?;
         Some((from, *first, *second))
     };
+    // An entry whose `prev` does not match puts the fork at its predecessor, so test that before duplicates at `from +
+    // 1`.
     pair(from).or_else(broken).or_else(|| pair(next))
 }

@@ -1,7 +1,7 @@
-//! Strays of forked logs: which peers hold which, and how all come to hold the same.
+//! Set reconciliation for strays, the entries at or after the fork point of a log.
 //!
-//! What is new is told by place and hash and asked for by them, each stray of one peer at a time. Where the sets of
-//! strays differ and nothing is under way, the whole list is asked for, ever more seldom while that brings nothing.
+//! New strays are announced and requested by sequence number and hash, each from one peer at a time. If the set hashes
+//! of two peers still differ, the full list is requested, with exponential backoff while that changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,44 +14,44 @@ use crate::input::{Effect, Now, Reject};
 use crate::log::{Fork, LogState, Logs};
 use crate::peer::Peers;
 
-/// New strays are collected for this long before peers are told, in milliseconds.
+/// Time for which new strays are batched before they are announced, in milliseconds.
 const ANNOUNCE_MS: u64 = 100;
-/// Time between two questions for the whole list of one log to one peer, and between two answers, in milliseconds.
+/// Minimum interval between requests for a full list, and between responses, per peer and log, in milliseconds.
 const LIST_EVERY_MS: u64 = 2_000;
-/// How often that time is doubled at most while lists bring nothing: about eight minutes.
+/// Maximum number of times that the list interval doubles, which caps it at about 8.5 minutes.
 const DOUBLINGS_MAX: u32 = 8;
-/// Time after which a peer that still has something else is shown the proof of a fork again, in milliseconds.
+/// Interval at which a fork proof is resent to a peer whose head still differs, in milliseconds.
 const PROVE_EVERY_MS: u64 = 60_000;
-/// Requests for strays under way per peer.
+/// Maximum number of in-flight stray requests per peer.
 const WANTS_PER_PEER: usize = 4;
 
 type Stray = (u64, EntryHash);
 
-/// What was said about strays.
+/// Stray reconciliation state for all peers and logs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StraySync {
-    /// Strays that became durable and are not told yet; none, for a log of which only the new head is told.
+    /// Durable strays that have not been announced. An empty set announces only the log's new hashes.
     unannounced: BTreeMap<LogId, BTreeSet<Stray>>,
     announce_at: Option<MonoMs>,
-    /// Of logs that are forked here only, so that there are no more than those for each link.
+    /// State per peer and log. Only locally forked logs are tracked, which bounds the size per link.
     peers: BTreeMap<(NodeKey, LogId), PeerStrayState>,
     wants: BTreeMap<u32, StrayWant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerStrayState {
-    /// The fork place that the peer was shown the proof of, and when.
+    /// The fork point of the last proof sent to the peer, and when it was sent.
     proved: Option<(u64, MonoMs)>,
-    /// The hash of the strays that it has.
+    /// The hash of the peer's stray set.
     set: Option<EntryHash>,
-    /// Its list is to be asked for at this time.
+    /// The time at which to request the peer's full list.
     request_at: Option<MonoMs>,
     last_requested: Option<MonoMs>,
     last_served: Option<MonoMs>,
-    /// Ours and theirs when its list was asked for last, and how often they were the same then.
+    /// Our set hash and the peer's at the last list request. `tries` counts the requests since either changed.
     tried: Option<(Option<EntryHash>, Option<EntryHash>)>,
     tries: u32,
-    /// Requests that it left unanswered, or answered without what it had told of.
+    /// Number of requests that timed out or omitted announced strays since the peer's last complete response.
     stalls: u32,
 }
 
@@ -75,7 +75,7 @@ impl ForkExchange<'_> {
         }
     }
 
-    /// The list in as many messages as it needs, at least one.
+    /// Splits `items` into as many `StrayList` messages as needed, and at least one.
     fn lists(&self, log: &LogId, whole: bool, items: &[Stray]) -> Vec<StrayList> {
         let Some(state) = self.logs.get(log) else { return Vec::new() };
         let Some(fork) = state.fork.as_ref() else { return Vec::new() };
@@ -88,7 +88,7 @@ impl ForkExchange<'_> {
         (0..=last).map(list).collect()
     }
 
-    /// Tells a peer all strays of a log, if it asks, but not more often than their rate allows.
+    /// Responds to a request for the full list of a log's strays, at most once per `LIST_EVERY_MS`.
     pub(crate) fn serve_list(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
         let fork = self.logs.get(&log).and_then(|state| state.fork.as_ref());
         let Some(fork) = fork.filter(|fork| fork.is_scanned) else { return };
@@ -102,7 +102,8 @@ impl ForkExchange<'_> {
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
     }
 
-    /// A peer has something else than we for a log that is forked here: it gets the proof, and is asked what it has.
+    /// Sends the fork proof to a peer whose head of a forked log differs from ours, and schedules a request for its
+    /// strays.
     pub(crate) fn compare_fork(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
         if self.peers.get(&peer).is_none() {
             return;
@@ -113,7 +114,7 @@ impl ForkExchange<'_> {
         }
         let (fork_seq, proof) = (fork.seq, fork.proof.clone());
         let with_peer = self.forks.strays.peer_state(peer, log);
-        // It may have had no use for the proof when it came: no room for the log, or too much to look at.
+        // Resend periodically, because the peer may have dropped the proof due to a log quota or a rate limit.
         let is_due = |(proved, at): (u64, MonoMs)| proved > fork_seq || now.mono.since(at) >= PROVE_EVERY_MS;
         if with_peer.proved.is_none_or(is_due) {
             with_peer.proved = Some((fork_seq, now.mono));
@@ -122,7 +123,7 @@ impl ForkExchange<'_> {
         with_peer.want_list(now.mono);
     }
 
-    /// A peer tells of strays that it holds.
+    /// Requests the missing strays from a peer's list, and starts a bisection if the trunks differ.
     pub(crate) fn handle_stray_list(
         &mut self,
         now: Now,
@@ -136,7 +137,8 @@ impl ForkExchange<'_> {
         let log = list.log;
         let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else { return Ok(()) };
         if !fork.is_scanned || fork.is_full() || list.fork_point < fork.seq {
-            // The peer sends the proof of what we do not know; what it holds is compared again after that.
+            // The lists are not comparable yet. If the peer knows an earlier fork it sends the proof, and the sets are
+            // compared again afterwards.
             return Ok(());
         }
         if list.fork_point > fork.seq {
@@ -144,7 +146,7 @@ impl ForkExchange<'_> {
             return Ok(());
         }
         let (ours, trunk) = (fork.set(), self.logs.get(&log).and_then(LogState::complete_trunk_hash));
-        // Who let requests go keeps nothing from being asked of those who did not.
+        // A request to a peer with more stalls does not block a request to this peer.
         let stalls = |peer: NodeKey| self.forks.strays.peers.get(&(peer, log)).map_or(0, |with_peer| with_peer.stalls);
         let as_good = stalls(peer);
         let is_requested = |stray: &Stray| {
@@ -167,7 +169,8 @@ impl ForkExchange<'_> {
             return Ok(());
         }
         if list.complete {
-            // It lacks some of ours: it is told that there is something, and asks.
+            // The peer's set is a subset of ours. An empty list carries our set hash, which prompts it to request the
+            // full list.
             let messages = self.lists(&log, false, &[]).into_iter().map(Message::StrayList);
             effects.extend(messages.map(|message| Effect::Send { peer, message }));
         } else {
@@ -187,7 +190,7 @@ impl ForkExchange<'_> {
         effects.push(Effect::Send { peer, message: Message::WantStrays { request, log, items: items.to_vec() } });
     }
 
-    /// A peer asks for strays.
+    /// Serves the requested strays that are durable here.
     pub(crate) fn handle_want_strays(
         &mut self,
         peer: NodeKey,
@@ -205,7 +208,7 @@ impl ForkExchange<'_> {
         Ok(())
     }
 
-    /// An answer with strays came to its end; `false` if the request was not for strays.
+    /// Handles the `Done` that ends a stray response. Returns `false` if the request was not for strays.
     pub(crate) fn finish_request(&mut self, now: Now, peer: NodeKey, request: u32) -> bool {
         if self.forks.strays.wants.get(&request).is_none_or(|want| want.peer != peer) {
             return false;
@@ -217,7 +220,8 @@ impl ForkExchange<'_> {
         let is_served = want.items.iter().all(is_served);
         let with_peer = self.forks.strays.peer_state(peer, want.log);
         with_peer.stalls = if is_served { 0 } else { with_peer.stalls.saturating_add(1) };
-        // Nothing may be missing now, or more than one request could name.
+        // More strays may be missing than one request can name. The list is not requested if the sets are equal by
+        // then.
         with_peer.want_list(now.mono.plus(ANNOUNCE_MS));
         if !is_served {
             self.forks.strays.request_from_others(now.mono, peer, want.log);
@@ -225,7 +229,8 @@ impl ForkExchange<'_> {
         true
     }
 
-    /// What a frontier of a peer says of a log that may be forked here or there.
+    /// Compares one head of a peer's frontier with ours, and starts a bisection or stray reconciliation if they
+    /// conflict.
     pub(crate) fn compare_heads(
         &mut self,
         now: Now,
@@ -242,7 +247,8 @@ impl ForkExchange<'_> {
                 }
             }
             Some(fork) => {
-                // Below a gap the trunks may part as well, which strays do not show.
+                // While our trunk is incomplete, the trunks may also diverge below the gap, which the strays would not
+                // reveal.
                 let is_whole = ours.height >= fork.seq;
                 self.compare_fork(now, peer, log, effects);
                 if height > 0 && height == ours.height && !is_whole {
@@ -288,19 +294,19 @@ impl ForkExchange<'_> {
 }
 
 impl StraySync {
-    /// A log's strays became more, or its fork place lower.
+    /// Schedules an announcement after a log gained a stray, or its fork point or trunk changed.
     pub(crate) fn announce(&mut self, now: Now, log: LogId, stray: Option<Stray>) {
         self.unannounced.entry(log).or_default().extend(stray);
         self.announce_at.get_or_insert(now.mono.plus(ANNOUNCE_MS));
     }
 
-    /// A peer's link is gone.
+    /// Drops the state and requests of a disconnected peer.
     pub(crate) fn remove_peer(&mut self, peer: &NodeKey) {
         self.peers.retain(|(with, _), _| with != peer);
         self.wants.retain(|_, want| want.peer != *peer);
     }
 
-    /// Asks anew where a peer's strays differ from ours and nothing brings that to an end.
+    /// Schedules a list request to every peer whose stray set differs from ours.
     pub(crate) fn compare(&mut self, now: Now, logs: &Logs) {
         for ((_, log), with_peer) in &mut self.peers {
             if with_peer.set != logs.stray_set(log) {
@@ -309,7 +315,7 @@ impl StraySync {
         }
     }
 
-    /// Writing works again: what could not be kept is asked for.
+    /// Resets the backoff once the store accepts writes again, so that dropped strays are requested promptly.
     pub(crate) fn reset_backoff(&mut self) {
         for with_peer in self.peers.values_mut().filter(|with_peer| with_peer.tries > 0) {
             (with_peer.tried, with_peer.tries) = (None, 0);
@@ -317,25 +323,25 @@ impl StraySync {
         }
     }
 
-    /// When strays are to be spoken of next.
+    /// Returns the time of the next announcement, list request or request timeout.
     pub(crate) fn deadline(&self, peers: &Peers) -> Option<MonoMs> {
         let list_requests = self.peers.values().filter_map(|with_peer| with_peer.request_at);
         let wants = self.wants.values().map(|want| want.since.plus(timeout_ms(peers, &want.peer)));
         list_requests.chain(wants).chain(self.announce_at).min()
     }
 
-    /// Whether a peer is known to hold the same strays of a log as we.
+    /// Returns whether `peer` is known to have the same strays of `log` as this node.
     pub(crate) fn are_shared(&self, peer: &NodeKey, log: &LogId, logs: &Logs) -> bool {
         let (ours, theirs) = (logs.stray_set(log), self.peers.get(&(*peer, *log)).and_then(|with_peer| with_peer.set));
         ours.is_some() && ours == theirs
     }
 
-    /// What was said with a peer about a log that is forked here.
+    /// Returns the state for a peer and a locally forked log, creating it if needed.
     fn peer_state(&mut self, peer: NodeKey, log: LogId) -> &mut PeerStrayState {
         self.peers.entry((peer, log)).or_default()
     }
 
-    /// A peer did not give what it had told of: others who spoke of the log are asked what they have.
+    /// Requests the lists of the other peers that track `log`, after `peer` failed to serve strays that it announced.
     fn request_from_others(&mut self, now: MonoMs, peer: NodeKey, log: LogId) {
         let others = self.peers.iter_mut().filter(|((other, of), _)| *other != peer && *of == log);
         others.for_each(|(_, with_peer)| with_peer.want_list_again(now));
@@ -343,21 +349,21 @@ impl StraySync {
 }
 
 impl PeerStrayState {
-    /// It has these strays. What was tried with others tells nothing of them.
+    /// Records the peer's set hash, and resets the backoff if it changed.
     fn update_set(&mut self, set: EntryHash) {
         if self.set.replace(set) != Some(set) {
             (self.tried, self.tries) = (None, 0);
         }
     }
 
-    /// The list is asked for soon, but not more often than its rate allows.
+    /// Schedules a list request at the earliest time that the backoff allows.
     fn want_list(&mut self, now: MonoMs) {
         let wait = LIST_EVERY_MS << self.tries.min(DOUBLINGS_MAX);
         let earliest = self.last_requested.map_or(now, |requested_at| requested_at.plus(wait).max(now));
         self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
     }
 
-    /// The same, whatever came of it before: what it told is still to be had.
+    /// Resets the backoff and schedules a list request, because announced strays are still missing.
     fn want_list_again(&mut self, now: MonoMs) {
         (self.tried, self.tries) = (None, 0);
         self.want_list(now);

@@ -1,4 +1,4 @@
-//! What every node of the federation last announced.
+//! Link-state database: the latest beacon and pulse of every other node.
 
 use std::collections::BTreeMap;
 
@@ -6,42 +6,43 @@ use vatra_model::limits::{LINKS_MAX, LOGS_MAX, MEMBERS_MAX};
 use vatra_model::wire::{BEACON_ADDRESSES_MAX, Beacon, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse};
 use vatra_model::{LogId, MemberCode, MonoMs, NodeKey};
 
-/// Nodes of one member whose beacons are kept: five sites' worth; so that none keeps those of others out.
+/// Maximum number of nodes per member whose beacons are kept. It suffices for five sites, and stops one member from
+/// displacing others.
 const NODES_PER_MEMBER_MAX: usize = 16;
-/// Nodes whose beacons are kept.
+/// Maximum number of nodes whose beacons are kept.
 const NODES_MAX: usize = MEMBERS_MAX * NODES_PER_MEMBER_MAX;
 
-/// A node that has not been heard for this long is not told of to new peers, in milliseconds.
+/// Silence after which a node's beacon is no longer relayed to new peers, in milliseconds.
 pub(crate) const SILENT_MS: u64 = 1_800_000;
 
-/// The latest beacon of one node, its pulse since, and the heights that they added up to.
+/// The latest beacon and pulse of one node, with the heights accumulated from them.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownBeacon {
     pub(crate) beacon: Beacon,
     pub(crate) signed: SignedBeacon,
-    /// Newer than the beacon.
+    /// The latest pulse, if it is newer than the beacon.
     pub(crate) pulse: Option<(Pulse, SignedPulse)>,
     pub(crate) heights: BTreeMap<LogId, u64>,
     pub(crate) last_seen: MonoMs,
 }
 
 impl KnownBeacon {
-    /// The highest count of what was heard of this start of the node.
+    /// Returns the highest beacon or pulse counter received since the node last started.
     fn counter(&self) -> u64 {
         self.pulse.as_ref().map_or(self.beacon.counter, |(pulse, _)| pulse.counter)
     }
 
-    /// Hash of the node's frontier as it said last.
+    /// Returns the frontier hash that the node last advertised.
     pub(crate) fn frontier_hash(&self) -> [u8; 32] {
         self.pulse.as_ref().map_or(self.beacon.frontier_hash, |(pulse, _)| pulse.frontier_hash)
     }
 
-    /// Its store takes writes, as it said last.
+    /// Returns whether the node last advertised its store as writable.
     pub(crate) fn writable(&self) -> bool {
         self.pulse.as_ref().map_or(self.beacon.writable, |(pulse, _)| pulse.writable)
     }
 
-    /// A number that changes with the node's incarnation, with where it is, and with whom it is linked at what cost.
+    /// Returns a non-cryptographic hash of the node's incarnation, boot count, addresses, neighbours and link costs.
     pub(crate) fn links_digest(&self) -> u64 {
         let mut digest = (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut add = |byte: u8| digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
@@ -65,15 +66,17 @@ impl KnownBeacon {
     }
 }
 
-/// All nodes heard of.
+/// The latest advertisements of all other known nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beacons {
     nodes: BTreeMap<NodeKey, KnownBeacon>,
 }
 
 impl Beacons {
-    /// Takes a beacon; `true` if it is news. `direct` = it came from its own node over our link, which settles
-    /// which of two incarnations is the present one, and makes room for it among the nodes of its member.
+    /// Stores a beacon if it is newer than the known one and within limits. Returns whether it was stored.
+    ///
+    /// `direct` means that the beacon came from its own node over our link. Such a beacon decides which incarnation is
+    /// current, and may evict another node of the same member.
     pub(crate) fn accept(
         &mut self,
         beacon: Beacon,
@@ -108,7 +111,7 @@ impl Beacons {
             Some(known) if !beacon.complete => known.heights.clone(),
             _ => BTreeMap::new(),
         };
-        // A pulse along the tree may have overtaken the beacon, which is flooded.
+        // A pulse follows the broadcast tree and may overtake the flooded beacon. Keep it if it is newer.
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| pulse.boot == beacon.boot && pulse.counter > beacon.counter;
         let pulse = known.filter(|_| same_incarnation).and_then(|known| known.pulse.clone()).filter(overtook);
         let (node, advertised) = (beacon.node, beacon.heights.clone());
@@ -122,8 +125,8 @@ impl Beacons {
         true
     }
 
-    /// Whether there is room for another node. For one at the other end of a link the one of its member that was not
-    /// heard for longest goes.
+    /// Ensures capacity for another node, and returns whether that succeeded. Only a direct peer may evict a node: the
+    /// least recently seen one of the same member.
     fn reserve_slot(&mut self, node: &NodeKey, direct: bool, member: impl Fn(&NodeKey) -> Option<MemberCode>) -> bool {
         let owner = member(node);
         let same = || self.nodes.iter().filter(|(other, _)| member(other) == owner);
@@ -137,7 +140,8 @@ impl Beacons {
         }
     }
 
-    /// Whether a pulse would be news: it is newer than all that was heard of the same start of its node.
+    /// Returns whether `pulse` is within limits, matches the incarnation and boot of its node's beacon, and has a
+    /// higher counter.
     pub(crate) fn is_new_pulse(&self, pulse: &Pulse) -> bool {
         self.nodes.get(&pulse.node).is_some_and(|known| {
             (known.beacon.incarnation, known.beacon.boot) == (pulse.incarnation, pulse.boot)
@@ -146,7 +150,7 @@ impl Beacons {
         })
     }
 
-    /// Takes a pulse that [`Beacons::lacks`] said is news and whose signature was checked.
+    /// Stores a pulse. The caller must have checked `is_new_pulse` and verified the signature.
     pub(crate) fn accept_pulse(&mut self, pulse: Pulse, signed: SignedPulse, now: MonoMs) {
         let Some(known) = self.nodes.get_mut(&pulse.node) else { return };
         known.add_heights(&pulse.heights);
@@ -154,7 +158,7 @@ impl Beacons {
         known.pulse = Some((pulse, signed));
     }
 
-    /// How many nodes were heard of.
+    /// Returns the number of known nodes.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
@@ -167,12 +171,12 @@ impl Beacons {
         self.nodes.iter()
     }
 
-    /// Nodes heard lately.
+    /// Returns the nodes seen within the last `SILENT_MS`.
     pub(crate) fn live(&self, now: MonoMs) -> impl Iterator<Item = (&NodeKey, &KnownBeacon)> {
         self.nodes.iter().filter(move |(_, latest)| now.since(latest.last_seen) < SILENT_MS)
     }
 
-    /// Forgets nodes that are no longer admitted.
+    /// Keeps only the nodes for which `admitted` returns `true`.
     pub(crate) fn retain(&mut self, admitted: impl Fn(&NodeKey) -> bool) {
         self.nodes.retain(|node, _| admitted(node));
     }
@@ -189,7 +193,7 @@ mod tests {
         Secret::from_seed(&[1; 32])
     }
 
-    /// A beacon of one incarnation with one height.
+    /// Builds a beacon that reports `counter` as the height of one log.
     fn beacon((opened, incarnation): (u64, u64), (boot, counter): (u64, u64), log: u8, complete: bool) -> Beacon {
         Beacon {
             node: secret().node_key(),

@@ -1,5 +1,4 @@
-//! Beacons and pulses of all nodes on their way: taken in, passed on to peers that lack them, and the map that
-//! they add up to.
+//! Reception and forwarding of advertisements. Beacons are flooded; pulses follow the broadcast tree of their node.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -13,17 +12,19 @@ use crate::peer::{BeaconVersion, Peer};
 use crate::replica::Replica;
 use crate::trust::CheckedBeacon;
 
-/// Time for which others' beacons and pulses are collected before they are passed on, in milliseconds.
+/// Time for which other nodes' beacons are batched before they are relayed, in milliseconds.
 const BEACON_HOLD_MS: u64 = 50;
+/// Time for which other nodes' pulses are batched before they are relayed, in milliseconds.
 const PULSE_HOLD_MS: u64 = 200;
-/// The same for a peer that has just said hello: the links that others are making change what it needs.
+/// Delay before known beacons are relayed to a new peer, in milliseconds. Links that it establishes meanwhile make some
+/// unnecessary.
 const INTRODUCE_MS: u64 = 500;
-/// Beacons of others passed on at once over a metered link.
+/// Maximum number of beacons in one batch over a metered link.
 const METERED_BEACONS_MAX: usize = 8;
 
 impl Gossiper<'_> {
-    /// Tells a peer that has just said hello of our links, so that the map has the new one at once, and soon of
-    /// the federation.
+    /// Schedules our beacon, which adds the new link to the topology, and queues the advertisements of all live nodes
+    /// for a newly greeted peer.
     pub(crate) fn introduce(&mut self, now: Now, peer: NodeKey) {
         self.gossip.schedule.beacon_changed(now.mono);
         let nodes: Vec<NodeKey> = self.gossip.beacons.live(now.mono).map(|(node, _)| *node).collect();
@@ -34,13 +35,13 @@ impl Gossiper<'_> {
         });
     }
 
-    /// Passes on what was noted for a peer and it does not have.
+    /// Sends the queued beacons that `peer` does not have yet, followed by the queued pulses.
     pub(crate) fn send_gossip(&mut self, now: Now, peer: NodeKey, effects: &mut Vec<Effect>) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         let metered = state.path.cost() == Cost::Metered;
         let (mut nodes, pulses) = state.outgoing.take_gossip(now.mono);
         let mut left = if metered { METERED_BEACONS_MAX } else { usize::MAX };
-        // Ours makes the link two-way on the map.
+        // Send our own beacon first: a link counts in the topology only once both ends report it.
         let ours = nodes.take(&self.identity.key());
         for node in ours.into_iter().chain(nodes) {
             if left == 0 {
@@ -59,8 +60,10 @@ impl Gossiper<'_> {
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
     }
 
-    /// The beacon of a node, unless the peer has it, or has it first-hand, or over a metered link nothing but
-    /// numbers changed.
+    /// Returns the beacon of `node` to send to `peer`, and records it as sent.
+    ///
+    /// Returns `None` if the peer already has it or is linked directly to the node, or if the link is metered and the
+    /// beacon's links digest is unchanged.
     fn unseen_beacon(&mut self, now: Now, peer: NodeKey, node: NodeKey, metered: bool) -> Option<SignedBeacon> {
         if node == self.identity.key() {
             return self.gossip.schedule.beacon.clone();
@@ -79,7 +82,7 @@ impl Gossiper<'_> {
         Some(latest.signed.clone())
     }
 
-    /// Takes a beacon of another node that a peer passed on, or of the peer itself; `false` if it is no news.
+    /// Stores a beacon received from `peer` and queues it for the other peers. Returns `false` if it was not stored.
     fn accept_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) -> bool {
         let node = checked.beacon.node;
         let links = |beacon: &Beacon| (beacon.neighbours.clone(), beacon.addresses.clone());
@@ -106,7 +109,7 @@ impl Gossiper<'_> {
         true
     }
 
-    /// Takes a pulse that a peer passed on, and gives it if it is news.
+    /// Verifies and stores a pulse, and queues it for our children in its node's tree. Returns it if it is new.
     fn handle_pulse(&mut self, now: Now, peer: NodeKey, signed: SignedPulse) -> Result<Option<Pulse>, Reject> {
         let malformed = |detail: String| Reject::Malformed { what: "pulse", detail };
         let pulse = signed.pulse().map_err(|e| malformed(e.to_string()))?;
@@ -117,7 +120,7 @@ impl Gossiper<'_> {
         let has_update = !pulse.heights.is_empty() || !pulse.writable;
         self.gossip.beacons.accept_pulse(pulse.clone(), signed, now.mono);
         for child in self.gossip.topology(me, self.peers).children(&node).iter().filter(|child| **child != peer) {
-            // Over a metered link nobody is told that nothing happened.
+            // Do not spend metered bandwidth on idle pulses.
             let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
             self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| wants(peer) && peer.outgoing.pulses.insert(node));
         }
@@ -137,7 +140,7 @@ impl Replica {
             effects.push(Effect::TrustChanged);
         }
         let node = checked.beacon.node;
-        // It was checked under the charter of then, which may have admitted a node that this one does not.
+        // The beacon may have been verified under an older charter, so check that its node is still admitted.
         if self.trust.node(&node).is_none() || node == self.identity.key() || !is_greeted {
             return;
         }
@@ -171,7 +174,8 @@ impl Replica {
         Ok(())
     }
 
-    /// A node said that it holds this. If it is a peer, it may be asked for it, whoever passed that on.
+    /// Records the heights that a node advertised. If the node is a peer, entries may be requested from it, whichever
+    /// peer relayed the advertisement.
     fn learn_heights(&mut self, now: Now, node: NodeKey, heights: &[(LogId, u64)], effects: &mut Vec<Effect>) {
         if self.peers.is_greeted(&node) {
             return self.learn_peer_heights(now, node, heights.iter().copied(), effects);
@@ -182,12 +186,13 @@ impl Replica {
         }
     }
 
-    /// Where each node that was heard of can be reached, as it says itself.
+    /// Returns the addresses that each known node advertises in its beacon.
     pub fn addresses(&self) -> impl Iterator<Item = (&NodeKey, &[SocketAddr])> {
         self.gossip.beacons.iter().map(|(node, latest)| (node, latest.beacon.addresses.as_slice()))
     }
 
-    /// Live links of the whole mesh, each once: its ends, the round trip in milliseconds and the cost.
+    /// Returns each reported link of the mesh once, as its two endpoints, its round-trip time in milliseconds and its
+    /// cost.
     #[must_use]
     pub fn mesh_links(&self) -> Vec<(NodeKey, NodeKey, u32, Cost)> {
         let mut links = BTreeMap::new();
@@ -200,7 +205,7 @@ impl Replica {
     }
 }
 
-/// Pulses in groups that fit a message by number and bytes.
+/// Splits pulses into groups that respect the count and size limits of one message.
 fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
     let (mut groups, mut bytes) = (Vec::<Vec<SignedPulse>>::new(), 0);
     for pulse in pulses {

@@ -1,9 +1,9 @@
-//! Our own beacons and pulses: what they say, and when the next is due. [`super::relay`] passes them on.
+//! Contents and pacing of this node's beacons and pulses (ADR 0016).
 //!
-//! A beacon carries what seldom changes, a node's links, and is flooded when they change. A pulse carries what
-//! often changes, heights, and travels along its node's tree. Both are paced by how many nodes there are and by
-//! how much they say, so that what a node hears of all others together stays about the same in a mesh of any
-//! size. What was missed by a tree that moved comes with the next beacon, which is flooded now and then anyway.
+//! A beacon carries the node's links, which rarely change, and is flooded when they do. A pulse carries heights, which
+//! change often, and follows the node's broadcast tree. Both intervals scale with the number of nodes and the message
+//! size, so that the gossip traffic received per node is roughly independent of mesh size. Periodic beacons repair any
+//! pulse that was lost while a tree changed.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -17,57 +17,59 @@ use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{METERED_MS, Peers};
 
-/// Least and most time between two beacons when links keep changing, in milliseconds.
+/// Lower and upper bound of the interval between beacons while links keep changing, in milliseconds.
 const BEACON_MS: (u64, u64) = (100, 3_000);
-/// Bytes a second that a node should hear of beacons while links everywhere keep changing.
+/// Target beacon traffic received per node while links keep changing everywhere, in bytes per second.
 const BEACON_BYTES_PER_S: u64 = 64 * 1024;
-/// Least time between beacons when nothing changes, in milliseconds; over a metered link.
+/// Minimum interval between periodic beacons when nothing changes, in milliseconds.
 const REFRESH_MS: u64 = 60_000;
+/// Minimum interval between periodic beacons over a metered link, in milliseconds.
 const REFRESH_METERED_MS: u64 = 600_000;
-/// Bytes a second that a node should hear of beacons when nothing changes.
+/// Target beacon traffic received per node when nothing changes, in bytes per second.
 const REFRESH_BYTES_PER_S: u64 = 512;
-/// Time after which a changed round trip is told, in milliseconds.
+/// Delay before a changed round-trip time is advertised, in milliseconds.
 const RTT_UPDATE_MS: u64 = 5_000;
-/// Logs up to which every beacon is complete.
+/// Maximum number of logs for which every beacon lists all heights.
 const COMPLETE_LOGS: usize = 64;
 
-/// Least and most time between two pulses when heights keep changing, in milliseconds.
+/// Lower and upper bound of the interval between pulses while heights keep changing, in milliseconds.
 const PULSE_MS: (u64, u64) = (2_000, 60_000);
-/// Bytes a second that a node should hear of pulses while heights everywhere keep changing.
+/// Target pulse traffic received per node while heights keep changing everywhere, in bytes per second.
 const PULSE_BYTES_PER_S: u64 = 4_096;
-/// Time after which a new height is told at the soonest, in milliseconds: more will follow.
+/// Delay before a change triggers a pulse, in milliseconds. It lets further changes share the pulse.
 const PULSE_DELAY_MS: u64 = 500;
-/// Least time between pulses when nothing changes, in milliseconds.
+/// Minimum interval between pulses when nothing changes, in milliseconds.
 const IDLE_MS: u64 = 10_000;
-/// Bytes a second that a node should hear of pulses when nothing changes.
+/// Target pulse traffic received per node when nothing changes, in bytes per second.
 const IDLE_BYTES_PER_S: u64 = 1_024;
-/// A changed height is told for this long, in milliseconds: for three pulses over a metered link.
+/// Time for which pulses repeat a changed height, in milliseconds. It exceeds the pulse interval of a metered link.
 const RECENT_MS: u64 = 90_000;
 
-/// About what a pulse, a beacon, a link and a log weigh, in bytes.
+/// Approximate encoded sizes, in bytes, of a pulse, a beacon, and each link and log that they list.
 const PULSE_BYTES: u64 = 200;
 const BEACON_BYTES: u64 = 600;
 const LINK_BYTES: u64 = 38;
 const LOG_BYTES: u64 = 20;
 
-/// What this node said of itself, and when it is to speak next.
+/// This node's latest advertisements and the times at which the next ones are due.
 #[derive(Debug, Default)]
 pub(crate) struct BeaconSchedule {
     counter: u64,
     beacon_due: MonoMs,
     last_beacon: Option<MonoMs>,
     last_complete: Option<MonoMs>,
-    /// When a complete beacon last went over metered links too; `None` if something has changed since.
+    /// The time of the last complete beacon that also went over metered links, or `None` if its contents have changed
+    /// since.
     last_over_metered: Option<MonoMs>,
     pulse_due: MonoMs,
     last_pulse: MonoMs,
-    /// The links that the last beacon told, with round trip and cost: what others compute trees from.
+    /// The links in the last beacon, with round-trip time and cost. Other nodes compute their trees from these values.
     links: BTreeMap<NodeKey, (u32, Cost)>,
-    /// Where this node can be reached.
+    /// The addresses at which this node is reachable.
     addresses: Vec<SocketAddr>,
-    /// Heights that the last complete beacon told.
+    /// The heights in the last complete beacon.
     advertised_heights: BTreeMap<LogId, u64>,
-    /// When heights changed, as long as pulses tell them.
+    /// The time of the last height change, for each log that pulses still report.
     recent: BTreeMap<LogId, MonoMs>,
     pub(super) beacon: Option<SignedBeacon>,
     pub(super) pulse: Option<SignedPulse>,
@@ -75,21 +77,21 @@ pub(crate) struct BeaconSchedule {
 
 impl BeaconSchedule {
     pub(crate) fn new(now: Now) -> BeaconSchedule {
-        // A start that a read-only disk could not note has the number of the next one: peers would take what is said
-        // after that for old, did it count from 0 again.
+        // Seed the counter from the wall clock. If a read-only disk could not record a start, the next start reuses its
+        // boot number, and peers would discard its beacons as stale if the counter restarted from 0.
         let counter = now.wall.0 / 1000;
         let (beacon_due, last_pulse) = (now.mono, now.mono);
         let pulse_due = now.mono.plus(PULSE_DELAY_MS);
         BeaconSchedule { counter, beacon_due, pulse_due, last_pulse, ..BeaconSchedule::default() }
     }
 
-    /// Links changed, or a new incarnation is durable: a beacon is due as soon as one may be sent.
+    /// Schedules a beacon as soon as pacing allows, for example after a link change or a new incarnation.
     pub(crate) fn beacon_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now);
         self.last_over_metered = None;
     }
 
-    /// The node can be reached elsewhere.
+    /// Sets this node's addresses, and schedules a beacon if they changed.
     pub(crate) fn set_addresses(&mut self, now: MonoMs, mut addresses: Vec<SocketAddr>) {
         addresses.truncate(BEACON_ADDRESSES_MAX);
         if self.addresses != addresses {
@@ -98,23 +100,23 @@ impl BeaconSchedule {
         }
     }
 
-    /// The round trip of a link has clearly changed.
+    /// Schedules a beacon after a significant change in a link's round-trip time.
     pub(crate) fn round_trip_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now.plus(RTT_UPDATE_MS));
         self.last_over_metered = None;
     }
 
-    /// Another charter is in force: the next beacon is no mere repetition.
+    /// Ensures that the next beacon also goes over metered links, because it reports a new charter.
     pub(crate) fn charter_changed(&mut self) {
         self.last_over_metered = None;
     }
 
-    /// A link as the last beacon told it.
+    /// Returns the round-trip time and cost that the last beacon reported for a link.
     pub(super) fn advertised_link(&self, node: &NodeKey) -> Option<(u32, Cost)> {
         self.links.get(node).copied()
     }
 
-    /// Something that pulses tell changed.
+    /// Schedules a pulse after a change in the state that pulses report.
     pub(crate) fn state_changed(&mut self) {
         self.pulse_due = self.pulse_due.min(self.last_pulse.plus(PULSE_DELAY_MS));
     }
@@ -125,7 +127,7 @@ impl Gossip {
         self.beacons.len() as u64 + 1
     }
 
-    /// Bytes of the beacons of all nodes, if they are about as large as ours.
+    /// Estimates the total size of all nodes' beacons in bytes, assuming that each is as large as ours.
     fn all_beacon_bytes(&self, peers: &Peers, logs: &Logs) -> u64 {
         let own = BEACON_BYTES + LINK_BYTES * peers.iter().len() as u64 + LOG_BYTES * logs.len() as u64;
         self.node_count() * own
@@ -138,14 +140,14 @@ impl Gossip {
         self.schedule.beacon_due.max(spaced)
     }
 
-    /// When this node is to say something of itself.
+    /// Returns the time at which the next beacon or pulse is due.
     pub(crate) fn deadline(&self, peers: &Peers, logs: &Logs) -> MonoMs {
         self.beacon_at(peers, logs).min(self.schedule.pulse_due)
     }
 }
 
 impl Gossiper<'_> {
-    /// Heights of these logs became durable.
+    /// Records that the durable heights of `logs` changed, and schedules a pulse.
     pub(crate) fn record_heights(&mut self, now: Now, logs: impl Iterator<Item = LogId>) {
         let mut logs = logs.peekable();
         if logs.peek().is_none() {
@@ -164,7 +166,7 @@ impl Gossiper<'_> {
         greeted.peek().is_some() && greeted.all(|(_, peer)| peer.path.cost() == Cost::Metered)
     }
 
-    /// Time between pulses that tell so many heights: all nodes' together take what they may take.
+    /// Returns the interval between pulses with `heights` heights that keeps total pulse traffic near its target.
     fn pulse_gap_ms(&self, heights: usize) -> u64 {
         let bytes = PULSE_BYTES + LOG_BYTES * heights as u64;
         let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S).clamp(PULSE_MS.0, PULSE_MS.1);
@@ -181,7 +183,7 @@ impl Gossiper<'_> {
         (self.gossip.all_beacon_bytes(self.peers, self.logs) * 1000 / REFRESH_BYTES_PER_S).max(min_ms)
     }
 
-    /// Says what is due of this node; [`Replica::show`] passes it on.
+    /// Sends this node's beacon and queues its pulse, if they are due.
     pub(crate) fn run_schedule(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.gossip.beacon_at(self.peers, self.logs) <= now.mono {
             self.send_beacon(now, effects);
@@ -226,7 +228,8 @@ impl Gossiper<'_> {
         SignedBeacon::sign(&beacon, &self.identity.secret)
     }
 
-    /// Tells all peers of our links; over metered links only now and then.
+    /// Signs a beacon and sends it to all peers. An unchanged beacon goes over metered links only every
+    /// `REFRESH_METERED_MS`.
     fn send_beacon(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.gossip.schedule.links = self.peers.greeted().map(|(key, peer)| (*key, peer.path.advertised())).collect();
         self.gossip.links_changed();
@@ -247,7 +250,7 @@ impl Gossiper<'_> {
         }
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
-        // The cost is the link's: a node that has fast links too does not repeat itself over a thin one at their pace.
+        // Pace per link: a node that also has fast links must not repeat its beacon over a metered link at their rate.
         let is_repeat = schedule.last_over_metered.is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
         if complete && !is_repeat {
             schedule.last_over_metered = Some(now.mono);
@@ -262,7 +265,8 @@ impl Gossiper<'_> {
         }
     }
 
-    /// Tells heights, health and clock to our children in our own tree.
+    /// Signs a pulse with recent heights, writability and clock, and queues it for this node's children in its own
+    /// tree.
     fn send_pulse(&mut self, now: Now) {
         self.gossip.schedule.recent.retain(|_, changed| now.mono.since(*changed) < RECENT_MS);
         self.gossip.schedule.last_pulse = now.mono;

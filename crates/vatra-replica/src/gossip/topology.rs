@@ -1,7 +1,8 @@
-//! The live map: who is linked with whom, and along which tree an entry of each origin travels.
+//! Mesh topology and shortest-path broadcast trees.
 //!
-//! Every node computes the same source-rooted shortest-path tree from the same beacons. While beacons differ,
-//! a tree edge may be missing or doubled; announcements and pulls repair the one, duplicates are harmless.
+//! Every node runs Dijkstra's algorithm on the same beacons, and so computes the same tree rooted at each origin. While
+//! nodes have different beacons, a tree edge may be missing or duplicated. Announcements and catch-up repair missed
+//! pushes, and duplicates are harmless.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -9,21 +10,21 @@ use std::sync::Arc;
 
 use vatra_model::NodeKey;
 
-/// What using a link costs.
+/// The cost class of a link, ordered from cheapest to most expensive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Cost {
-    /// Inside a site.
+    /// A link within a site.
     Lan = 0,
-    /// Between sites.
+    /// A link between sites.
     #[default]
     Wan = 1,
-    /// Satellite or mobile: every byte counts.
+    /// A link on which traffic must be minimised, such as satellite or mobile.
     Metered = 2,
 }
 
 impl Cost {
-    /// The cost with this number; an unknown one counts as metered.
+    /// Decodes a cost from its wire value. Unknown values are treated as metered.
     #[must_use]
     pub fn from_u8(number: u8) -> Cost {
         match number {
@@ -34,23 +35,23 @@ impl Cost {
     }
 }
 
-/// An undirected, weighted graph of live links, as one node sees it.
+/// One node's view of the mesh, as an undirected weighted graph.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topology {
-    /// All nodes of the map in order; everything else names them by their places here.
+    /// All nodes, sorted by key. The other fields refer to nodes by their index in this list.
     nodes: Vec<NodeKey>,
-    /// The links of each node, in the order of their other ends.
+    /// The adjacency list of each node, sorted by neighbour.
     edges: Vec<Vec<Edge>>,
-    /// The node whose map it is.
+    /// The index of the local node.
     me: Option<usize>,
-    /// Neighbours of that node that it watches over.
+    /// The neighbours for which the local node is a watcher (see `WATCHERS`).
     watched: Vec<usize>,
-    /// To whom that node forwards entries of an origin; computed on demand.
+    /// The local node's children in each origin's tree, computed on demand.
     children: BTreeMap<NodeKey, Arc<[NodeKey]>>,
 }
 
-/// The links that nodes report: to whom, with which round trip in milliseconds, at which cost. What is named twice
-/// counts as it was named last.
+/// The links that each node reports: neighbour, round-trip time in milliseconds and cost. If a neighbour is listed
+/// twice, the last item wins.
 pub(crate) type ReportedLinks = BTreeMap<NodeKey, Vec<(NodeKey, (u32, Cost))>>;
 
 #[derive(Clone, Copy, Debug)]
@@ -60,17 +61,22 @@ struct Edge {
     cost: Cost,
 }
 
-/// Origins whose trees are remembered before all are forgotten: those of a full federation.
+/// Maximum number of cached trees, enough for a full federation. The cache is cleared when it is full.
 const TREES_MAX: usize = 256;
-/// Neighbours of a node that tell it heights beside the tree: enough that one that lies and one that is cut off
-/// hide nothing, and few, so that this costs the same in a mesh of any size.
+/// Number of watchers per node: the neighbours that announce heights to it in addition to the pushes it gets along
+/// trees.
+///
+/// Three tolerate one malicious and one partitioned watcher, and a fixed number keeps the cost independent of mesh
+/// size.
 const WATCHERS: usize = 3;
-/// The same of a node with few links but metered ones.
+/// Number of watchers for a node that has only one or two unmetered links.
 const WATCHERS_MIN: usize = 2;
 
 impl Topology {
-    /// Takes the links that nodes report. A link counts if both ends report it, or if one end is `me` and
-    /// the other has not spoken yet; its weight is the worse of the two.
+    /// Rebuilds the graph from the reported links.
+    ///
+    /// A link counts if both ends report it, or if `me` reports it and the other end has not sent a beacon yet. Its
+    /// weight uses the worse of the two reports.
     pub(crate) fn rebuild(&mut self, me: NodeKey, mut reported: ReportedLinks) {
         self.children.clear();
         for (node, links) in &mut reported {
@@ -120,7 +126,7 @@ impl Topology {
         self.nodes.binary_search(node).ok()
     }
 
-    /// The neighbours to which this node forwards entries of `origin`.
+    /// Returns the neighbours to which this node forwards entries written by `origin`.
     pub(crate) fn children(&mut self, origin: &NodeKey) -> Arc<[NodeKey]> {
         if let Some(children) = self.children.get(origin) {
             return children.clone();
@@ -135,31 +141,33 @@ impl Topology {
         children
     }
 
-    /// Whether this node tells a neighbour of heights that it does not push to it. One that is not on the map is
-    /// told by everybody.
+    /// Returns whether this node must announce heights to a neighbour. Every node watches a neighbour that has no links
+    /// in the graph.
     pub(crate) fn watches(&self, neighbour: &NodeKey) -> bool {
         self.index_of(neighbour).is_none_or(|index| self.edges[index].is_empty() || self.watched.contains(&index))
     }
 
-    /// Whether two nodes have a link.
+    /// Returns whether two nodes are directly linked.
     pub(crate) fn linked(&self, a: &NodeKey, b: &NodeKey) -> bool {
         let (Some(a), Some(b)) = (self.index_of(a), self.index_of(b)) else { return false };
         self.edges[a].binary_search_by_key(&b, |edge| edge.to).is_ok()
     }
 
-    /// The other nodes to which any path leads.
+    /// Returns all other nodes that are reachable from `from`.
     pub(crate) fn reachable(&self, from: &NodeKey) -> BTreeSet<NodeKey> {
         let parents = self.index_of(from).map(|from| self.parents(from)).unwrap_or_default();
         parents.iter().zip(&self.nodes).filter(|(parent, _)| parent.is_some()).map(|(_, node)| *node).collect()
     }
 
-    /// The near neighbours of a node that watch over it; over metered links only if there are too few others: one
-    /// alone may be the parent on whose way something is lost.
+    /// Selects the watchers of a node from its nearest neighbours.
+    ///
+    /// Metered links are used only if there are too few others. One watcher is not enough, because it may be the very
+    /// parent whose push was lost.
     fn watchers(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         let edges = &self.edges[node];
         let others = edges.iter().filter(|edge| edge.cost != Cost::Metered).count();
         let count = if others == 0 { WATCHERS } else { others.clamp(WATCHERS_MIN, WATCHERS) };
-        // Among about equally near ones chance decides, so that nobody watches over a whole mesh.
+        // Break near-ties with a hash of both keys, so that no single node watches the whole mesh.
         let tiebreak = |edge: &Edge| mix(&self.nodes[node], &self.nodes[edge.to]);
         let rank = |edge: &Edge| (edge.cost == Cost::Metered, edge.weight.next_power_of_two(), tiebreak(edge), edge.to);
         let mut ranked: Vec<_> = edges.iter().map(rank).collect();
@@ -167,8 +175,8 @@ impl Topology {
         ranked.into_iter().take(count).map(|(.., neighbour)| neighbour)
     }
 
-    /// Dijkstra's shortest paths: the parent of each node; equal paths are decided by the smaller parent key, so that
-    /// all nodes agree.
+    /// Runs Dijkstra's algorithm from `origin` and returns each node's parent. Ties go to the parent with the smaller
+    /// key, so that all nodes agree.
     fn parents(&self, origin: usize) -> Vec<Option<usize>> {
         let mut parents: Vec<Option<usize>> = vec![None; self.nodes.len()];
         let mut distances = vec![u64::MAX; self.nodes.len()];
@@ -194,11 +202,11 @@ impl Topology {
     }
 }
 
-/// The round trip of a link; a hop costs two disks as well, and metered links are a last resort. Every node
-/// computes with the round trips that beacons tell, which change only when a link has clearly changed.
+/// Returns the weight of a link: its advertised round-trip time plus a per-hop cost for disk writes.
 ///
-/// The round trip of a metered link does not count: a backlog alone multiplies it, and nodes would hear of that up to
-/// half a minute apart. Meanwhile each would take another for the one that pushes over the thin line, and none would.
+/// Metered links are a last resort and have a fixed high weight (ADR 0042). A backlog alone multiplies their round-trip
+/// time, and nodes learn of that up to half a minute apart. In the meantime, each node could assume that another one
+/// pushes over the link, and none would.
 fn weight(rtt_ms: u32, cost: Cost) -> u64 {
     let hop = match cost {
         Cost::Lan => 2,
@@ -208,7 +216,7 @@ fn weight(rtt_ms: u32, cost: Cost) -> u64 {
     hop + u64::from(rtt_ms.clamp(1, 16_384))
 }
 
-/// A number that looks random, the same on every node.
+/// Returns a pseudo-random number derived from two keys, identical on every node.
 fn mix(a: &NodeKey, b: &NodeKey) -> u64 {
     let part = |key: &NodeKey| key.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     (part(a) ^ part(b).rotate_left(23)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
@@ -233,7 +241,7 @@ mod tests {
         reported
     }
 
-    /// To whom a node forwards what an origin wrote.
+    /// Returns the children of node `of` in the tree rooted at `origin`.
     fn children(reported: &ReportedLinks, origin: u8, of: u8) -> Vec<NodeKey> {
         let mut topology = Topology::default();
         topology.rebuild(key(of), reported.clone());
@@ -256,7 +264,8 @@ mod tests {
         assert_eq!(children(&reported, 1, 1), [key(3)]);
     }
 
-    /// 2 is on a thin line to 1 and 3; while a backlog fills that line, 1 and 3 know other round trips of it.
+    /// Node 2 has metered links to nodes 1 and 3, which see different round-trip times while a backlog fills those
+    /// links.
     #[test]
     fn nodes_agree_on_metered_parent_despite_different_rtts() {
         let reported = |to_1: u32, to_3: u32| {

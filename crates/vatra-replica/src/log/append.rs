@@ -1,4 +1,4 @@
-//! What becomes of an entry that is offered to a log, and of a log whose origin contradicted itself.
+//! Insertion of entries into a log: hash chain checks, out-of-order entries, and truncation at a fork.
 
 use std::sync::Arc;
 
@@ -9,31 +9,33 @@ use vatra_model::{CheckedEntry, EntryError, EntryHash, ForkProof, Head, LogId, M
 use super::{Ahead, AheadRow, Fork, LogState, Logs};
 use crate::input::Reject;
 
-/// Entries of a log beyond a gap after which its member's are counted again.
+/// Number of entries beyond a log's gap between checks of its member's quota.
 const AHEAD_CHECK_INTERVAL: usize = 64;
-/// Hashes of the contiguous part that are remembered.
+/// Maximum number of recent hashes of the contiguous prefix kept in memory.
 const RECENT_MAX: usize = 64;
 
-/// What became of an offered entry.
+/// The result of inserting an entry into a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InsertOutcome {
-    /// Staged in its place.
+    /// The entry is new and is to be staged in the log.
     New,
-    /// Staged beside the log, which is forked.
+    /// The entry is new and is to be staged as a stray, because the log is forked.
     Stray,
-    /// Held already.
+    /// The entry is already stored, staged or pruned.
     Duplicate,
-    /// Held already, but not readable any more: it is put back, or kept until it is known to be the one.
+    /// The entry replaces a corrupt copy, or is buffered until its hash can be verified.
     Repair,
-    /// Kept until the store was looked through.
+    /// The entry must wait for the fork scan. It is buffered unless the buffer is full.
     Deferred,
-    /// It stands where another entry may stand, or does not follow the one before it: what the store holds there
-    /// decides.
+    /// The entry may conflict with a stored entry, or does not chain to its predecessor. A store lookup decides.
     Suspect,
 }
 
 impl Logs {
-    /// Takes an entry if its writer was entitled and it fits.
+    /// Inserts an entry into its log.
+    ///
+    /// Fails if the log is unknown, the origin lacks write permission, changes were erased without a statement, or a
+    /// quota is exceeded.
     pub(crate) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let header = entry.header();
         let (log, seq) = (header.log, header.seq.0);
@@ -46,7 +48,7 @@ impl Logs {
             return Err(Reject::Entry { log, seq, source: EntryError::Erased });
         }
         let (height, count) = (state.next_kept(state.accepted.height), state.ahead.len());
-        // Looked at now and then, as it takes a look at all logs.
+        // Check the member's quota only periodically, because the check iterates over all logs.
         if seq > height
             && count >= AHEAD_FREE_MAX
             && count % AHEAD_CHECK_INTERVAL == 0
@@ -61,13 +63,13 @@ impl Logs {
         state.insert(entry)
     }
 
-    /// Whether so many entries of a member lie beyond gaps, over all its logs, that those below them come first.
+    /// Returns whether a member has reached its quota of entries beyond gaps, summed over all its logs.
     pub(crate) fn is_ahead_quota_reached(&self, member: MemberCode) -> bool {
         let of_member = self.logs.values().filter(|log| log.member() == member);
         of_member.map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX)).sum::<usize>() >= MEMBER_AHEAD_MAX
     }
 
-    /// A fork was proved. `true` if it is news: nothing or a higher place was known.
+    /// Records a proved fork. Returns `false` if the log is unknown or already ends at or below the fork point.
     pub(crate) fn set_fork(&mut self, log: &LogId, fork_seq: u64, proof: ForkProof) -> bool {
         let Some(state) = self.get_mut(log) else { return false };
         let is_new = fork_seq < state.end();
@@ -77,8 +79,9 @@ impl Logs {
         is_new
     }
 
-    /// What the store holds of a forked log: the hash before the fork place, if it holds that, and the entries from
-    /// there on. Gives what waited for this.
+    /// Applies the result of a fork scan, and returns the entries that were buffered meanwhile.
+    ///
+    /// `trunk` is the hash of the entry before the fork point, if the store has it.
     pub(crate) fn finish_fork_scan(
         &mut self,
         log: &LogId,
@@ -93,7 +96,8 @@ impl Logs {
         let fork_seq = fork.seq;
         for head in [&mut state.accepted, &mut state.durable] {
             if head.height == fork_seq && fork_seq > 0 && head.head == EntryHash::ZERO {
-                // Without it the row is damaged or gone, and the trunk is fetched anew.
+                // Without that hash, the last trunk entry is corrupt or missing. Reset the head so that the trunk is
+                // fetched again.
                 *head = trunk.map_or(Head::EMPTY, |head| Head { height: fork_seq, head });
             }
         }
@@ -144,8 +148,7 @@ impl LogState {
         Ok(InsertOutcome::New)
     }
 
-    /// The place of an entry that turned out not to follow the one before it, if there is one, and its hash if it is
-    /// a stray.
+    /// Returns the sequence number of an entry that does not chain to its predecessor, with its hash if it is a stray.
     pub(crate) fn take_broken(&mut self) -> Option<(u64, Option<EntryHash>)> {
         if let Some(seq) = self.broken.take() {
             return Some((seq, None));
@@ -155,7 +158,8 @@ impl LogState {
         Some((fork.seq, Some(fork.unchained_stray(trunk)?)))
     }
 
-    /// Whether the next entry goes on from the contiguous part. After pruned ones its signature alone vouches for it.
+    /// Returns whether an entry chains to the contiguous prefix. After a pruned entry there is no hash to compare, so
+    /// the signature suffices.
     fn follows(&self, seq: u64, prev: EntryHash) -> bool {
         prev == self.accepted.head || seq.checked_sub(1).is_some_and(|before| self.is_pruned(before))
     }
@@ -168,7 +172,7 @@ impl LogState {
         }
     }
 
-    /// Moves entries from beyond the gap into the contiguous part as far as they chain, up to the fork.
+    /// Moves entries from beyond the gap into the contiguous prefix while they chain, up to the end of the log.
     pub(super) fn close_gap(&mut self) {
         let end = self.end();
         while let seq = self.next_kept(self.accepted.height)
@@ -189,7 +193,7 @@ impl LogState {
         self.skip_pruned_end();
     }
 
-    /// Ends the log at a place. What lies past it is looked for in the store, because its hashes are not at hand.
+    /// Truncates the log at a fork point. The hashes of later entries are not in memory, so a store scan must follow.
     pub(super) fn set_fork(&mut self, fork_seq: u64, proof: ForkProof) {
         self.fork = Some(Fork::proved(fork_seq, proof, self.fork.take()));
         self.end_at_fork();
@@ -199,7 +203,7 @@ impl LogState {
         self.recent.clear();
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height > fork_seq {
-                // The hash before the place comes with the rest.
+                // Use a placeholder until the scan supplies the hash of the last trunk entry.
                 *head = Head { height: fork_seq, head: EntryHash::ZERO };
             }
         }

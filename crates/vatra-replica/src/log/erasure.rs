@@ -1,5 +1,6 @@
-//! Logs with erased changes and pruned entries. Heights pass over what is pruned, and a log of which nothing is left is
-//! forgotten.
+//! The effect of erasure and pruning statements on logs (docs/reference/protocol.md, section 14).
+//!
+//! Heights skip pruned entries, and a fully pruned log is removed from memory.
 
 use std::sync::Arc;
 
@@ -20,12 +21,14 @@ impl LogState {
         self.next_kept(seq) > seq
     }
 
-    /// Whether the last entry before a fork or a revocation is gone: it was pruned before either was known.
+    /// Returns whether the last entry before a fork or revocation end is pruned, which happens if pruning came first.
     pub(super) fn ends_in_pruned(&self) -> bool {
         (1..u64::MAX).contains(&self.end()) && self.is_pruned(self.end() - 1)
     }
 
-    /// Then no entry will bring the log to its end, where nodes that once held that entry are.
+    /// Advances the height to the log's end if only pruned entries remain before it.
+    ///
+    /// No entry will arrive to do so, and the height must match that of nodes which had the entries before pruning.
     pub(super) fn skip_pruned_end(&mut self) {
         let (height, end) = (self.accepted.height, self.end());
         if self.ends_in_pruned() && height < end && self.next_kept(height) >= end {
@@ -40,7 +43,7 @@ impl LogState {
 }
 
 impl Logs {
-    /// Takes in the statements of an entry whose writer was entitled; `true` if one was news.
+    /// Records the erasure and pruning statements in `entry` if its origin may issue them. Returns whether any was new.
     fn learn(&mut self, entry: &CheckedEntry) -> bool {
         let may_issue = |state: &&LogState| {
             state.checked.descriptor.audience == AudienceId::FEDERATION
@@ -64,12 +67,12 @@ impl Logs {
         }
     }
 
-    /// What the next batch has to write, if there were new statements.
+    /// Returns the removal state for the next batch, if it has changed since the last call.
     pub(crate) fn take_removals(&mut self) -> Option<ErasureLedger> {
         std::mem::take(&mut self.has_new_statements).then(|| self.removals.clone())
     }
 
-    /// An entry as it may be stored and passed on.
+    /// Returns `entry` without its erased changes, in the form that may be stored and forwarded.
     pub(crate) fn stripped(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
         match self.get(&entry.header().log) {
             Some(state) => state.removals.strip(entry),
@@ -79,13 +82,15 @@ impl Logs {
 }
 
 impl Replica {
-    /// What members have erased and pruned.
+    /// Returns the erasure and pruning state of all members.
     #[must_use]
     pub fn removals(&self) -> &ErasureLedger {
         &self.logs.removals
     }
 
-    /// Takes that as the disk has it: after the start, and before it is told that a batch was not stored.
+    /// Replaces the erasure and pruning state with the state on disk.
+    ///
+    /// Call this after startup, and before reporting [`crate::Input::PersistFailed`].
     pub fn restore_removals(&mut self, removals: ErasureLedger, effects: &mut Vec<Effect>) {
         (self.logs.removals, self.logs.has_new_statements) = (removals, false);
         self.logs.apply_statements();
@@ -93,7 +98,10 @@ impl Replica {
         self.remove_fully_pruned_logs();
     }
 
-    /// Statements count before any entry of the same frame, and whether or not there is room for their own.
+    /// Applies the erasure and pruning statements in `entries`.
+    ///
+    /// Statements take effect before any entry of the same frame is ingested, even if their own entry then exceeds a
+    /// quota.
     pub(crate) fn learn_statements(&mut self, entries: &[Arc<CheckedEntry>], effects: &mut Vec<Effect>) {
         if entries.iter().filter(|entry| self.logs.learn(entry)).count() > 0 {
             self.logs.has_new_statements = true;
@@ -102,7 +110,8 @@ impl Replica {
         }
     }
 
-    /// An old copy of a store must not write into places that are pruned: nobody would keep it.
+    /// Starts a new incarnation if one of our logs is pruned at or beyond its head. A stale store would otherwise write
+    /// entries that every other node discards.
     fn abandon_pruned_logs(&mut self, effects: &mut Vec<Effect>) {
         let pruned = &self.logs.removals.for_member(self.identity.member()).pruned;
         let is_passed = |log: LogId| {
@@ -123,7 +132,8 @@ impl Replica {
         }
     }
 
-    /// New statements are durable. What peers gave in vain without them is worth asking for again.
+    /// Restarts catch-up after new statements became durable, because entries that were rejected without them may now
+    /// be valid.
     pub(crate) fn handle_statements_saved(&mut self, now: Now) {
         self.remove_fully_pruned_logs();
         self.fetch.clear_responses();

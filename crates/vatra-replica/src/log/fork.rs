@@ -1,4 +1,4 @@
-//! What a log is after a fork: a trunk that ends at the fork place, and strays, a bounded set compared by hash.
+//! State of a forked log: a trunk that ends at the fork point, and a bounded set of strays that peers compare by hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use vatra_model::{CheckedEntry, EntryHash, ForkProof, LogId, Seq};
 use super::{AheadRow, InsertOutcome};
 use crate::input::Reject;
 
-/// Entries kept until it is known what the store holds of a log that has just forked.
+/// Maximum number of entries buffered while the store is scanned for the strays of a new fork.
 const WAITING_MAX: usize = 64;
 
-/// A fork whose proof was checked.
+/// A fork with a verified proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedFork {
-    /// The log.
+    /// The forked log.
     pub log: LogId,
-    /// Where it ends.
+    /// The fork point: the first sequence number that is not part of the trunk.
     pub seq: u64,
-    /// What anybody can check.
+    /// The proof of equivocation, which any node can verify.
     pub proof: ForkProof,
 }
 
@@ -31,29 +31,32 @@ struct Stray {
     is_durable: bool,
 }
 
-/// The fork of one log.
+/// The fork state of one log.
 #[derive(Clone, Debug)]
 pub(crate) struct Fork {
-    /// First place that is no longer of the trunk.
+    /// The fork point: the first sequence number that is not part of the trunk.
     pub(crate) seq: u64,
     pub(crate) proof: ForkProof,
-    /// Entries at and past it, by place and hash.
+    /// Entries at or after the fork point, by sequence number and hash.
     strays: BTreeMap<(u64, EntryHash), Stray>,
-    /// The proof is on disk.
+    /// Whether the proof is durable.
     pub(crate) is_saved: bool,
-    /// It is known which entries past the place the store had before it knew of the fork.
+    /// Whether the store has been scanned for entries at or after the fork point that predate the proof.
     pub(crate) is_scanned: bool,
-    /// From here on it is: a lower place need only be looked for up to there.
+    /// The lowest sequence number that earlier scans covered. After a lower fork, only the entries below it need
+    /// scanning.
     scanned_from: u64,
-    /// Came before that was known.
+    /// Entries that arrived before the scan finished.
     waiting: Vec<Arc<CheckedEntry>>,
-    /// The head in frontiers, and the hash of the strays alone, made anew when trunk or durable strays change.
+    /// The cached frontier hash of the trunk and the durable strays.
     head: Option<EntryHash>,
+    /// The cached hash of the durable strays alone.
     set: Option<EntryHash>,
 }
 
 impl Fork {
-    /// A fork that has just been proved. `before` is the one known so far, at a higher place.
+    /// Creates the state for a newly proved fork. `before` is the previously known fork at a higher sequence number, if
+    /// any.
     pub(crate) fn proved(fork_seq: u64, proof: ForkProof, before: Option<Fork>) -> Fork {
         let scanned_from = before.as_ref().map_or(u64::MAX, |before| before.scanned_from);
         let (strays, waiting) = before.map(|before| (before.strays, before.waiting)).unwrap_or_default();
@@ -70,7 +73,7 @@ impl Fork {
         }
     }
 
-    /// A fork as found on disk.
+    /// Creates the state for a fork that was read from the store.
     pub(crate) fn restored(fork_seq: u64, proof: ForkProof, strays: &[AheadRow]) -> Fork {
         let strays = strays.iter().take(STRAYS_MAX).map(durable).collect();
         let (waiting, head, set) = (Vec::new(), None, None);
@@ -87,7 +90,7 @@ impl Fork {
         }
     }
 
-    /// Takes an entry at or past the place.
+    /// Adds an entry at or after the fork point as a stray, or buffers it until the scan finishes.
     pub(crate) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let stray = (entry.header().seq.0, entry.hash());
         if !self.is_scanned {
@@ -99,8 +102,8 @@ impl Fork {
         if self.strays.contains_key(&stray) {
             return Ok(InsertOutcome::Duplicate);
         }
-        // An origin that writes more than this past its fork has what came first kept: disks are bounded, whatever it
-        // signs, and its log is no longer compared.
+        // Keep only the first strays, so that a malicious origin cannot fill the disk. A full set is no longer
+        // reconciled with peers.
         if self.is_full() {
             return Err(Reject::Full { what: "strays of a log", limit: STRAYS_MAX });
         }
@@ -108,14 +111,16 @@ impl Fork {
         Ok(InsertOutcome::Stray)
     }
 
-    /// How many headers are to be looked for in the store: the last of the trunk, and all from the place on that were not
-    /// looked for before. More than a pair, which other questions ask for.
+    /// Returns the number of headers to scan: the last trunk entry, and the entries from the fork point that no earlier
+    /// scan covered.
+    ///
+    /// The result is at least 3, which distinguishes a scan from a lookup of one header or a pair.
     pub(crate) fn scan_count(&self) -> usize {
         let unknown = self.scanned_from.saturating_sub(self.seq).saturating_add(1);
         usize::try_from(unknown).unwrap_or(usize::MAX).clamp(3, STRAYS_MAX + 1)
     }
 
-    /// The store holds these entries at and past the place. Gives what waited for that.
+    /// Adds the entries found by the scan as strays, and returns the entries that were buffered meanwhile.
     pub(crate) fn finish_scan(&mut self, stored: &[AheadRow]) -> Vec<Arc<CheckedEntry>> {
         let capacity = STRAYS_MAX.saturating_sub(self.strays.len());
         self.strays.extend(stored.iter().filter(|row| row.seq >= self.seq).take(capacity).map(durable));
@@ -125,14 +130,14 @@ impl Fork {
         std::mem::take(&mut self.waiting)
     }
 
-    /// A revocation ends the log: strays past that are no longer of it.
+    /// Drops the strays and buffered entries that a revocation invalidates.
     pub(crate) fn end_at(&mut self, end: &LogEnd) {
         self.strays.retain(|(seq, hash), _| end.covers(Seq(*seq), *hash));
         self.waiting.retain(|entry| end.covers(entry.header().seq, entry.hash()));
         self.invalidate_set();
     }
 
-    /// A stray is on disk; `true` if it was not before.
+    /// Marks a stray as durable. Returns whether it was known and not durable before.
     pub(crate) fn mark_durable(&mut self, stray: (u64, EntryHash)) -> bool {
         match self.strays.get_mut(&stray) {
             Some(stray) if !stray.is_durable => {
@@ -144,7 +149,7 @@ impl Fork {
         }
     }
 
-    /// Forgets strays that are not on disk.
+    /// Drops the buffered entries and the strays that are not durable.
     pub(crate) fn discard_unsaved(&mut self) {
         self.strays.retain(|_, stray| stray.is_durable);
         self.waiting.clear();
@@ -155,29 +160,29 @@ impl Fork {
         self.strays.contains_key(stray)
     }
 
-    /// Strays on disk, in order.
+    /// Returns the durable strays, ordered by sequence number and hash.
     pub(crate) fn durable_strays(&self) -> impl Iterator<Item = &(u64, EntryHash)> {
         self.strays.iter().filter(|(_, stray)| stray.is_durable).map(|(id, _)| id)
     }
 
-    /// A stray at the fork place that does not follow the last entry of the trunk: the log parts before the place.
+    /// Returns a durable stray at the fork point whose `prev` is not `trunk`. Such a stray proves an earlier fork.
     pub(crate) fn unchained_stray(&self, trunk: EntryHash) -> Option<EntryHash> {
         let first = (self.seq, EntryHash::ZERO)..(self.seq.saturating_add(1), EntryHash::ZERO);
         let unchained = self.strays.range(first).find(|(_, stray)| stray.is_durable && stray.prev != trunk);
         unchained.map(|((_, hash), _)| *hash)
     }
 
-    /// Whether no more strays are taken.
+    /// Returns whether the stray limit has been reached.
     pub(crate) fn is_full(&self) -> bool {
         self.strays.len() >= STRAYS_MAX
     }
 
-    /// Whether a stray is on disk.
+    /// Returns whether a stray is durable.
     pub(crate) fn contains_durable(&self, stray: &(u64, EntryHash)) -> bool {
         self.strays.get(stray).is_some_and(|stray| stray.is_durable)
     }
 
-    /// Entries that came before it was known what the store holds.
+    /// Returns the entries buffered until the scan finishes.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         self.waiting.iter()
     }
@@ -186,7 +191,7 @@ impl Fork {
         self.strays.len()
     }
 
-    /// Makes the head known for what there is of the trunk.
+    /// Recomputes any invalidated hashes. `trunk` is the hash of the last contiguous trunk entry.
     pub(crate) fn update_head(&mut self, log: LogId, trunk: EntryHash) {
         if self.head.is_none() {
             self.head = Some(fork_head(log, self.seq, trunk, self.durable_strays()));
@@ -196,7 +201,7 @@ impl Fork {
         }
     }
 
-    /// The trunk has grown.
+    /// Invalidates the cached frontier hash.
     pub(crate) fn invalidate_head(&mut self) {
         self.head = None;
     }
@@ -205,12 +210,12 @@ impl Fork {
         (self.head, self.set) = (None, None);
     }
 
-    /// The head in frontiers, unless something of it is not known yet.
+    /// Returns the hash to advertise in frontiers, or `None` until the proof is durable and the scan has finished.
     pub(crate) fn head(&self) -> Option<EntryHash> {
         self.head.filter(|_| self.is_saved && self.is_scanned)
     }
 
-    /// The hash of the strays alone: what peers compare, however much of the trunk they have.
+    /// Returns the hash of the strays alone, which peers can compare however much of the trunk they have.
     pub(crate) fn set(&self) -> Option<EntryHash> {
         self.set.filter(|_| self.is_saved && self.is_scanned)
     }
@@ -267,7 +272,7 @@ mod tests {
         );
     }
 
-    /// Who forks its log at ever lower places makes nobody look at all that lies past them each time.
+    /// An origin that forks its log at ever lower points must not cause a full rescan each time.
     #[test]
     fn lower_fork_scans_only_unscanned_entries() {
         let signed = SignedHeader::of(entry(5).entry());

@@ -1,9 +1,9 @@
-//! What is missing of a log.
+//! Enumeration of the missing ranges of a log.
 
 use super::LogState;
 
 impl LogState {
-    /// The ranges within `[from, to)` that are not held, lowest first.
+    /// Returns the ranges within `[from, to)` that are neither accepted nor pruned, in ascending order.
     pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = (u64, u64)> {
         let from = from.max(self.accepted.height).min(to);
         let after_stored = self.ahead.range(from..to).map(|(seq, _)| seq + 1);

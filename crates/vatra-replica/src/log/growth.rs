@@ -1,20 +1,20 @@
-//! How pushes make a log longer, which tells whether more of them are on their way.
+//! Push arrival timing, used to predict whether more pushes of a log are in flight.
 
 use vatra_model::{LogId, MonoMs};
 
 use super::{LogState, Logs};
 
-/// How pushes of a log come.
+/// The timing of recent pushes that extended a log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Growth {
-    /// When one last came.
+    /// The time of the last push.
     at: MonoMs,
-    /// About the longest time between two of them lately, in milliseconds.
+    /// A decaying maximum of the interval between pushes, in milliseconds.
     every_ms: u64,
 }
 
 impl Growth {
-    /// After this long without a push, in milliseconds, nothing is on its way any more.
+    /// Time without a push after which none is assumed to be in flight, in milliseconds.
     const IDLE_MS: u64 = 3_000;
 
     fn next(self, now: MonoMs) -> Growth {
@@ -25,8 +25,10 @@ impl Growth {
 }
 
 impl LogState {
-    /// Whether pushes make the log longer: one came within this time, or, where they come slowly because links or this
-    /// node are busy, within twice the time that they take.
+    /// Returns whether a push extended the log within the last `within_ms`.
+    ///
+    /// If pushes arrive slowly because a link or this node is busy, twice their interval is allowed instead, up to
+    /// `IDLE_MS`.
     pub(crate) fn is_growing(&self, now: MonoMs, within_ms: u64) -> bool {
         self.growth.is_some_and(|growth| {
             let timeout = within_ms.max(2 * growth.every_ms).min(Growth::IDLE_MS);
@@ -36,7 +38,7 @@ impl LogState {
 }
 
 impl Logs {
-    /// A push made the contiguous part of a log longer.
+    /// Records that a push extended the contiguous prefix of `log`.
     pub(crate) fn record_growth(&mut self, log: &LogId, now: MonoMs) {
         if let Some(state) = self.logs.get_mut(log) {
             let first = Growth { at: now, every_ms: 0 };

@@ -1,4 +1,4 @@
-//! Room for logs: how many there may be of a node, of a member and in all, and which of them count.
+//! Quotas on the number of logs per node, per member and in total.
 
 use std::collections::BTreeMap;
 
@@ -10,33 +10,36 @@ use super::{LogState, Logs};
 use crate::input::Reject;
 use crate::trust::CheckedLog;
 
-/// Logs that only this node's own incarnations may take.
+/// Number of log slots reserved for this node's own incarnations.
 const OWN_LOGS_RESERVED: usize = 64;
-/// Logs beyond the members' shares, of all of them together.
+/// Size of the pool that all members share for logs beyond their guaranteed shares.
 pub(super) const LOGS_SHARED: usize = LOGS_MAX - OWN_LOGS_RESERVED - MEMBERS_MAX * MEMBER_LOGS_SHARE;
 
 impl LogState {
-    /// Whether nothing may be of the log, as the charter now tells: it takes nobody's room.
+    /// Returns whether the current charter allows no entries in this log. Such a log does not count towards quotas.
     fn is_void(&self) -> bool {
         self.checked.role == MemberRole::Observer || self.is_permanently_void()
     }
 
-    /// Whether a revocation leaves nothing of the log. An end only goes down, so no charter makes it one again.
+    /// Returns whether a revocation invalidates the whole log. This is permanent, because a later charter can only
+    /// lower the end.
     fn is_permanently_void(&self) -> bool {
         self.revocation.is_some_and(|revocation| revocation.end.height() == 0)
     }
 }
 
 impl Logs {
-    /// Adds a log if it is new. Others' logs leave room for those of `me`, so that nobody can mute a node by
-    /// writing many.
+    /// Adds a log if it is new and within the quotas.
+    ///
+    /// Slots are reserved for the logs of `me`, so that other nodes cannot stop this node from writing by creating many
+    /// logs.
     pub(crate) fn register(&mut self, checked: CheckedLog, me: (MemberCode, NodeKey)) -> Result<(), Reject> {
         if self.logs.contains_key(&checked.id) {
             return Ok(());
         }
         self.quota_usage().check((checked.certificate.member, checked.certificate.key), me)?;
         if self.logs.len() >= LOGS_MAX {
-            // They count for nothing, and may not pile up either.
+            // Void logs use no quota, so evict them here to keep memory bounded.
             self.logs.retain(|_, state| !state.is_permanently_void());
         }
         self.touched.insert(checked.id);
@@ -44,8 +47,7 @@ impl Logs {
         Ok(())
     }
 
-    /// How much room the logs take. What nothing may be of takes none: revoking the keys of those who took the room gives
-    /// it back.
+    /// Counts the logs per member and node. Void logs are excluded, so revoking an abusive key frees its quota.
     pub(crate) fn quota_usage(&self) -> QuotaUsage {
         let mut usage = QuotaUsage::default();
         for log in self.logs.values().filter(|log| !log.is_void()) {
@@ -57,7 +59,7 @@ impl Logs {
     }
 }
 
-/// How many logs count, of whom.
+/// The number of logs that count towards the quotas.
 #[derive(Debug, Default)]
 pub(crate) struct QuotaUsage {
     per_member: BTreeMap<MemberCode, usize>,
@@ -66,13 +68,14 @@ pub(crate) struct QuotaUsage {
 }
 
 impl QuotaUsage {
-    /// Whether others would take a new sealed log of a node, and those of its next incarnations after that.
+    /// Returns whether other nodes would accept one more sealed log from `owner` and still have slots for its future
+    /// incarnations.
     pub(crate) fn has_reserve(&self, owner: (MemberCode, NodeKey)) -> bool {
         let fits = |count: Option<&usize>, limit| count.unwrap_or(&0) + OWN_LOGS_RESERVED < limit;
         fits(self.per_node.get(&owner), NODE_LOGS_MAX) && fits(self.per_member.get(&owner.0), MEMBER_LOGS_MAX)
     }
 
-    /// Whether another log of a node of a member leaves others their room, however many of them are at odds with us.
+    /// Checks that one more log of `owner` leaves every other member its share, however many members are malicious.
     pub(crate) fn check(&self, owner: (MemberCode, NodeKey), me: (MemberCode, NodeKey)) -> Result<(), Reject> {
         let limit = if owner == me { LOGS_MAX } else { LOGS_MAX - OWN_LOGS_RESERVED };
         if self.total >= limit {

@@ -1,8 +1,8 @@
-//! Logs of revoked keys: each ends after the last entry that the charter calls valid, whenever and however what lies
-//! past it came.
+//! Application of the charter to logs: admission, member roles and key revocations (ADR 0031).
 //!
-//! Such an end is a part of the charter, as a fork's place is a part of its proof, so all nodes that have the charter
-//! come to hold, tell and show the same. What a store has past the end stays there; it is not served.
+//! A log of a revoked key ends after the last entry that the charter declares valid, regardless of when or how later
+//! entries arrived. The end is a function of the charter, just as a fork point is a function of its proof, so all nodes
+//! with that charter converge. Stored entries past the end are kept but not served.
 
 use vatra_model::{CheckedEntry, LogId, SignedHeader};
 
@@ -14,9 +14,10 @@ use crate::replica::Replica;
 use crate::trust::CheckedLog;
 
 impl Replica {
-    /// Takes a log in with what the charter says of it now, which may be newer than the one that it was checked under.
-    /// One of which the charter lets nothing be takes no room: whose key is revoked, or who only observes, can sign any
-    /// number of them. A charter that makes a member of an observer finds them at peers again.
+    /// Registers a log under the current charter, which may be newer than the one that it was verified against.
+    ///
+    /// A log that cannot contain valid entries is rejected and uses no quota, because an observer or a revoked key
+    /// could create any number of them. If a later charter promotes the observer, its logs are fetched again.
     pub(crate) fn register_log(&mut self, mut log: CheckedLog) -> Result<(), Reject> {
         let id = log.id;
         let (charter, owner) = (self.trust.charter(), (log.certificate.member, log.certificate.key));
@@ -33,8 +34,7 @@ impl Replica {
         described
     }
 
-    /// A newer charter is in force: it may make members of observers, whose logs are known already, end logs, and give
-    /// room to others.
+    /// Applies a newly installed charter: updates member roles, truncates revoked logs and readmits rejected logs.
     pub(crate) fn apply_charter_to_logs(&mut self) {
         let charter = self.trust.charter();
         self.logs.set_roles(|member| charter.log_role(member));
@@ -46,7 +46,7 @@ impl Replica {
         self.fetcher().readmit_logs(me);
     }
 
-    /// Ends a log where the charter says, if its key is revoked.
+    /// Truncates a log at the end that the charter sets, if its key is revoked.
     pub(crate) fn end_log(&mut self, log: &LogId) {
         let Some((member, origin)) = self.logs.get(log).map(|state| (state.member(), state.origin())) else { return };
         let Some(end) = self.trust.charter().log_end(member, &origin, log) else { return };
@@ -58,6 +58,7 @@ impl Replica {
                 && end.last.is_some_and(|(last, _)| header.seq == last)
                 && !end.covers(header.seq, entry.hash())
         };
+        // Staged entries were dropped above, but an in-flight batch cannot be cancelled and will reach the disk.
         if self.writes.in_flight().any(|entry| is_other_last(entry)) {
             self.logs.get_mut(log).into_iter().for_each(LogState::mark_last_conflicting);
         }
@@ -65,7 +66,7 @@ impl Replica {
         self.cap_peer_heights(log, end.height());
     }
 
-    /// The store was looked through from a place on, which may tell how much of an ended log is left.
+    /// Resolves the head of a revoked log, if `headers` are the result of the lookup of its last valid entry.
     pub(crate) fn learn_end(&mut self, log: LogId, (from, count_max): (u64, usize), headers: &[SignedHeader]) {
         let Some(last) = self.logs.get(&log).and_then(LogState::unresolved_end) else { return };
         if (from, count_max) != (last.0.saturating_sub(1), PAIR) {
@@ -74,19 +75,19 @@ impl Replica {
         let rows = headers.iter().filter_map(AheadRow::of);
         let stored: Vec<AheadRow> = rows.filter(|row| row.seq <= last.0).collect();
         if stored.iter().all(|row| row.seq != last.0) && self.writes.entries().any(|entry| entry.header().log == log) {
-            // It may not have been there yet: it is looked up again once that is written.
+            // The entry may not have been written when the lookup ran, so repeat the lookup after the write.
             return self.forks.defer_lookup(log);
         }
         self.logs.get_mut(&log).into_iter().for_each(|state| state.resolve_end(&stored));
         let left = self.logs.get(&log).map_or(0, |state| state.accepted().height);
         if left < last.0.saturating_add(1) {
-            // Those who hold the named entry say so again.
+            // Peers that have the named entry will announce it again.
             self.cap_peer_heights(&log, left);
         }
         self.forks.check_broken_chain(&log, &mut self.logs);
     }
 
-    /// What peers said of a log past a place does not count any more.
+    /// Lowers every peer's reported height for `log` to at most `height`.
     pub(super) fn cap_peer_heights(&mut self, log: &LogId, height: u64) {
         self.fetch.log_changed(*log);
         for (_, peer) in self.peers.iter_mut() {

@@ -44,7 +44,7 @@ fn checked_log() -> CheckedLog {
     }
 }
 
-/// So many chained entries; other words make another chain.
+/// Builds a chain of `count` entries. A different `label` produces a different chain.
 fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
     let mut prev = EntryHash::ZERO;
     let entry = |seq: u64| {
@@ -139,7 +139,7 @@ fn only_written_entries_become_durable() {
     };
     let entries = offer(&mut logs, &[0, 1, 3]);
     let first = Batch { entries, logs: logs.unsaved().0, ..Batch::default() };
-    // These come while the first are being written.
+    // This entry arrives while the first batch is in flight.
     offer(&mut logs, &[2]);
     assert_eq!(logs.frontier(), Frontier::default());
     logs.mark_durable(&first);
@@ -191,7 +191,7 @@ fn log_quotas_reserve_slots_for_own_logs_and_other_members() {
     assert_eq!(logs.register(numbered(1 << 40, key), me), Ok(()));
 }
 
-/// Members take all room, have their keys revoked, and begin again with others.
+/// Members repeatedly exhaust the quota, have their keys revoked, and continue with new keys.
 #[test]
 fn revoked_logs_free_quota_and_are_evicted() {
     let mut logs = Logs::default();
@@ -217,7 +217,7 @@ fn revoked_logs_free_quota_and_are_evicted() {
 }
 
 proptest! {
-    /// Whatever the order, the same entries give the same state.
+    /// The same entries produce the same state in any arrival order.
     #[test]
     fn log_state_is_independent_of_arrival_order(order in Just((0..12_usize).collect::<Vec<_>>()).prop_shuffle(), kept in 1..12_usize) {
         let chain = chain(12, "a");
@@ -268,7 +268,7 @@ fn entries_beyond_gaps_are_bounded_per_member() {
     }
     let limit = MEMBER_AHEAD_MAX + 5 * AHEAD_FREE_MAX;
     assert!((limit..limit + 64).contains(&accepted) && rejected > 10_000, "accepted {accepted}, rejected {rejected}");
-    // What is missing below is taken all the same, and each log has its first ones free.
+    // Earlier logs keep their entries, and every new log still gets its first `AHEAD_FREE_MAX` entries.
     let first = of_incarnation(0).id;
     assert_eq!(logs.get(&first).map(LogState::ahead_count), Some(16_000));
     let other = of_incarnation(9);

@@ -1,25 +1,30 @@
-//! The end that a revocation sets to a log: what the store holds past it stays there as evidence and is no longer of
-//! the log (S11 in docs/promises.md).
+//! Logical truncation of a log at the end set by a key revocation.
+//!
+//! Stored entries past the end remain as evidence but are no longer part of the log (S11 in
+//! docs/concepts/guarantees.md).
 
 use vatra_model::charter::LogEnd;
 use vatra_model::{EntryHash, Head, LogId, Seq};
 
 use super::{Ahead, AheadRow, LogState, Logs};
 
-/// The end of one log of a revoked key.
+/// The end of one log whose key is revoked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevokedEnd {
     pub(super) end: LogEnd,
-    /// Contiguous entries went at least this far, and it is not known yet which entry the store has in the last valid
-    /// place.
+    /// Whether the contiguous prefix reached the end, and a store lookup must still show which entry is at the last
+    /// valid sequence number.
     pub(super) is_unresolved: bool,
-    /// It has another one there than the named.
+    /// Whether the store has a different entry at the last valid sequence number than the one that the revocation
+    /// names.
     pub(super) is_conflicting: bool,
 }
 
 impl Logs {
-    /// A revocation ends a log. `None` if that is no news; otherwise the last valid place, if how much of the log is left
-    /// is to be looked up in the store.
+    /// Truncates a log at the end set by a revocation.
+    ///
+    /// Returns `None` if the log is unknown or already ends there. Otherwise the inner value is the sequence number to
+    /// look up in the store, if a lookup is needed to determine the new head.
     pub(crate) fn end_at(&mut self, log: &LogId, end: LogEnd) -> Option<Option<Seq>> {
         let known = self.get(log)?.revocation.map(|revocation| revocation.end);
         (known != Some(end)).then_some(())?;
@@ -30,25 +35,25 @@ impl Logs {
 }
 
 impl LogState {
-    /// Whether an entry may be of the log as far as revocations tell.
+    /// Returns whether no revocation invalidates the entry with this sequence number and hash.
     pub(crate) fn covers(&self, seq: u64, hash: EntryHash) -> bool {
         self.revocation.is_none_or(|revocation| revocation.end.covers(Seq(seq), hash))
     }
 
-    /// The place that is to be looked up before it is known how much of the log is left.
+    /// Returns the last valid sequence number while its store lookup is pending.
     pub(crate) fn unresolved_end(&self) -> Option<Seq> {
         self.revocation.filter(|revocation| revocation.is_unresolved)?.end.last.map(|(seq, _)| seq)
     }
 
     pub(super) fn end_at(&mut self, end: LogEnd) {
         let end_seq = end.height();
-        // A contradiction past the end is one more entry without effect.
+        // A fork at or after the end involves only invalid entries, so discard it.
         self.fork = self.fork.take().filter(|fork| fork.seq < end_seq);
         if let Some(fork) = &mut self.fork {
             fork.end_at(&end);
         }
         let last = end.last.map(|(seq, _)| seq.0);
-        // What is only staged is dropped, and was never on disk.
+        // Only a durable entry can conflict. A staged one is dropped before it reaches the disk.
         let is_other =
             |(seq, ahead): (&u64, &Ahead)| ahead.durable && Some(*seq) == last && !end.covers(Seq(*seq), ahead.hash);
         let is_other = self.ahead.iter().any(is_other);
@@ -59,7 +64,7 @@ impl LogState {
         let mut is_open = false;
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height >= end_seq && *head != named {
-                // Which entry the store has in the last place is looked up.
+                // Use a placeholder hash until the store lookup completes.
                 *head = Head { height: end_seq, head: EntryHash::ZERO };
                 is_open |= end_seq > 0;
             }
@@ -71,14 +76,15 @@ impl LogState {
         self.update_fork_head();
     }
 
-    /// The store has, or will have, another entry than the named one in the last valid place.
+    /// Records that the entry at the last valid sequence number, stored or being written, differs from the one that the
+    /// revocation names.
     pub(super) fn mark_last_conflicting(&mut self) {
         if let Some(revocation) = &mut self.revocation {
             revocation.is_conflicting = true;
         }
     }
 
-    /// What the store holds in the last valid place and the one before, which were to be looked up.
+    /// Sets the head from the stored headers at the last valid sequence number and the one before it.
     pub(super) fn resolve_end(&mut self, stored: &[AheadRow]) {
         let Some(revocation) = self.revocation.as_mut().filter(|revocation| revocation.is_unresolved) else { return };
         revocation.is_unresolved = false;
@@ -94,7 +100,7 @@ impl LogState {
                 revocation.is_conflicting = true;
                 Head { height: last.0, head: row.prev }
             }
-            // It is damaged or gone, and is fetched anew.
+            // The last valid entry is corrupt or missing, and will be fetched again.
             (None, Some(before)) => Head { height: last.0, head: before.hash },
             (None, None) => Head::EMPTY,
         };
@@ -103,19 +109,20 @@ impl LogState {
                 *head = left;
             }
         }
-        // What was staged in the last place and was dropped was never on disk.
+        // Dropping a staged entry must not leave the accepted head below the durable head.
         if self.durable.height > self.accepted.height {
             self.accepted = self.durable;
         }
     }
 
-    /// Whether an entry would come into the last valid place, where the store has another one.
+    /// Returns whether `seq` is the last valid sequence number and a conflicting entry occupies it in the store.
     pub(super) fn has_conflict_at(&self, seq: u64) -> bool {
         let last = |revocation: RevokedEnd| revocation.end.last.is_some_and(|(last, _)| last.0 == seq);
         self.revocation.is_some_and(|revocation| revocation.is_conflicting && last(revocation))
     }
 
-    /// The log turned out to be forked below its end, where its trunk ends.
+    /// Clears the pending lookup and the conflict flag, because a fork below the revocation end now determines the
+    /// head.
     pub(super) fn end_at_fork(&mut self) {
         if let Some(revocation) = &mut self.revocation {
             (revocation.is_unresolved, revocation.is_conflicting) = (false, false);

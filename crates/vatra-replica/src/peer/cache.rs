@@ -1,5 +1,6 @@
-//! What is remembered of a peer between links: frontiers told to it and heard from it, so that the next link
-//! begins with what changed, and the beacons that it was shown. Lost with the process; then all is said again.
+//! Peer state that outlives a link: exchanged frontiers, relayed beacons and rate limits.
+//!
+//! It lets a new link start with a delta. The cache is not persisted, so everything is sent again after a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,31 +10,31 @@ use vatra_model::{Frontier, MonoMs, NodeKey};
 
 use super::rate_limit::RateLimiter;
 
-/// Frontiers told to one peer that are remembered: it may have missed the last when its link broke.
+/// Number of sent frontiers kept per peer. The peer may have missed the latest ones when its link failed.
 const SENT_FRONTIERS_MAX: usize = 3;
 
-/// What was sent so shortly before a link broke may be lost, in milliseconds.
+/// Period before a link failure in which sent messages may have been lost, in milliseconds.
 const UNCERTAIN_MS: u64 = 30_000;
 
-/// A frontier with its hash.
+/// A frontier and its cached hash.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) hash: [u8; 32],
     pub(crate) frontier: Frontier,
 }
 
-/// One peer, as far as earlier links told.
+/// The cached state of one peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CachedPeer {
-    /// The last frontier heard from it.
+    /// The last frontier received from the peer.
     pub(crate) received: Option<Arc<Snapshot>>,
     sent: VecDeque<Arc<Snapshot>>,
-    /// Count and links of the last beacon of each node that it was shown, or showed us.
+    /// For each node, the last beacon sent to or received from the peer, and the time of that exchange.
     beacons: BTreeMap<NodeKey, (BeaconVersion, MonoMs)>,
     last_used: MonoMs,
 }
 
-/// A beacon that a peer has.
+/// The identity of a beacon, with the digest of its links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BeaconVersion {
     pub(crate) boot: u64,
@@ -41,13 +42,13 @@ pub(crate) struct BeaconVersion {
     pub(crate) links: u64,
 }
 
-/// All peers of late; as many as there may be links.
+/// A least-recently-used cache of up to `LINKS_MAX` peers, and the rate limiters of recently active nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerCache {
     peers: BTreeMap<NodeKey, CachedPeer>,
-    /// What nodes have said lately; none gets more by linking again.
+    /// Rate limiters by node. They are kept across links, so that reconnecting does not reset a limit.
     rate_limiters: BTreeMap<NodeKey, RateLimiter>,
-    /// The last snapshot taken: equal ones are shared.
+    /// The most recent snapshot, which is shared while the frontier is unchanged.
     last: Option<Arc<Snapshot>>,
 }
 
@@ -58,7 +59,7 @@ impl Snapshot {
 }
 
 impl CachedPeer {
-    /// It was told this frontier.
+    /// Records a frontier as sent to the peer.
     pub(crate) fn record_sent(&mut self, snapshot: Arc<Snapshot>) {
         if self.sent.iter().any(|sent| sent.hash == snapshot.hash) {
             return;
@@ -69,34 +70,34 @@ impl CachedPeer {
         self.sent.push_back(snapshot);
     }
 
-    /// The last beacon of a node that it has.
+    /// Returns the version of the last beacon of `node` that the peer is known to have.
     pub(crate) fn beacon_version(&self, node: &NodeKey) -> Option<BeaconVersion> {
         self.beacons.get(node).map(|(version, _)| *version)
     }
 
-    /// It was shown a beacon, or showed it.
+    /// Records that a beacon of `node` was sent to or received from the peer.
     pub(crate) fn record_beacon(&mut self, node: NodeKey, version: BeaconVersion, now: MonoMs) {
         self.beacons.insert(node, (version, now));
     }
 
-    /// It started anew and knows of no beacon.
+    /// Clears the record of the peer's beacons, because it has restarted.
     pub(crate) fn clear_beacons(&mut self) {
         self.beacons.clear();
     }
 
-    /// Its link broke: what was shown just before may not have come.
+    /// Drops the record of beacons exchanged shortly before the link failed, because they may not have arrived.
     pub(crate) fn drop_recent_beacons(&mut self, now: MonoMs) {
         self.beacons.retain(|_, (_, at)| now.since(*at) > UNCERTAIN_MS);
     }
 
-    /// The frontier with this hash, if it was told lately.
+    /// Returns the recently sent frontier with this hash, if any.
     pub(crate) fn find_sent(&self, hash: &[u8; 32]) -> Option<Arc<Snapshot>> {
         self.sent.iter().find(|sent| sent.hash == *hash).cloned()
     }
 }
 
 impl PeerCache {
-    /// What is remembered of a peer; the one longest not used makes room for a new one.
+    /// Returns the cached state of `peer`, creating it and evicting the least recently used peer if necessary.
     pub(crate) fn entry(&mut self, peer: NodeKey, now: MonoMs) -> &mut CachedPeer {
         if !self.peers.contains_key(&peer) && self.peers.len() >= LINKS_MAX {
             let oldest = self.peers.iter().min_by_key(|(key, known)| (known.last_used, **key)).map(|(key, _)| *key);
@@ -107,12 +108,12 @@ impl PeerCache {
         known
     }
 
-    /// What is remembered of a peer, if anything is.
+    /// Returns the cached state of `peer`, if any.
     pub(crate) fn get(&self, peer: &NodeKey) -> Option<&CachedPeer> {
         self.peers.get(peer)
     }
 
-    /// What a node may say now.
+    /// Returns the rate limiter of `node`. Creating one also drops the limiters that have refilled.
     pub(crate) fn rate_limiter(&mut self, node: NodeKey, now: MonoMs) -> &mut RateLimiter {
         if !self.rate_limiters.contains_key(&node) {
             self.rate_limiters.retain(|_, limiter| !limiter.is_refilled(now));
@@ -120,17 +121,17 @@ impl PeerCache {
         self.rate_limiters.entry(node).or_default()
     }
 
-    /// How many nodes have asked for entries within so many milliseconds.
+    /// Returns the number of nodes that sent a range request within the last `ms` milliseconds.
     pub(super) fn requester_count(&self, now: MonoMs, ms: u64) -> u64 {
         self.rate_limiters.values().filter(|limiter| limiter.requested_within(now, ms)).count() as u64
     }
 
-    /// Of how many nodes it is kept what they may say.
+    /// Returns the number of rate limiters.
     pub(crate) fn rate_limiter_count(&self) -> usize {
         self.rate_limiters.len()
     }
 
-    /// Logs in the frontiers that are remembered, each frontier once, and marks of beacons that were shown.
+    /// Returns the number of heads in all distinct cached frontiers, and the number of recorded beacon versions.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let peers = || self.peers.values();
         let snapshots = peers().flat_map(|known| known.sent.iter().chain(&known.received)).chain(&self.last);
@@ -139,7 +140,7 @@ impl PeerCache {
         (different.values().sum(), peers().map(|known| known.beacons.len()).sum())
     }
 
-    /// A snapshot of this frontier, shared with the last one if that was the same.
+    /// Returns a snapshot of `frontier`, reusing the previous snapshot if it is equal.
     pub(crate) fn snapshot(&mut self, frontier: Frontier) -> Arc<Snapshot> {
         if let Some(last) = self.last.as_ref().filter(|last| last.frontier == frontier) {
             return last.clone();

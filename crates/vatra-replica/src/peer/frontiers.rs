@@ -1,5 +1,7 @@
-//! Frontiers between two peers: hash first, then only what changed since the last one told, and now and then, in
-//! turn, a question to peers that seem to hold something else.
+//! Frontier (version vector) exchange.
+//!
+//! Peers first compare hashes, and then send only the heads that changed since a frontier which both remember. Peers
+//! whose advertised hash differs from ours are also polled periodically in round-robin order.
 
 use vatra_model::limits::LOGS_MAX;
 use vatra_model::wire::{FrontierDigest, Message};
@@ -11,20 +13,21 @@ use crate::gossip::Cost;
 use crate::input::{Effect, Now, Reject};
 use crate::replica::Replica;
 
-/// Peers asked for their frontier in one round. With two in turn, one that lies or withholds hides nothing long.
+/// Number of peers polled for their frontier per round. With two, a peer that lies or withholds cannot hide entries for
+/// long.
 const POLLS_PER_ROUND: usize = 2;
-/// Time between such questions over a metered link, in milliseconds.
+/// Minimum interval between frontier polls over a metered link, in milliseconds.
 const POLL_METERED_MS: u64 = 300_000;
 
 impl Peers {
-    /// Tells a peer which frontier of it was heard last, so that it need not tell all of the next.
+    /// Sends a peer the hash of the last frontier received from it, so that it can reply with a delta.
     pub(super) fn send_resume(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
         if let Some(received) = self.cache.get(&peer).and_then(|known| known.received.as_ref()) {
             effects.push(Effect::Send { peer, message: Message::Resume { last_frontier: received.hash } });
         }
     }
 
-    /// The heights of the last frontier that each linked peer told.
+    /// Returns the heights in the last frontier received from each linked peer.
     pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
         let received =
             self.greeted().filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
@@ -33,7 +36,7 @@ impl Peers {
             .collect()
     }
 
-    /// Both hold the same.
+    /// Records that the peer has the same frontier as this node.
     pub(super) fn record_equal_frontier(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
         let snapshot = self.cache.snapshot(frontier);
         let known = self.cache.entry(peer, now.mono);
@@ -41,14 +44,14 @@ impl Peers {
         known.record_sent(snapshot);
     }
 
-    /// Tells a peer our frontier: what changed since the one that it heard last, or all of it.
+    /// Sends our frontier, as a delta if the peer's `Resume` named a frontier that we still remember.
     pub(super) fn send_frontier(&mut self, now: Now, peer: NodeKey, ours: Frontier, effects: &mut Vec<Effect>) {
         let Some(state) = self.links.get_mut(&peer) else { return };
         let resume_from = state.resume_from.take();
         let ours = self.cache.snapshot(ours);
         let known = self.cache.entry(peer, now.mono);
         let base = resume_from.and_then(|hash| known.find_sent(&hash));
-        // What is no more, after a failed write, cannot be told as a change.
+        // A delta cannot express that a log has disappeared, as can happen after a failed write.
         let base = base.filter(|base| base.frontier.0.keys().all(|log| ours.frontier.0.contains_key(log)));
         known.record_sent(ours.clone());
         let same = |log, head: &Head| base.as_ref().is_some_and(|base| base.frontier.0.get(log) == Some(head));
@@ -88,12 +91,13 @@ impl Replica {
             self.fork_exchange().compare_heads(now, peer, (*log, head.height, head.head), effects);
             self.learn_peer_heights(now, peer, [(*log, head.height)], effects);
             let state = self.logs.get(log);
-            // What pushes are just bringing is waited for, as after an announcement.
+            // If pushes are still arriving, leave the grace period running rather than fetch immediately.
             if head.height > accepted_height(state) && !is_growing(state, now.mono, wait) {
                 self.fetcher().allow_fetch(*log);
             }
         }
-        // A log that forked at its very beginning is in no frontier of a node that does not know of the fork.
+        // A peer that is unaware of a fork at entry 0 may have no head for the log, so the loop above never compared
+        // it.
         let forked = self.logs.iter().filter(|(log, state)| state.fork.is_some() && !theirs.0.contains_key(*log));
         for log in forked.map(|(log, _)| *log).collect::<Vec<_>>() {
             self.fork_exchange().compare_fork(now, peer, log, effects);
@@ -104,8 +108,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Asks the next peers that seem to hold something else what changed. In an honest mesh that is quiet, all
-    /// frontiers are equal and nobody is asked.
+    /// Requests the frontiers of the next idle peers whose advertised hash differs from ours.
+    ///
+    /// In an idle mesh of honest nodes all frontiers are equal, and nothing is sent.
     pub(crate) fn poll_frontiers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let ours = self.logs.frontier().hash();
         let differs =

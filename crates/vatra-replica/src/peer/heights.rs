@@ -1,4 +1,4 @@
-//! What a peer says that it holds, and how far that is believed.
+//! The heights that a peer reports, and their credibility.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use vatra_model::LogId;
 use vatra_model::limits::LOGS_MAX;
 use vatra_model::wire::Want;
 
-/// Requests for entries of a log that a peer may leave open or put off in a row until its word of the log counts no more.
+/// Number of consecutive timed-out or deferred requests for a log after which the peer's height is no longer credible.
 const FAILURES_MAX: u8 = 8;
 
-/// Heights of logs that a peer is known to hold.
+/// The height of each log that a peer has reported.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReportedHeights {
     heights: BTreeMap<LogId, u64>,
-    /// Logs of which it told and, since it last gave an entry of them, gave nothing when asked: how much that counts.
+    /// Number of failed requests per log since the peer last delivered an entry of it.
     failures: BTreeMap<LogId, u8>,
 }
 
 impl ReportedHeights {
-    /// The height of a log that the peer is known to hold.
+    /// Returns the reported height of `log`, or 0 if there is none.
     pub(crate) fn of(&self, log: &LogId) -> u64 {
         self.heights.get(log).copied().unwrap_or(0)
     }
@@ -27,7 +27,8 @@ impl ReportedHeights {
         self.heights.iter()
     }
 
-    /// The peer says that it holds a log to this height; `false` if it has named too many logs to believe more.
+    /// Raises the reported height of `log`. Returns `false` if the log is new and the peer has already reported
+    /// `LOGS_MAX` logs.
     pub(crate) fn raise(&mut self, log: LogId, height: u64) -> bool {
         if let Some(known) = self.heights.get_mut(&log) {
             *known = (*known).max(height);
@@ -40,15 +41,17 @@ impl ReportedHeights {
         true
     }
 
-    /// The peer has sent this entry. Only one that follows what it is known to hold says something of its
-    /// height: an entry from beyond a gap must not make us ask it for the gap.
+    /// Records that the peer sent an entry.
+    ///
+    /// The height rises only if the entry is the next one. An entry beyond a gap does not imply that the peer can fill
+    /// the gap.
     pub(crate) fn record_entry(&mut self, log: LogId, seq: u64) {
         if seq == self.of(&log) {
             self.raise(log, seq.saturating_add(1));
         }
     }
 
-    /// The peer turned out not to hold what it said. If it holds nothing of a log, it may name another one.
+    /// Lowers a height that the peer overstated. A height of 0 removes the log and frees its slot.
     pub(crate) fn lower(&mut self, log: &LogId, height: u64) {
         if height == 0 {
             self.heights.remove(log);
@@ -57,19 +60,21 @@ impl ReportedHeights {
         }
     }
 
-    /// The height of a log that it tells of and does give entries of, as far as it was asked.
+    /// Returns the reported height of `log`, or 0 if the peer has repeatedly failed to serve it.
     pub(crate) fn credible(&self, log: &LogId) -> u64 {
         let is_discredited = self.failures.get(log).is_some_and(|times| *times >= FAILURES_MAX);
         if is_discredited { 0 } else { self.of(log) }
     }
 
-    /// It gave an entry that it was asked for.
+    /// Records that the peer delivered a requested entry, which restores its credibility for `log`.
     pub(crate) fn record_delivery(&mut self, log: &LogId) {
         self.failures.remove(log);
     }
 
-    /// It was asked for what it tells of a log and gave nothing: `at_last` it has none, or it is busy or silent, which
-    /// may be so a few times.
+    /// Records that the peer delivered nothing for a range below its reported height.
+    ///
+    /// `is_final` means that it responded that it has no entries, which ends its credibility at once. Busy responses
+    /// and timeouts are tolerated a few times.
     pub(crate) fn record_failure(&mut self, want: &Want, is_final: bool) {
         if want.from < self.of(&want.log) {
             let times = self.failures.entry(want.log).or_default();
@@ -77,7 +82,7 @@ impl ReportedHeights {
         }
     }
 
-    /// How many logs are remembered, those that it was asked for in vain once more.
+    /// Returns the number of tracked heights and failure counters.
     pub(crate) fn len(&self) -> usize {
         self.heights.len() + self.failures.len()
     }

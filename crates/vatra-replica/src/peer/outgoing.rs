@@ -1,4 +1,4 @@
-//! What is to be told to a peer: heights of logs, and beacons and pulses of other nodes.
+//! Per-peer queues that batch height announcements, beacons and pulses.
 
 use std::collections::BTreeSet;
 
@@ -6,43 +6,44 @@ use vatra_model::{LogId, MonoMs, NodeKey};
 
 use crate::gossip::Cost;
 
-/// Time between beacons and pulses over a metered link, in milliseconds.
+/// Minimum interval between batches of beacons and pulses over a metered link, in milliseconds.
 pub(crate) const METERED_MS: u64 = 60_000;
 
-/// What is collected for a peer until it is due.
+/// The messages queued for one peer, with their deadlines.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outgoing {
-    /// Other nodes tell it of heights that are not pushed to it, as the map was last worked out.
+    /// Whether other nodes are this peer's watchers and this node is not, as of the last topology rebuild.
     pub(crate) is_watched_by_others: bool,
     announce: BTreeSet<LogId>,
     announce_at: Option<MonoMs>,
-    /// When it was last sent an announcement.
+    /// The time of the last announcement.
     pub(crate) announced_at: Option<MonoMs>,
-    /// Nodes whose beacons, and whose pulses, are to be passed on.
+    /// Nodes whose beacons are queued.
     pub(crate) beacons: BTreeSet<NodeKey>,
+    /// Nodes whose pulses are queued.
     pub(crate) pulses: BTreeSet<NodeKey>,
     gossip_at: Option<MonoMs>,
     last_gossip: Option<MonoMs>,
-    /// When it was last asked for its frontier.
+    /// The time at which the peer was last polled for its frontier.
     pub(super) frontier_polled: Option<MonoMs>,
-    /// Entries with statements that went ahead of answers.
+    /// Entries with erasure or pruning statements that were already sent ahead of a response on this link.
     pub(crate) statements: BTreeSet<(LogId, u64)>,
 }
 
 impl Outgoing {
-    /// Logs are to be announced by then at the latest.
+    /// Queues `logs` to be announced no later than `due`.
     pub(super) fn announce(&mut self, logs: &[LogId], due: MonoMs) {
         self.announce.extend(logs);
         self.announce_at = Some(self.announce_at.map_or(due, |at| at.min(due)));
     }
 
-    /// Gives the logs that are announced now.
+    /// Removes and returns the logs queued for announcement.
     pub(crate) fn take_announced(&mut self) -> BTreeSet<LogId> {
         self.announce_at = None;
         std::mem::take(&mut self.announce)
     }
 
-    /// Other nodes' words are to be passed on by then, or when a metered link allows it; that time.
+    /// Schedules the queued gossip for `due`, or later if the link is metered. Returns the resulting time.
     pub(super) fn schedule_gossip(&mut self, due: MonoMs, cost: Cost) -> MonoMs {
         let earliest = self.last_gossip.filter(|_| cost == Cost::Metered).map(|last| last.plus(METERED_MS));
         let due = earliest.map_or(due, |earliest| earliest.max(due));
@@ -50,7 +51,7 @@ impl Outgoing {
         due
     }
 
-    /// Gives the nodes whose beacons, and whose pulses, are passed on now.
+    /// Removes and returns the nodes whose beacons are queued and the nodes whose pulses are queued.
     pub(crate) fn take_gossip(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
         (self.gossip_at, self.last_gossip) = (None, Some(now));
         (std::mem::take(&mut self.beacons), std::mem::take(&mut self.pulses))
@@ -64,7 +65,7 @@ impl Outgoing {
         self.announce_at
     }
 
-    /// How many logs and nodes are noted.
+    /// Returns the number of queued items.
     pub(crate) fn len(&self) -> usize {
         self.announce.len() + self.beacons.len() + self.pulses.len()
     }

@@ -1,25 +1,25 @@
-//! What a link costs, and how long its round trip takes.
+//! Cost and round-trip time (RTT) of a link, and the timeouts derived from them.
 
 use crate::gossip::Cost;
 
-/// Round trip assumed before one was measured, in milliseconds.
+/// RTT assumed until the first measurement, in milliseconds.
 const RTT_MS_DEFAULT: u32 = 100;
-/// Difference of round trips that says nothing, in milliseconds.
+/// RTT difference that is treated as noise, in milliseconds.
 const RTT_MS_NOISE: u32 = 3;
-/// How long a push is waited on at most, in milliseconds.
+/// Maximum time to wait for a push, in milliseconds.
 const PUSH_WAIT_MS_MAX: u64 = 3_000;
 
-/// The cost and the round trip of a link.
+/// The cost and RTT of one link.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
-    /// As measured here when the link came up.
+    /// The cost measured locally when the link was established.
     own_cost: Cost,
-    /// As the other end says.
+    /// The cost that the peer reports.
     their_cost: Option<Cost>,
     rtt_ms: u32,
-    /// The shortest one measured on this link: without what queues on the line.
+    /// The minimum RTT measured on this link, which excludes queueing delay.
     min_rtt_ms: u32,
-    /// As told to others: follows the measured one when that has clearly changed.
+    /// The RTT advertised in beacons. It follows the measured RTT only after a significant change.
     advertised_rtt_ms: u32,
 }
 
@@ -34,32 +34,34 @@ impl Path {
         }
     }
 
-    /// What using the link costs: the worse of what both ends say.
+    /// Returns the higher of the costs reported by the two ends.
     pub(crate) fn cost(&self) -> Cost {
         self.own_cost.max(self.their_cost.unwrap_or(self.own_cost))
     }
 
-    /// The other end said in a beacon what the link costs there.
+    /// Records the cost that the peer's beacon reports for this link, if any.
     pub(crate) fn set_their_cost(&mut self, cost: Option<Cost>) {
         self.their_cost = cost.or(self.their_cost);
     }
 
-    /// Round trip and cost as our beacons tell them.
+    /// Returns the RTT and cost to advertise in our beacons.
     pub(crate) fn advertised(&self) -> (u32, Cost) {
         (self.advertised_rtt_ms, self.own_cost)
     }
 
-    /// As last measured, in milliseconds.
+    /// Returns the latest measured RTT, in milliseconds.
     pub(crate) fn rtt_ms(&self) -> u32 {
         self.rtt_ms
     }
 
-    /// Without what queues on the line: going by that, answers would grow without end.
+    /// Returns the RTT without queueing delay, in milliseconds. Sizing requests by the loaded RTT would make them grow
+    /// without bound.
     pub(super) fn idle_rtt_ms(&self) -> u64 {
         u64::from(self.rtt_ms.min(self.min_rtt_ms))
     }
 
-    /// A round trip was measured; `true` if the link has clearly changed.
+    /// Records an RTT sample. Returns `true` if it is about a third above or a quarter below the advertised RTT, which
+    /// it then replaces.
     pub(super) fn record_rtt(&mut self, rtt_ms: u32) -> bool {
         self.rtt_ms = rtt_ms;
         self.min_rtt_ms = self.min_rtt_ms.min(rtt_ms);
@@ -72,13 +74,13 @@ impl Path {
         changed
     }
 
-    /// How long the other end may take for a sign of life, in milliseconds.
+    /// Returns how long to wait for any response on this link, in milliseconds.
     pub(super) fn timeout_ms(&self) -> u64 {
         let base = if self.cost() == Cost::Metered { 20_000 } else { 5_000 };
         base + 8 * u64::from(self.rtt_ms)
     }
 
-    /// How long an announced entry may take by push before it is pulled, in milliseconds.
+    /// Returns how long to wait for an announced entry to arrive by push before requesting it, in milliseconds.
     pub(crate) fn push_wait_ms(&self) -> u64 {
         (150 + 2 * u64::from(self.rtt_ms)).min(PUSH_WAIT_MS_MAX)
     }

@@ -1,52 +1,57 @@
-//! What one peer may say and ask for in a while: one budget, of which each message takes what it may cost us. A peer that
-//! floods is cut short here and delays only itself: what is refused changes nothing, is counted, and is said again later
-//! by the rules for lost announcements.
+//! Per-peer rate limiting with token buckets.
+//!
+//! One bucket is charged for each message according to its processing cost, and another for response bytes. A flooding
+//! peer delays only itself. A message over the limit is counted and dropped, and the protocol recovers as it does from
+//! a lost announcement.
 
 use vatra_model::MonoMs;
 use vatra_model::wire::Message;
 
 use crate::rejection::Reject;
 
-/// Units that a peer may spend at once: on all that is said when a link begins, in a whole federation.
+/// Capacity of the message bucket, in tokens. It covers the initial exchange on a new link in a full federation.
 const MESSAGES_BURST: u64 = 200_000;
-/// Units that it gets back in a second: twice what 60 honest nodes make it say.
+/// Refill rate of the message bucket, in tokens per second: twice the traffic that 60 honest nodes cause.
 const MESSAGES_PER_S: u64 = 12_000;
-/// Up to where others' beacons and pulses may use the budget up: whoever passes on what a member floods must still be heard.
+/// Maximum usage that relayed beacons and pulses may cause, so that a peer which relays a flood can still send its own
+/// messages.
 const RELAYED_MAX: u64 = MESSAGES_BURST / 2;
-/// Up to where everything small may: the rest is for frontiers and charters, which may revoke who floods.
+/// Maximum usage that small messages may cause. The rest is reserved for frontiers and charters, because a charter may
+/// revoke the flooding node.
 const SMALL_MAX: u64 = MESSAGES_BURST * 3 / 4;
-/// A charter, or a request for ours.
+/// Cost of a charter, a charter request or a link rejection, in tokens.
 const CHARTER: u64 = 12_500;
-/// A frontier, or a request for ours: two for each link, which may be renewed once a second.
+/// Cost of a frontier or a frontier request, in tokens. Each new link needs two, and a link may reconnect once per
+/// second.
 const FRONTIER: u64 = 5_000;
-/// A digest of heights; honest peers send 20 a second at most.
+/// Cost of a `Have` announcement, in tokens. Honest peers send at most 20 per second.
 const HAVE: u64 = 250;
-/// Heights in one digest that cost as much as another digest.
+/// Number of heights in one `Have` for which the cost is charged again.
 const HAVE_HEIGHTS: usize = 256;
-/// A beacon or a pulse; a question or an answer about a fork, which may cost a look into the store.
+/// Cost of a beacon, a pulse or a fork-related message, in tokens. The latter may require a store lookup.
 const SMALL: u64 = 24;
-/// A request for entries.
+/// Cost of a range request, in tokens.
 const WANT: u64 = 12;
-/// Bytes that answers to one peer may be worth at once.
+/// Capacity of a peer's response bucket, in bytes.
 const RESPONSE_BURST_BYTES: u64 = 256 * 1024 * 1024;
-/// Bytes a second that answers to all peers together may be worth; those that ask share them.
+/// Total refill rate of the response buckets in bytes per second, shared equally among the requesting peers.
 const RESPONSE_BYTES_PER_S: u64 = 64 * 1024 * 1024;
-/// After this long all that was spent is there again, in milliseconds.
+/// Time in which an empty message bucket refills completely, in milliseconds.
 const REFILL_MS: u64 = MESSAGES_BURST * 1000 / MESSAGES_PER_S + 1;
 
-/// What was spent of a budget that refills at a rate.
+/// A token bucket that stores the amount used, in thousandths of a token. The default value is a full bucket.
 #[derive(Clone, Copy, Debug, Default)]
 struct TokenBucket {
     thousandths: u64,
     at: MonoMs,
 }
 
-/// The budgets of one peer.
+/// The rate limits of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RateLimiter {
     messages: TokenBucket,
     responses: TokenBucket,
-    /// When it last asked for entries.
+    /// The time of the peer's last range request.
     last_request: Option<MonoMs>,
 }
 
@@ -65,13 +70,13 @@ impl TokenBucket {
 }
 
 impl RateLimiter {
-    /// Takes the cost of a message if the budget is not used up beyond a limit by then.
+    /// Charges `cost` tokens to the message bucket, unless its usage would exceed `limit`.
     fn spend(&mut self, now: MonoMs, cost: u64, limit: u64) -> Result<(), Reject> {
         let is_within = self.messages.spend(now, cost, limit, MESSAGES_PER_S);
         is_within.then_some(()).ok_or(Reject::Full { what: "messages from a peer", limit: MESSAGES_BURST as usize })
     }
 
-    /// Whether a message of a peer is still within what it may say.
+    /// Charges for `message`, or fails if the peer has exceeded its rate limit.
     pub(super) fn admit(&mut self, now: MonoMs, message: &Message) -> Result<(), Reject> {
         let (cost, limit) = match message {
             Message::Have { heights } => (HAVE * (1 + (heights.len() / HAVE_HEIGHTS) as u64), SMALL_MAX),
@@ -88,18 +93,19 @@ impl RateLimiter {
             | Message::WantStrays { .. }
             | Message::Site { .. } => (SMALL, SMALL_MAX),
             Message::Beacon(_) => (SMALL, RELAYED_MAX),
-            // Hellos are taken once, what was asked for is bounded by what asked, and who is refused an answer is told so.
+            // These are bounded elsewhere: one hello is accepted per link, responses follow our own requests, and
+            // `admit_response` limits range requests, which need a reply even when rejected.
             Message::Hello(_) | Message::Entries(_) | Message::Done { .. } | Message::Want(_) => (0, u64::MAX),
         };
         self.spend(now, cost, limit)
     }
 
-    /// Whether a beacon that came over its link may still be looked at.
+    /// Charges for a beacon received on the peer's link, or fails if the peer has exceeded its rate limit.
     pub(crate) fn admit_beacon(&mut self, now: MonoMs) -> Result<(), Reject> {
         self.spend(now, SMALL, RELAYED_MAX)
     }
 
-    /// Whether a request may be answered that is worth so many bytes, when so many peers ask.
+    /// Charges for a response of up to `bytes` bytes, while `requesters` peers share the total response rate.
     pub(super) fn admit_response(&mut self, now: MonoMs, bytes: u64, requesters: u64) -> Result<(), Reject> {
         self.last_request = Some(now);
         self.spend(now, WANT, SMALL_MAX)?;
@@ -110,12 +116,12 @@ impl RateLimiter {
             .ok_or(Reject::Full { what: "response bytes for a peer", limit: RESPONSE_BURST_BYTES as usize })
     }
 
-    /// Whether nothing is left of what was spent.
+    /// Returns whether the message bucket has been idle long enough to be full.
     pub(super) fn is_refilled(&self, now: MonoMs) -> bool {
         now.since(self.messages.at) >= REFILL_MS
     }
 
-    /// Whether it asked for entries within so many milliseconds.
+    /// Returns whether the peer sent a range request within the last `ms` milliseconds.
     pub(super) fn requested_within(&self, now: MonoMs, ms: u64) -> bool {
         self.last_request.is_some_and(|requested_at| now.since(requested_at) < ms)
     }

@@ -1,4 +1,6 @@
-//! Requests for entries that a peer has not finished answering, and how much it is asked for at once.
+//! In-flight range requests to one peer, with adaptive request sizing and backoff (ADR 0018).
+//!
+//! The byte budget of a request doubles after a fast, full response, and halves after a slow one or a timeout.
 
 use std::collections::BTreeMap;
 
@@ -7,68 +9,68 @@ use vatra_model::wire::Want;
 
 use crate::gossip::Cost;
 
-/// Smallest budget of one request, in bytes; the first on a metered link.
+/// Minimum budget of a request, and the initial budget on a metered link, in bytes.
 pub(crate) const BUDGET_MIN: u32 = 64 * 1024;
-/// First budget on another link: nothing is known of its rate yet, and answers that are too large for it would
-/// look like a stall.
+/// Initial budget on an unmetered link, in bytes. The link's throughput is still unknown, and too large a response
+/// would look like a stall.
 const BUDGET_START: u32 = 128 * 1024;
-/// Largest budget of one request.
+/// Maximum budget of a request, in bytes.
 pub(crate) const BUDGET_MAX: u32 = 4 * 1024 * 1024;
-/// Entries in a row that one request asks for, at least and at most.
+/// Minimum and maximum number of consecutive entries in one request.
 const WANT_ENTRIES: (u64, u64) = (1, 4096);
-/// Bytes of an entry before any came.
+/// Entry size assumed until the first response, in bytes.
 const ENTRY_BYTES_START: u64 = 512;
-/// Time over which the rate of answers is counted at least, in milliseconds.
+/// Minimum length of a throughput sample, in milliseconds.
 const RATE_WINDOW_MS: u64 = 500;
-/// Time that a slow rate adds to patience at most, in milliseconds.
+/// Maximum time that low throughput adds to a request's timeout, in milliseconds.
 const TRANSFER_MS_MAX: u64 = 30_000;
-/// A full answer that comes within this time, and two round trips, may be twice as large next time, in milliseconds.
+/// Response time, in milliseconds plus two RTTs, below which a full response doubles the budget.
 const QUICK_MS: u64 = 500;
-/// One that takes longer than this, and four round trips, half as large.
+/// Response time, in milliseconds plus four RTTs, above which a response halves the budget.
 const SLOW_MS: u64 = 3_000;
-/// A peer that promised more and gave nothing is left alone for this long, in milliseconds.
+/// Backoff after a peer responds with `more` but no entries, in milliseconds.
 const BUSY_BACKOFF_MS: u64 = 1_000;
-/// Answers without an entry in a row after which a peer is left alone after each.
+/// Number of consecutive empty responses from which each one triggers a backoff.
 const EMPTY_RESPONSES_MAX: u32 = 8;
-/// For how long, in milliseconds: twice as long each time, up to the second.
+/// Initial backoff after empty responses, in milliseconds. It doubles each time, up to `EMPTY_BACKOFF_MS_MAX`.
 const EMPTY_BACKOFF_MS: u64 = 200;
 const EMPTY_BACKOFF_MS_MAX: u64 = 3_200;
-/// Stalls that are counted against a peer at most.
+/// Maximum value of a peer's stall counter.
 const STALLS_MAX: u32 = 16;
 
-/// A request under way.
+/// An in-flight range request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenRequest {
     pub(crate) want: Want,
     pub(super) sent_at: MonoMs,
     pub(super) progress_at: MonoMs,
-    /// An entry of what was asked for came, whether it could be kept or not.
+    /// Whether any entry in the requested range has arrived, even if it was rejected.
     pub(crate) has_delivered: bool,
-    /// Entries that came and are held now; what was refused does not count.
+    /// Number of entries received in the requested range, excluding rejected ones.
     pub(crate) received: u64,
-    /// The place after the last of them.
+    /// The sequence number after the highest entry counted in `received`.
     pub(crate) next: u64,
-    /// Bytes that came.
+    /// Number of bytes received.
     pub(crate) bytes: u64,
 }
 
-/// What a peer is asked for, and how well it answers.
+/// The in-flight requests to one peer, and statistics on its responses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     open: BTreeMap<u32, OpenRequest>,
-    /// Bytes that one request may bring; grows while answers are quick.
+    /// The byte budget of the next request.
     budget: u32,
-    /// Requests that it let go without progress, less those that it answered since: others are asked first.
+    /// Number of stalls, less the requests served since. Peers with fewer stalls are preferred.
     stalls: u32,
-    /// Nothing is asked of it before this.
+    /// The time before which no request is sent.
     backoff_until: Option<MonoMs>,
-    /// Answers in a row without an entry.
+    /// Number of consecutive empty responses.
     empty_responses: u32,
-    /// Uncompressed bytes a second that its answers bring, smoothed; 0 before the first.
+    /// Moving average of the response throughput in uncompressed bytes per second, or 0 before the first sample.
     rate: u64,
-    /// Bytes that came since, for the next look at the rate.
+    /// The start time and byte count of the current throughput sample.
     sample: (MonoMs, u64),
-    /// Bytes of one entry of its answers, smoothed.
+    /// Moving average of the entry size in responses, in bytes.
     entry_bytes: u64,
 }
 
@@ -86,7 +88,7 @@ impl Requests {
         self.open.get(&request)
     }
 
-    /// Bytes that the next request may bring.
+    /// Returns the byte budget of the next request.
     pub(crate) fn budget(&self) -> u32 {
         self.budget
     }
@@ -99,19 +101,20 @@ impl Requests {
         self.backoff_until
     }
 
-    /// How many entries in a row one request asks for: as many as its budget is likely to bring, so that several
-    /// requests share a gap and the link never waits for the next.
+    /// Returns the number of consecutive entries that the budget is expected to cover.
+    ///
+    /// Requests of this size split a gap between them, which keeps the link busy while the next one is issued.
     pub(crate) fn entries_per_request(&self) -> u64 {
         (u64::from(self.budget) / self.entry_bytes.max(1)).clamp(WANT_ENTRIES.0, WANT_ENTRIES.1)
     }
 
-    /// How long all that is asked for takes at the rate at which answers come, twice, in milliseconds.
+    /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
     pub(super) fn transfer_ms(&self) -> u64 {
         let budgets: u64 = self.open.values().map(|request| u64::from(request.want.budget)).sum();
         budgets.saturating_mul(2_000).checked_div(self.rate).unwrap_or(0).min(TRANSFER_MS_MAX)
     }
 
-    /// A request is sent.
+    /// Records that a request was sent.
     pub(super) fn begin(&mut self, now: MonoMs, want: Want) {
         if self.open.is_empty() {
             self.sample = (now, 0);
@@ -122,15 +125,17 @@ impl Requests {
         self.open.insert(want.request, request);
     }
 
-    /// An entry came that a request asked for; that request.
+    /// Records that an entry in a request's range has arrived, and returns that request.
     pub(crate) fn mark_delivered(&mut self, request: u32) -> Option<Want> {
         let request = self.open.get_mut(&request)?;
         request.has_delivered = true;
         Some(request.want)
     }
 
-    /// A part of an answer came, with so many entries and bytes. `held` of its entries are held now, `next` is the
-    /// place after the last of them.
+    /// Records one frame of a response, containing `entries` entries and `bytes` bytes.
+    ///
+    /// `accepted` counts the requested entries that were not rejected, and `next` is the sequence number after the
+    /// highest of them.
     pub(crate) fn record_progress(
         &mut self,
         now: MonoMs,
@@ -140,7 +145,7 @@ impl Requests {
     ) {
         self.update_averages(now, entries, bytes);
         if accepted > 0 {
-            // On a slow link several answers share the rate: any of them moving means that the link moves.
+            // Responses share the bandwidth of a slow link, so progress on one resets the timeouts of all.
             self.open.values_mut().for_each(|request| request.progress_at = now);
         }
         if let Some(request) = self.open.get_mut(&request) {
@@ -164,7 +169,7 @@ impl Requests {
         }
     }
 
-    /// A request was answered to its end, with `more` to be had. The next may bring more or less, by how long it took.
+    /// Completes a request, and adjusts the budget according to the size and duration of its response.
     pub(super) fn finish(&mut self, now: MonoMs, request: u32, rtt_ms: u64, more: bool) -> Option<OpenRequest> {
         let request = self.open.remove(&request)?;
         let took = now.since(request.sent_at);
@@ -178,19 +183,19 @@ impl Requests {
         Some(request)
     }
 
-    /// The peer says that it has something, and gives nothing: it is busy, or lies.
+    /// Counts a stall and backs off after a response with `more` but no entries. The peer is either busy or lying.
     pub(crate) fn defer(&mut self, now: MonoMs) {
         self.stalls = (self.stalls + 1).min(STALLS_MAX);
         self.backoff_until = Some(now.plus(BUSY_BACKOFF_MS));
     }
 
-    /// An answer brought something, or nothing. Heights are said without a signature: however many are, asking for what
-    /// is not there must take little.
+    /// Updates the count of consecutive empty responses. Heights are unsigned, so false claims must stay cheap to
+    /// disprove.
     pub(crate) fn count_empty(&mut self, is_empty: bool) {
         self.empty_responses = if is_empty { self.empty_responses.saturating_add(1) } else { 0 };
     }
 
-    /// Lets a peer rest whose answers are empty.
+    /// Backs off exponentially once the peer has sent too many consecutive empty responses.
     pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
             let backoff = now.plus((EMPTY_BACKOFF_MS << times.min(16)).min(EMPTY_BACKOFF_MS_MAX));
@@ -198,7 +203,7 @@ impl Requests {
         }
     }
 
-    /// Gives up requests that made no progress, and ends a rest that is over.
+    /// Removes timed-out requests and halves the budget if there were any. Also clears an expired backoff.
     pub(super) fn cancel_stalled(&mut self, now: MonoMs, stalled: &[OpenRequest]) {
         self.backoff_until = self.backoff_until.filter(|until| *until > now);
         for request in stalled {
@@ -210,7 +215,7 @@ impl Requests {
         }
     }
 
-    /// Gives up all requests.
+    /// Removes and returns all in-flight requests.
     pub(crate) fn drain(&mut self) -> Vec<OpenRequest> {
         std::mem::take(&mut self.open).into_values().collect()
     }

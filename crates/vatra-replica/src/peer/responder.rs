@@ -1,4 +1,4 @@
-//! Requests of a peer: it is owed what it wants, within its share of our answers.
+//! The serving side of catch-up: validates and rate-limits range requests from peers.
 
 use vatra_model::NodeKey;
 use vatra_model::limits::ENTRY_BYTES_MAX;
@@ -9,14 +9,14 @@ use crate::input::{Effect, Event, Now, Reject};
 use crate::log::LogState;
 use crate::replica::Replica;
 
-/// A peer that asked within this time counts as one that shares our answers, in milliseconds.
+/// Time after a request for which a peer counts towards sharing the response rate, in milliseconds.
 const REQUESTER_WINDOW_MS: u64 = 10_000;
 
-/// Statements that go ahead of one answer.
+/// Maximum number of statement entries sent ahead of one response.
 const STATEMENTS_AHEAD_MAX: usize = 4;
 
 impl Replica {
-    /// Gives a peer the statements without which it would refuse what it asks for, once on each link.
+    /// Sends the erasure and pruning statements that a peer needs to accept the requested range, each once per link.
     fn serve_statements(&mut self, key: NodeKey, want: &Want, effects: &mut Vec<Effect>) {
         let (Some(state), Some(peer)) = (self.logs.get(&want.log), self.peers.get_mut(&key)) else { return };
         let needed = state.removals.needed_for(want.log, want.from, want.to).map(|by| (by.log, by.seq.0));
@@ -35,8 +35,9 @@ impl Replica {
         }
     }
 
-    /// Owes a peer what it wants, as far as it is durable here and the peer's share of our answers goes. Past
-    /// that it is told at once that there is more, and asks again later.
+    /// Serves the durable part of a requested range.
+    ///
+    /// A peer over its rate limit immediately gets `Done` with `more` set, and retries later.
     pub(super) fn serve(
         &mut self,
         now: Now,
@@ -44,7 +45,8 @@ impl Replica {
         want: Want,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
-        // Heights tell nothing of entries beyond a gap, but who has lost one asks for it.
+        // Serve past the contiguous height too: a peer that is repairing an entry may need one that we store beyond a
+        // gap.
         let last_ahead = |state: &LogState| state.ahead_last().map_or(0, |seq| seq.saturating_add(1));
         let durable = self.logs.get(&want.log).map_or(0, |state| state.durable().height.max(last_ahead(state)));
         if want.from > want.to {

@@ -1,4 +1,4 @@
-//! Links: how they begin and end, and what is said over them beside beacons and entries.
+//! Link lifecycle: the hello handshake, control message dispatch and charter exchange.
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{AdmitError, CHARTER_BYTES_MAX, CharterError};
@@ -11,9 +11,9 @@ use crate::gossip::Cost;
 use crate::input::{Effect, Event, Now, Reject};
 use crate::replica::Replica;
 
-/// Reasons to tell a peer a charter that it was told already before that is done again.
+/// Number of mismatches after which a charter that was already sent is sent again.
 const CHARTER_RESEND_AFTER: u32 = 4;
-/// Largest round trip that is told apart, in milliseconds.
+/// Upper bound applied to measured round-trip times, in milliseconds.
 const RTT_MS_MAX: u32 = 1 << 20;
 
 impl Replica {
@@ -42,7 +42,7 @@ impl Replica {
 
     pub(crate) fn round_trip(&mut self, now: Now, peer: NodeKey, rtt_ms: u32) {
         if let Some(state) = self.peers.get_mut(&peer)
-            // Beyond this a link is unusable anyway.
+            // A link with a longer round-trip time is unusable anyway.
             && state.path.record_rtt(rtt_ms.min(RTT_MS_MAX))
         {
             self.gossip.schedule.round_trip_changed(now.mono);
@@ -129,7 +129,8 @@ impl Replica {
         match self.trust.learn_from_node(&certificate) {
             Ok(is_new) if is_new => effects.push(Effect::TrustChanged),
             Ok(_) => {}
-            // It may be of a member that a newer charter names, or gives a new root; nobody else may have that.
+            // A newer charter may list the peer's member or its new root key. This peer may be the only source of that
+            // charter, so request it before deciding.
             Err(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
                 if hello.charter_epoch > self.trust.charter().current().epoch =>
             {
@@ -150,7 +151,7 @@ impl Replica {
         self.fetch.repair.reset_peer(&peer);
         state.clock_ahead_ms = ahead_ms;
         let known = self.peers.cache.entry(peer, now.mono);
-        // One that does not know what it heard from us has started anew.
+        // A peer that cannot name a frontier that we sent has restarted, and has lost its beacons too.
         if state.resume_from.is_none_or(|latest| known.find_sent(&latest).is_none()) {
             known.clear_beacons();
         }
@@ -167,7 +168,7 @@ impl Replica {
         if hello.charter_epoch > epoch {
             effects.push(Effect::Send { peer, message: Message::WantCharter { after: epoch } });
         } else if hello.charter_epoch == epoch && hello.charter_hash != self.trust.charter().state_hash() {
-            // One of the two lacks what a member revoked alone, or the charter is split.
+            // Either one side is missing a revocation that a member issued on its own, or the charters have diverged.
             self.send_charter(peer, effects);
         }
         if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
@@ -179,8 +180,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Hears those again whose hello only a newer charter could admit, once it is in force. Who was asked for it and gave
-    /// another waits no more.
+    /// Retries pending hellos once the charter epoch that they name is installed.
+    ///
+    /// `from` is the peer that has just sent a charter. If its hello is still ahead of our epoch, its link is closed.
     pub(crate) fn retry_pending_hellos(&mut self, now: Now, from: Option<NodeKey>, effects: &mut Vec<Effect>) {
         let epoch = self.trust.charter().current().epoch;
         let mut waiting = Vec::new();
@@ -201,8 +203,10 @@ impl Replica {
         }
     }
 
-    /// Sends our charter to a linked peer that has another one. What it cannot take, or has and we cannot, stays a reason
-    /// for ever, so the same is told again more and more seldom: a message may also have been lost.
+    /// Sends our charter to a greeted peer whose charter differs.
+    ///
+    /// The mismatch may be permanent, but a message may also have been lost, so the same charter is resent with
+    /// exponential backoff.
     pub(crate) fn send_charter(&mut self, peer: NodeKey, effects: &mut Vec<Effect>) {
         let charter = self.trust.charter();
         let hash = charter.state_hash();
@@ -215,14 +219,14 @@ impl Replica {
         }
     }
 
-    /// A peer said which charter it has.
+    /// Compares the charter state in a peer's beacon with ours, and sends our charter unless the peer's epoch is newer.
     pub(crate) fn compare_charter(&mut self, peer: NodeKey, beacon: &Beacon, effects: &mut Vec<Effect>) {
         let charter = self.trust.charter();
         let epoch = charter.current().epoch;
         if beacon.charter_epoch == epoch && charter.short_hash(epoch) == Some(beacon.charter_hash) {
             self.peers.with_other_charter.remove(&peer);
         }
-        // Whoever has the newer one tells it.
+        // If the peer has the newer epoch, it sends its charter to us instead.
         if beacon.charter_epoch <= epoch && beacon.charter_state != self.trust.charter().short_state_hash() {
             self.send_charter(peer, effects);
         }
@@ -246,10 +250,11 @@ impl Replica {
             return;
         };
         let (before, epoch) = (ours.current().epoch, newer.current().epoch);
-        // Not as it came: of what was known before nothing was looked at.
+        // Store the merged charter rather than the received bytes, whose already known epochs were not verified.
         let bytes = newer.encode();
         if bytes.len() > CHARTER_BYTES_MAX {
-            // Signatures that ours has more of: it could be written, and not be read again.
+            // The signatures that only we have can push the merged charter over the limit. It could then be written but
+            // not read back.
             return effects.push(rejected(format!(
                 "the merged charter with all known signatures is too large ({} bytes)",
                 bytes.len()
@@ -267,7 +272,8 @@ impl Replica {
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
-        // Before links end to those that it no longer admits: they may not have it yet.
+        // Send the charter before `TrustChanged` closes the links to nodes that it no longer admits, which may not have
+        // it yet.
         let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
         for other in self.peers.links.keys().copied().filter(needs_charter).collect::<Vec<_>>() {
             self.send_charter(other, effects);

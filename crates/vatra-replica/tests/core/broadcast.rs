@@ -1,4 +1,4 @@
-//! Who is told of what: trees, those beside them, and thin links.
+//! Dissemination: pushes along the broadcast tree, announcements on other links, and pacing on metered links.
 
 use vatra_model::wire::{Beacon, Message, Neighbour, SignedBeacon};
 use vatra_model::{Class, Frontier, NodeKey};
@@ -6,12 +6,12 @@ use vatra_replica::{Cost, Effect, Input};
 
 use crate::support::*;
 
-/// What a node says of its links: to whom, with which round trip in milliseconds.
+/// Builds a beacon of node `of` that lists `links` as (neighbour, round-trip time in milliseconds).
 fn beacon(node: &Node, of: u8, links: &[(u8, u32)]) -> Input {
     beacon_with(node, of, links, None)
 }
 
-/// The same, with the certificate that it brings.
+/// Builds a beacon like `beacon`, optionally with a certificate.
 pub(crate) fn beacon_with(node: &Node, of: u8, links: &[(u8, u32)], certificate: Option<Vec<u8>>) -> Input {
     let link = |&(to, rtt_ms): &(u8, u32)| Neighbour { node: key(to), rtt_ms, cost: Cost::Wan as u8 };
     let beacon = Beacon { neighbours: links.iter().map(link).collect(), certificate, ..bare_beacon(node.now.wall, of) };
@@ -36,7 +36,7 @@ fn pushed_to(effects: &[Effect]) -> Vec<NodeKey> {
     effects.iter().filter_map(push).flatten().collect()
 }
 
-/// Node 0 between 1, through which node 9's entries come, and 2, which gets them from here.
+/// Returns nodes 0 and 9 of the line topology 9 - 1 - 0 - 2.
 fn line_topology() -> (Node, Node) {
     let mut node = Node::new(0);
     for peer in [1, 2] {
@@ -50,7 +50,7 @@ fn line_topology() -> (Node, Node) {
     (node, Node::new(9))
 }
 
-/// What was fetched is announced, so that it is carried once; but an urgent entry does not wait for that.
+/// Fetched entries are normally only announced, so that each is transferred once. Urgent entries cannot wait for that.
 #[test]
 fn only_urgent_fetched_entries_are_pushed() {
     let (mut node, mut writer) = line_topology();
@@ -70,7 +70,7 @@ fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
     let (mut node, mut writer) = (Node::new(0), Node::new(9));
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 50);
-    // The writer is not on the map, so it has no tree: 3 is pushed nothing, and told everything.
+    // The writer is not in the topology and has no tree, so peer 3 gets only announcements.
     for peer in [1, 3] {
         node.greet(peer, &Frontier::default());
     }
@@ -118,15 +118,15 @@ fn entries_below_peer_height_are_not_pushed() {
     assert_eq!(pushed, Some(vec![2]));
 }
 
-/// A child that keeps an entry to itself must not hide it from the other neighbours of its writer, whoever else
-/// watches over these.
+/// A child that withholds an entry must not be able to hide it from the writer's other neighbours, even if other nodes
+/// are their watchers.
 #[test]
 fn writer_announces_to_all_neighbours_outside_its_tree() {
     let mut node = Node::new(0);
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    // From 1 it is near to all others, which are near to each other; from 0 it is far to 2.
+    // Nodes 1 to 5 are close to each other. Node 0 is close to node 1, but far from node 2.
     let near = |of: u8| (1..6).filter(|to| *to != of).map(|to| (to, 5)).collect::<Vec<_>>();
     for of in 1..6 {
         let own: &[(u8, u32)] = match of {
@@ -149,7 +149,7 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
 
 #[test]
 fn own_beacon_is_sent_first_on_metered_link() {
-    // The keys of all others come before its own.
+    // Use the largest key, so that key order alone would send our beacon last.
     let me = (0..MEMBERS).max_by_key(|index| key(*index)).expect("federation has members");
     let others: Vec<u8> = (0..MEMBERS).filter(|index| *index != me).collect();
     let mut node = Node::new(me);
@@ -169,7 +169,7 @@ fn own_beacon_is_sent_first_on_metered_link() {
     assert!(relayed.len() > 1 && relayed.len() <= 2 + 8, "beacons are sent in small batches: {}", relayed.len());
 }
 
-/// What lay beyond a gap came from somebody else than what closes it, and no height told of it.
+/// The entries beyond the gap came from a different peer than the entry that closes it, and no height covered them.
 #[test]
 fn peer_that_closes_gap_is_sent_new_height() {
     let mut writer = Node::new(9);

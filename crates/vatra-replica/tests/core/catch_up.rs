@@ -1,4 +1,4 @@
-//! Catch-up: who is asked for what, and when somebody else is.
+//! Catch-up planning: which range is requested from which peer, and when a request moves to another peer.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use vatra_replica::{Effect, Event, Input, Reject};
 
 use crate::support::*;
 
-/// Node 0 with links to peers that hold so many entries of node 9's log.
+/// Creates node 0 with links to `peers`, which all report `height` for node 9's log. Returns the node, the log and the
+/// effects.
 fn behind(peers: &[u8], height: u64) -> (Node, LogId, Vec<Effect>) {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
@@ -136,7 +137,7 @@ fn conflicting_responses_do_not_cause_request_loop() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 5);
-    // Another incarnation of the same log: what it says does not follow what is held here.
+    // A clone of the writer produces a chain that does not continue the stored one.
     let mut twin = Node::new(9);
     twin.publish(Class::Flash, 7);
     let mut node = Node::new(0);
@@ -227,7 +228,7 @@ fn overstated_height_delays_fetch_by_one_timeout() {
     let ids: Vec<_> = (0..5).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 2, None, &ids);
     node.act([input]);
-    // The nearer one claims all there could be; the other holds one flash entry more than we.
+    // The nearer peer claims the maximum height, and the other one really has one more flash entry.
     node.act([Input::RoundTrip { peer: key(1), rtt_ms: 1 }, have(1, log, u64::MAX)]);
     node.run_for(2_000);
     node.act([have(2, log, 6)]);

@@ -1,4 +1,4 @@
-//! Writes that fail, restarts, and waking up in time.
+//! Durability: failed writes, restarts, stranded entries and timer deadlines.
 
 use vatra_model::charter::MemberRole;
 use vatra_model::wire::{FrontierDigest, Message};
@@ -51,7 +51,7 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
 
     node.writes_fail = false;
     node.run_for(2_000);
-    // The link has told the log before and tells only entries now.
+    // The descriptor was already sent on this link, so only the entries arrive now.
     let Input::Entries { entries, .. } = writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 2)]) else {
         unreachable!("`sent` returns entries")
     };
@@ -70,7 +70,7 @@ fn read_only_store_pauses_catch_up_without_spinning() {
     node.act([have(1, log, 41)]);
     assert!(!wants(&node.run_for(1_000)).is_empty());
     node.replica.set_writable(false);
-    // `Node::act` fails when a deadline has passed and stays so.
+    // `Node::act` panics if a deadline stays in the past.
     let effects = node.run_for(60_000);
     assert_eq!(wants(&effects), vec![], "no entries are requested while the store is read-only");
     assert_eq!(rejected(&node.publish(Class::Flash, 1)), 1);
@@ -130,7 +130,7 @@ fn partially_written_batch_is_announced() {
         _ => None,
     });
     let batch = batch.expect("flush emitted a batch");
-    // The first of two entries is on disk when the second fails.
+    // The first of the two entries reached the disk before the write failed.
     let head = Head { height: 1, head: writer.entries[&(log, 0)].hash() };
     let row =
         LogRow { head, ..batch.logs.iter().find(|(id, _)| *id == log).expect("batch has a row for the log").1.clone() };
@@ -151,7 +151,7 @@ fn partially_written_batch_is_announced() {
     );
 }
 
-/// Ranges that are given unasked, to whomever.
+/// Returns the ranges that are sent unsolicited to any peer.
 fn unsolicited(effects: &[Effect]) -> Vec<(u64, u64)> {
     let ranges = effects.iter().filter_map(|effect| match effect {
         Effect::Serve { want, .. } if want.request == UNSOLICITED => Some((want.from, want.to)),
@@ -170,7 +170,7 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
     node.greet(2, &Frontier::default());
     let input = writer.sent(&node, 1, None, &[(log, 3), (log, 4), (log, 9)]);
     node.act([input, have(2, log, 21)]);
-    // It answers every request with nothing, and claims the same again.
+    // Peer 2 responds to every request without entries, and then repeats its claim.
     let mut effects = Vec::new();
     for _ in 0..60 {
         for (peer, want) in wants(&effects) {
@@ -193,7 +193,7 @@ fn stranded_entries_are_sent_once_in_batches() {
     let log = writer.replica.own_log();
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
-    // Nobody holds the first one any more.
+    // No node has entry 0.
     let ids: Vec<_> = (1..101).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, None, &ids);
     node.act([input, Input::LinkDown { peer: key(1) }]);
@@ -216,7 +216,7 @@ fn dropped_unsolicited_entries_are_requested_again() {
     let requests = |effects: &[Effect]| -> Vec<_> {
         wants(effects).into_iter().map(|(peer, want)| (peer, want.from, want.to)).collect()
     };
-    // One gives while the disk takes nothing, another while a write fails.
+    // Peer 1 sends while the store is read-only, and peer 2 while a write fails.
     node.replica.set_writable(false);
     let input = writer.sent(&node, 1, Some(UNSOLICITED), &[(log, 5), (log, 7)]);
     node.act([input]);
@@ -238,7 +238,7 @@ fn charter_and_incarnation_survive_failed_write() {
     node.greet(1, &Frontier::default());
     let own = node.replica.own_log();
     node.writes_fail = true;
-    // A peer shows that this store is an old copy of itself, and a charter comes.
+    // A peer reveals that the store is stale, and a new charter arrives in the same round.
     node.act([have(1, own, 9), Input::Charter { bytes: charter.encode() }]);
     assert_eq!((node.charter.clone(), node.opened.clone()), (None, vec![]));
     node.run_for(5_000);
@@ -249,8 +249,7 @@ fn charter_and_incarnation_survive_failed_write() {
     assert_ne!(node.replica.own_log(), own);
 }
 
-/// An entry of one's own that the store lacks shows more surely than any height that the store is an old copy of itself,
-/// also after a peer's word was believed once.
+/// Unlike a height, a signed entry of our own log is proof of a stale store, so it always starts a new incarnation.
 #[test]
 fn unknown_own_entry_starts_new_incarnation() {
     let mut node = Node::new(0);
@@ -272,7 +271,7 @@ fn unknown_own_entry_starts_new_incarnation() {
     );
 }
 
-/// Beyond a link, nodes go by it which incarnation of a node is the last; an old copy of a store knows of earlier ones only.
+/// Nodes without a direct link order incarnations by start time, and a stale store knows only the earlier ones.
 #[test]
 fn incarnation_start_follows_wall_clock_and_increases() {
     for (passed, behind) in [(90_000_000, 0), (0, 90_000_000)] {
@@ -290,7 +289,7 @@ fn incarnation_start_follows_wall_clock_and_increases() {
     }
 }
 
-/// What is written after something was read has the later stamp, whatever the clocks say.
+/// An entry written after another was received has a higher timestamp, regardless of clock skew.
 #[test]
 fn hlc_exceeds_received_timestamps() {
     let mut ahead = Node::new(9);
@@ -325,7 +324,7 @@ fn stray_is_accepted_again_after_failed_write() {
     assert!(node.stored().contains(&b[1].hash()));
 }
 
-/// A charter is being written when a newer one comes, and that write fails.
+/// A newer charter arrives while an older one is being written, and that write fails.
 #[test]
 fn newest_charter_is_written_after_failure() {
     let second = next_epoch(&charter(3), 3, |_| {});
@@ -350,7 +349,7 @@ fn newest_charter_is_written_after_failure() {
     assert_eq!(node.charter, Some(third.encode()));
 }
 
-/// The charter on disk is older than a log there.
+/// The stored charter predates one of the stored logs.
 #[test]
 fn unadmitted_stored_log_is_skipped_at_startup() {
     let newer = next_epoch(&charter(3), 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
@@ -374,7 +373,7 @@ fn unadmitted_stored_log_is_skipped_at_startup() {
     assert!(matches!(started.skipped_logs(), [Reject::Admit(_)]), "{:?}", started.skipped_logs());
     let own = started.own_log();
     assert_eq!((started.head(&log).height, started.head(&own).height), (0, 2));
-    // The charter comes, and with it the log.
+    // The newer charter arrives, followed by the skipped log.
     let mut effects = Vec::new();
     for input in [Input::Charter { bytes: newer.encode() }, second] {
         started.handle(node.now, input, &mut effects);

@@ -1,4 +1,4 @@
-//! A member whose log is written by hand, and a node that reads it.
+//! Fixtures for an equivocating member whose entries are signed by hand, and for a node that receives them.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +13,7 @@ use vatra_replica::{Effect, Input};
 
 use crate::support::*;
 
-/// The member that contradicts itself.
+/// The index of the equivocating member.
 pub(crate) const EQUIVOCATOR: u8 = 9;
 
 pub(crate) fn log() -> LogId {
@@ -24,14 +24,14 @@ pub(crate) fn entry(seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
     sign_entry(&secret(EQUIVOCATOR), log(), seq, prev, payload)
 }
 
-/// An entry that is signed without a replica.
+/// Signs an entry directly, without a replica.
 pub(crate) fn sign_entry(secret: &Secret, log: LogId, seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
     let (hlc, class, seq) = (Hlc(1_000 + seq), Class::Routine, Seq(seq));
     let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc, class, expires_hours: 0 };
     Entry::sign(&draft, vec![payload.as_bytes().to_vec()], secret).expect("entry is within limits")
 }
 
-/// What tells whose log an incarnation's is.
+/// Builds the descriptor of a node's federation log in one incarnation.
 pub(crate) fn descriptor(certificate: &SignedCertificate, incarnation: u64) -> LogDescriptor {
     LogDescriptor {
         certificate: certificate.encode().into(),
@@ -41,7 +41,7 @@ pub(crate) fn descriptor(certificate: &SignedCertificate, incarnation: u64) -> L
     }
 }
 
-/// A chain of entries from a place on.
+/// Builds a chain that starts at sequence number `from`, with one entry per payload.
 pub(crate) fn chain(from: u64, mut prev: EntryHash, payload: &[&str]) -> Vec<CheckedEntry> {
     let mut next = |(seq, payload): (u64, &&str)| {
         let entry = entry(seq, prev, payload);
@@ -51,7 +51,7 @@ pub(crate) fn chain(from: u64, mut prev: EntryHash, payload: &[&str]) -> Vec<Che
     (from..).zip(payload).map(&mut next).collect()
 }
 
-/// Entries of the liar's log as a peer pushes them.
+/// Builds the input for a push of the equivocator's `entries` by peer `from`.
 pub(crate) fn pushed(to: &Node, from: u8, entries: &[CheckedEntry]) -> Input {
     let known =
         to.replica.trust().check_log(descriptor(&certificate(EQUIVOCATOR), 77)).expect("equivocator is a member");
@@ -75,7 +75,7 @@ pub(crate) fn permutations(count: usize) -> Vec<Vec<usize>> {
     shorter.iter().flat_map(insert).collect()
 }
 
-/// A linked node. The charter is founded once: its signatures are what costs most in here.
+/// Creates node 0 with a link to peer 1. The charter is cached, because signing it dominates the test time.
 pub(crate) fn fresh() -> Node {
     static CHARTER: OnceLock<Charter> = OnceLock::new();
     let charter = CHARTER.get_or_init(|| charter(MEMBERS)).clone();

@@ -1,4 +1,4 @@
-//! What hostile members make up to take the room of others, or the time.
+//! Resource exhaustion attacks by malicious members, against log quotas, CPU time and bandwidth.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, UNS
 use crate::equivocator::{descriptor, sign_entry};
 use crate::support::*;
 
-/// So many incarnations of a node that it never had, described by a neighbour: certificates are public.
+/// Has peer `from` describe `count` fake incarnations of node `of`. Any peer can do so, because certificates are
+/// public.
 fn send_fake_incarnations(node: &mut Node, from: u8, of: u8, count: u64) -> Vec<Effect> {
     let logs = (0..count).map(|number| descriptor(&certificate(of), 1_000_000 + number)).collect();
     let frame = EntriesFrame { request: None, logs, runs: vec![] };
@@ -56,7 +57,7 @@ fn fake_incarnations_do_not_block_publishing() {
     assert_eq!((published(&effects), rejected(&effects)), (1, 0));
 }
 
-/// The same with descriptors that come with the input itself, past the checks of a link.
+/// The descriptor is passed directly in the input, which bypasses the filtering in `ReceivedDescriptors`.
 #[test]
 fn descriptor_without_entries_registers_no_log() {
     let mut node = Node::new(1);
@@ -67,7 +68,7 @@ fn descriptor_without_entries_registers_no_log() {
     assert!(node.rows.is_empty(), "no log row is written");
 }
 
-/// What a checking thread has done may wait while a charter overtakes it.
+/// A new charter may be installed while verified entries are still queued for the replica.
 #[test]
 fn entries_verified_under_old_charter_use_current_one() {
     let (before, after) = promoted();
@@ -82,12 +83,12 @@ fn entries_verified_under_old_charter_use_current_one() {
     assert_eq!((reader.height(log), reader.restarted(0).height(log)), (3, 3));
 }
 
-/// Anybody can make a long charter of another federation.
+/// An attacker can cheaply create a long charter for another federation.
 #[test]
 fn foreign_charter_is_rejected_before_signature_checks() {
     let ours = charter(3);
     let mut forged = next_epoch(&ours, 3, |_| {}).encode();
-    // A signature in its first epoch that is not its root's: who looks at signatures first says so.
+    // Corrupt a signature in the first epoch. The merge would fail if it verified known epochs again.
     let at =
         forged.windows(64).position(|bytes| bytes == first_signature(&ours)).expect("charter contains the signature");
     forged[at] ^= 1;
@@ -102,14 +103,14 @@ fn foreign_charter_is_rejected_before_signature_checks() {
     assert!(matches!(rejected, Err(CharterError::Diverged { epoch: 1 })), "{rejected:?}");
 }
 
-/// The first epochs of another federation, or of none, with as many members as there may be.
+/// The epoch bodies are not even decodable, so only a hash comparison can report the divergence.
 #[test]
 fn foreign_charter_is_rejected_by_first_epoch_hash() {
     let ours = charter(3);
     let foreign = |epochs: &[&[u8]]| {
         let mut bytes = vec![0x80 + u8::try_from(epochs.len()).expect("epoch count fits in a byte")];
         for body in epochs {
-            // [body, []]
+            // CBOR for `[body, []]`: an epoch without signatures.
             let signed =
                 [&[0x82, 0x58, u8::try_from(body.len()).expect("length fits in a byte")], *body, &[0x80]].concat();
             bytes.extend([0x58, u8::try_from(signed.len()).expect("length fits in a byte")]);
@@ -122,7 +123,7 @@ fn foreign_charter_is_rejected_by_first_epoch_hash() {
     assert!(matches!(Charter::decode(&foreign(&[b"here it is"])), Err(CharterError::Malformed { .. })));
 }
 
-/// A peer gives a charter that goes on from ours, with a forged signature in what is known already.
+/// A peer sends an extension of our charter with a corrupt signature in an epoch that we already have.
 #[test]
 fn forged_signature_in_known_epoch_is_not_stored_or_relayed() {
     let ours = charter(MEMBERS);
@@ -167,7 +168,7 @@ fn reconnecting_does_not_reset_rate_limit() {
     }
     assert_eq!(processed, 16, "four links get the same limit as one");
     for _ in 0..2 {
-        // Links without a word make what is remembered of it be forgotten.
+        // Links without any message must not reset the limiter either.
         for _ in 0..2 {
             node.act([Input::LinkUp { peer: key(2), cost: Cost::Wan }]);
             node.act([Input::LinkDown { peer: key(2) }]);
@@ -186,8 +187,8 @@ fn is_charter_rejection(event: &Event) -> bool {
     matches!(event, Event::Rejected { reject: Reject::Charter(_), .. })
 }
 
-/// Heights carry no signature. Who says that it holds thousands of logs that nobody wrote, and then gives nothing, is
-/// asked little, and keeps nobody else from being asked.
+/// Heights are unsigned. A peer that claims thousands of nonexistent logs must cause few requests, and must not block
+/// requests to other peers.
 #[test]
 fn false_height_claims_cause_few_requests() {
     let mut writer = Node::new(9);
@@ -219,8 +220,7 @@ fn false_height_claims_cause_few_requests() {
     assert!(honest > 0, "the honest peer is asked promptly");
 }
 
-/// Entries beyond a gap are given unasked. One more of them now and then, below the others, does not make all of them be
-/// given to everybody each time.
+/// An occasional new entry below the stranded ones must not trigger a full resend to every peer each time.
 #[test]
 fn stranded_entry_resend_backs_off() {
     let mut writer = Node::new(4);
@@ -253,7 +253,7 @@ fn stranded_entry_resend_backs_off() {
     assert!(resent <= 7 * 3 * 360, "resends over 1,200 s back off as 10, 20, 40 s and so on: {resent}");
 }
 
-/// An honest peer passes on what a third one wrote and may not be kept here. That is no reason to ask it less.
+/// An honest peer may relay a third party's entries that this node rejects. It must not be penalised for that.
 #[test]
 fn rejected_entries_do_not_penalise_relaying_peer() {
     let (observing, _) = promoted();
@@ -284,8 +284,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
     );
 }
 
-/// A gap that closes takes some of what was given away from beyond it. Others that came meanwhile are given all the same,
-/// although as many lie there as before.
+/// Some stranded entries become contiguous while the same number of new ones arrive. The new ones must still be sent.
 #[test]
 fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
     let mut writer = Node::new(9);

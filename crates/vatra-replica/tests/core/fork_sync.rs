@@ -1,5 +1,5 @@
-//! Forks and strays between two nodes: whatever is missing in between and whoever lies beside them, both come to know
-//! the same, and say no more about it then.
+//! Fork and stray reconciliation between two nodes: they converge despite gaps and malicious peers, and then stop
+//! exchanging lists.
 
 use vatra_model::wire::{Message, StrayList};
 use vatra_model::{CheckedEntry, EntryHash, Frontier, LogId, SignedHeader};
@@ -14,7 +14,7 @@ fn many(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{prefix} {number}")).collect()
 }
 
-/// Five entries, and two branches at place 5: one of so many, and one of one.
+/// Builds a trunk of five entries and two branches at entry 5, of lengths `strays` and 1.
 fn with_trunk(strays: usize) -> Vec<CheckedEntry> {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2", "3", "4"]);
     let payloads = many("s", strays);
@@ -23,7 +23,7 @@ fn with_trunk(strays: usize) -> Vec<CheckedEntry> {
     [trunk, a, b].concat()
 }
 
-/// The same log, of which nobody ever has places 1 to 4.
+/// Builds a log that also forks at entry 5, but whose entries 1 to 4 no node ever receives.
 fn without_trunk(strays: usize) -> Vec<CheckedEntry> {
     let payloads = many("s", strays);
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -53,7 +53,7 @@ fn stray_sync_stops_once_peers_agree() {
     }
 }
 
-/// A stray of which the row is lost is asked for ever more seldom.
+/// One stray is listed, but its row cannot be read.
 #[test]
 fn stray_sync_backs_off_for_unreadable_stray() {
     let mut pair = Pair::new();
@@ -74,7 +74,7 @@ fn stray_sync_backs_off_for_unreadable_stray() {
     assert!(pair.listed <= 10 * 1_001, "{} strays listed in ten minutes", pair.listed);
 }
 
-/// What comes to one side of a cut reaches the other after it, however little of the trunk there is.
+/// A stray received on one side of a partition must reach the other side, however incomplete the trunk is.
 #[test]
 fn stray_received_during_partition_syncs_after_heal() {
     let at_the_beginning = [chain(0, EntryHash::ZERO, &["a0", "a1"]), chain(0, EntryHash::ZERO, &["b0"])].concat();
@@ -110,7 +110,7 @@ fn late_peer_learns_of_fork_beyond_gap() {
     assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.has_converged()).is_some());
 }
 
-/// A fork that both know does not hide another one below it, where a gap lies between them.
+/// A fork that both nodes know must not hide an earlier one on the other side of a gap.
 #[test]
 fn earlier_fork_below_gap_is_found() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -125,8 +125,8 @@ fn earlier_fork_below_gap_is_found() {
     assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(1), Some(1)] && pair.has_converged()).is_some());
 }
 
-/// A peer that says that it has another chain, and then answers slowly with ours, keeps nobody else's chain from being
-/// compared.
+/// A peer claims a different chain and then slowly responds with our own headers. That must not delay comparisons with
+/// other peers.
 #[test]
 fn misleading_peer_does_not_block_other_bisections() {
     let mut pair = Pair::new();
@@ -144,7 +144,7 @@ fn misleading_peer_does_not_block_other_bisections() {
     assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(3), Some(3)]).is_some());
 }
 
-/// Questions about logs that are not forked, or that do not exist, leave no trace.
+/// List requests for unforked or nonexistent logs must not create any state.
 #[test]
 fn list_requests_for_fake_logs_do_not_block_proofs() {
     let mut pair = Pair::new();
@@ -161,7 +161,7 @@ fn list_requests_for_fake_logs_do_not_block_proofs() {
     assert!(pair.seconds_until(60, |pair| pair.forks() == [Some(5), Some(5)] && pair.has_converged()).is_some());
 }
 
-/// A peer that tells of strays and never gives them has them asked of others all the same.
+/// Strays that one peer announces but never serves must still be requested from other peers.
 #[test]
 fn withheld_strays_are_requested_from_other_peers() {
     let mut pair = Pair::new();
@@ -189,7 +189,7 @@ fn withheld_strays_are_requested_from_other_peers() {
     panic!("the strays did not arrive within a minute");
 }
 
-/// What came first at the place of a fork is looked at again when the trunk below it is whole.
+/// Strays at the fork point are checked against the trunk again once it is complete.
 #[test]
 fn late_trunk_lowers_fork_point() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
@@ -209,21 +209,21 @@ fn late_trunk_lowers_fork_point() {
     }
 }
 
-/// One header that a search reads from the store settles nothing for an entry that is in doubt beside it.
+/// The single header that a bisection loads must not resolve a pending fork check on the next entry.
 #[test]
 fn bisection_lookup_keeps_pending_suspect() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2", "3"]);
     let other = chain(2, trunk[1].hash(), &["other 2"]);
     let mut node = fresh();
     deliver(&mut node, 1, &trunk);
-    // After a restart the hashes of the contiguous part are not at hand.
+    // Restart, so that the hashes of the contiguous prefix are no longer in memory.
     let mut node = node.restarted(0);
     node.greet(1, &Frontier::default());
     node.greet(THIRD, &Frontier::default());
     node.act([conflicting_head(4)]);
     let header = Some(SignedHeader::of(trunk[1].entry()));
     let mut effects = Vec::new();
-    // The store's answer to the search is under way when the entry comes.
+    // The conflicting entry arrives while the bisection's store lookup is pending.
     node.replica.handle(node.now, message(THIRD, Message::Header { log: log(), seq: 1, header }), &mut effects);
     let input = pushed(&node, 1, &other);
     node.replica.handle(node.now, input, &mut effects);
@@ -232,7 +232,7 @@ fn bisection_lookup_keeps_pending_suspect() {
     assert_eq!(forked(&node), Some(2));
 }
 
-/// While a disk takes nothing, lists bring nothing either. That slows nobody down once it takes writes again.
+/// List requests achieve nothing while the store is read-only. Their backoff must not persist once it is writable.
 #[test]
 fn stray_sync_resumes_promptly_when_store_becomes_writable() {
     let mut pair = Pair::new();

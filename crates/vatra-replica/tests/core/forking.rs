@@ -1,4 +1,4 @@
-//! Forks: whatever the order in which contradicting entries come, all nodes come to the same.
+//! Fork detection: nodes converge regardless of the order in which conflicting entries arrive.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::support::*;
 
 const GARBAGE: EntryHash = EntryHash([0xaa; 32]);
 
-/// What a node comes to: where the log is forked, what it tells of it, and what it holds.
+/// The final state of a node: the fork point, its frontier and the hashes of its stored entries.
 type Verdict = (Option<u64>, Frontier, BTreeSet<EntryHash>);
 
 fn verdict(node: &mut Node) -> Verdict {
@@ -22,8 +22,9 @@ fn verdict(node: &mut Node) -> Verdict {
     (forked, node.replica.frontier(), node.stored())
 }
 
-/// Every order comes to the same, one by one, and for some orders also in pairs, all at once, and with a restart in the
-/// middle and at the end.
+/// Asserts that every permutation of `entries` yields the same verdict when delivered one at a time.
+///
+/// Some permutations are also delivered in pairs, all at once, and with restarts in the middle and at the end.
 fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
     let mut first: Option<Verdict> = None;
     for order in permutations(entries.len()) {
@@ -39,7 +40,7 @@ fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
                     node.greet(1, &Frontier::default());
                 }
             }
-            // What was dropped while a question was open comes again.
+            // Redeliver the entries, because some may have been dropped during a fork check.
             deliver(&mut node, 1, &ordered);
             let found = verdict(&mut node);
             assert_eq!(found.0, fork_point, "{case}: {order:?} by {step}, restart {restart}");
@@ -103,7 +104,7 @@ fn fork_proof_ends_log_without_affecting_others() {
     assert!(events(&effects).contains(&Event::Forked { log: log(), seq: 2 }));
     assert_eq!((verdict(&mut node).0, node.height(log()), node.stored().len()), (Some(2), 2, 4));
     assert_eq!(published(&node.publish(Class::Flash, 1)), 1, "other logs are unaffected");
-    // The same proof again, and one that proves nothing, change nothing.
+    // A repeated proof and an invalid proof both change nothing.
     let before = verdict(&mut node);
     let mut forged = proof.clone();
     forged.second.signature[5] ^= 1;
@@ -126,7 +127,7 @@ fn fork_of_own_log_starts_new_incarnation() {
     owner.greet(1, &Frontier::default());
     owner.publish(Class::Routine, 3);
     let old = owner.replica.own_log();
-    // Another incarnation of the same store wrote something else in the same place.
+    // A clone of the same store writes different entries at the same sequence numbers.
     let mut twin = Node::new(0);
     twin.greet(1, &Frontier::default());
     twin.publish(Class::Priority, 3);
@@ -207,7 +208,7 @@ fn false_height_claims_start_only_one_incarnation() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Random trees of branches, in random order and random groups.
+    /// Delivers a random tree of branches in random orders and batch sizes.
     #[test]
     fn random_branch_trees_converge(
         shape in prop::collection::vec((0..6_usize, any::<bool>()), 1..9),
@@ -251,7 +252,7 @@ fn new_incarnation_is_advertised_promptly() {
         _ => None,
     });
     let opened = opened.expect("a higher height for our log starts an incarnation");
-    // Pulses of an incarnation that no beacon told of are taken by nobody.
+    // Peers ignore the pulses of an incarnation until a beacon has announced it.
     let sent = beacons(&effects).into_iter().chain(beacons(&node.run_for(3_000)));
     let incarnations: Vec<_> = sent.map(|(_, signed)| signed.beacon().expect("valid").incarnation).collect();
     assert_eq!(incarnations, [opened]);
@@ -271,14 +272,14 @@ fn peer_without_forked_log_receives_proof() {
         });
         to.collect::<Vec<_>>()
     };
-    // It holds nothing of the log in its place, so that no frontier of it names the log.
+    // The peer has no entries of the log, so its frontier does not list it.
     let mut effects = node.greet(2, &Frontier::default());
     let heads = vec![];
     effects.extend(node.act([message(2, Message::Frontier(FrontierDigest { complete: true, heads }))]));
     assert_eq!(proofs(&effects), [key(2)]);
 }
 
-/// Pruning goes by what others hold, and names places: on the word of a peer with another chain it would drop that chain.
+/// Pruning relies on peers' heights. Counting the height of a different chain would prune that chain's entries.
 #[test]
 fn heights_of_omits_log_with_conflicting_head() {
     let mut node = Node::new(0);

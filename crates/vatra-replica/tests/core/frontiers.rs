@@ -1,5 +1,4 @@
-//! Frontiers between links: what was told before is not told again, and peers that seem to hold something else
-//! are asked in turn.
+//! Frontier exchange: deltas across reconnections, and round-robin polling of peers whose frontier differs.
 
 use vatra_model::wire::{Beacon, FrontierDigest, Message, SignedBeacon};
 use vatra_model::{Class, EntryHash, Frontier, Head, LogId, NodeKey, WallMs};
@@ -7,7 +6,7 @@ use vatra_replica::{CheckedBeacon, Effect, Input};
 
 use crate::support::*;
 
-/// A node that holds an entry of each of ten others.
+/// Creates a node that has entries from ten other nodes.
 fn node_with_ten_logs() -> Node {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
@@ -78,7 +77,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
     );
     let theirs = Frontier([(LogId([3; 16]), Head { height: 4, head: EntryHash([3; 32]) })].into());
     node.greet_linked(1, &theirs);
-    // One more entry of the third log; the others need not be told again.
+    // The delta lists only the third log, which has one more entry.
     let digest = FrontierDigest { complete: false, heads: vec![heads(3, 4)] };
     let mut effects = node.act([message(1, Message::Frontier(digest))]);
     let responses = respond_empty(&mut node, &effects);
@@ -91,7 +90,7 @@ fn received_frontier_is_cached_and_extended_by_delta() {
     assert_ne!(first_hash, second_hash, "the cached frontier includes the delta");
 }
 
-/// Answers requests with nothing, as long as there are any.
+/// Sends an empty response to every request until none remain.
 fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
     let (mut open, mut output) = (wants(first), Vec::new());
     while let Some((_, want)) = open.pop() {
@@ -103,7 +102,7 @@ fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
     output
 }
 
-/// A beacon of a peer that holds something else, though it names no height.
+/// Builds a beacon with a different frontier hash but no heights.
 fn silent_beacon(peer: u8) -> Input {
     let beacon = Beacon { frontier_hash: [peer; 32], complete: false, ..bare_beacon(WallMs(1), peer) };
     let signed = SignedBeacon::sign(&beacon, &secret(peer));
@@ -126,7 +125,7 @@ fn differing_peers_are_polled_round_robin() {
         }
     }
     assert_eq!(polls, (1..=5).map(|peer| (key(peer), 2)).collect(), "all peers are polled equally often");
-    // What four of them withhold, the fifth tells when its turn comes.
+    // Entries that four peers withhold are discovered when the fifth is polled.
     let log = LogId([7; 16]);
     let digest = FrontierDigest { complete: true, heads: vec![(log, 1, EntryHash([7; 32]))] };
     let effects = node.act([message(5, Message::Frontier(digest))]);
@@ -157,7 +156,7 @@ fn beacons_are_resent_only_to_restarted_peer() {
     };
     assert_eq!(relayed(&node.run_for(40_000)), 1);
     node.act([Input::LinkDown { peer: key(1) }]);
-    // It names a frontier that it heard from us: it is the same process.
+    // The peer names a frontier that we sent, so it has not restarted.
     node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
     node.act([message(1, Message::Resume { last_frontier: node.replica.frontier().hash() })]);
     let mut effects = node.greet_linked(1, &Frontier::default());
@@ -171,7 +170,7 @@ fn beacons_are_resent_only_to_restarted_peer() {
 
 #[test]
 fn beacon_counter_increases_across_restart() {
-    // A disk that took no writes could not note the last one.
+    // A read-only disk cannot record a start, so the counter must increase even if the boot number does not.
     let counters = |node: &mut Node| -> Vec<u64> {
         let mut effects = node.greet(1, &Frontier::default());
         effects.extend(node.run_for(120_000));

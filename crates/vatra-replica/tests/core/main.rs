@@ -1,4 +1,4 @@
-//! The core through its inputs and effects, without network or disk.
+//! Black-box tests that drive the replica through its inputs and effects, without a network or a disk.
 
 mod equivocator;
 mod support;

@@ -1,4 +1,4 @@
-//! Push in quiet meshes of every shape: exactly one payload copy for each node.
+//! Broadcast efficiency: in a stable mesh of any shape, each node receives exactly one copy of each entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,7 +8,7 @@ use vatra_replica::{Effect, Input};
 
 use crate::support::*;
 
-/// Nodes whose messages arrive in order, after a moment in which nothing else happens.
+/// A set of nodes with lossless, in-order message delivery.
 struct Mesh {
     nodes: Vec<Node>,
     in_flight: VecDeque<(u8, Input)>,
@@ -74,7 +74,7 @@ impl Mesh {
         self.in_flight.push_back((to, input));
     }
 
-    /// Delivers all that is under way, and lets time pass, until nothing happens for a while.
+    /// Delivers all messages and advances time by four seconds, which is enough for the mesh to become idle.
     fn settle(&mut self) {
         for _ in 0..40 {
             while let Some((to, input)) = self.in_flight.pop_front() {
@@ -142,7 +142,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
             let beacon =
                 |relayed: &[Effect]| beacons(relayed).into_iter().filter(|(_, s)| sender_of(s) == key(0)).count();
             assert_eq!(beacon(&relayed), 0, "every node got the beacon directly");
-            // What is collected to be passed on would leave soon.
+            // Advance time, so that any queued relay would be sent.
             relayed.extend(node.tick_after(1_000));
             assert_eq!(beacon(&relayed) + relayed.iter().filter(|effect| relays_pulse(effect, key(0))).count(), 0);
         }
@@ -162,7 +162,7 @@ fn relays_pulse(effect: &Effect, node: NodeKey) -> bool {
     pulses.iter().any(|signed| signed.pulse().expect("pulse is well-formed").node == node)
 }
 
-/// To whom a beacon or a pulse is sent.
+/// Returns the recipients of the messages of `kind`, which is "beacon" or "pulse".
 fn announcements(effects: &[Effect], kind: &str) -> Vec<NodeKey> {
     let to = |effect: &Effect| match effect {
         Effect::Send { peer, message: Message::Beacon(_) } if kind == "beacon" => Some(*peer),

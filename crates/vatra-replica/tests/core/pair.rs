@@ -1,4 +1,4 @@
-//! Two nodes that can be linked and cut, and a third peer of theirs that says what a test has it say.
+//! A fixture of two nodes that can be linked and partitioned, with a scripted third peer.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,21 +10,22 @@ use vatra_replica::{Cost, Effect, Input};
 use crate::equivocator::log;
 use crate::support::*;
 
-/// The number of the third peer.
+/// The index of the scripted third peer.
 pub(crate) const THIRD: u8 = 2;
 
-/// Nodes 0 and 1, and what travels between them.
+/// Nodes 0 and 1, and the messages in flight between them.
 pub(crate) struct Pair {
     pub(crate) nodes: Vec<Node>,
     is_linked: bool,
     queue: VecDeque<(usize, Input)>,
-    /// Strays in lists that were sent.
+    /// Total number of strays in the lists sent so far.
     pub(crate) listed: u64,
-    /// Questions to the third peer for a header: who asks, for which place, and when it answers.
+    /// Probes sent to the third peer: the probing node, the sequence number and the time of the response.
     probes: Vec<(usize, u64, MonoMs)>,
-    /// It answers each after this time, with what the node itself holds, and begins the next search.
+    /// If set, the third peer responds to each probe after this delay with the node's own header, and then triggers a
+    /// new bisection.
     pub(crate) probe_delay_ms: Option<u64>,
-    /// A stray that no disk gives back.
+    /// A stray that neither node can read from its disk.
     pub(crate) lost: Option<EntryHash>,
 }
 
@@ -135,7 +136,7 @@ impl Pair {
         self.queue.push_back((to, Input::Entries { peer: Some(key(at as u8)), request, logs, entries }));
     }
 
-    /// Lets time pass for both.
+    /// Advances both nodes by `ms` milliseconds, delivering messages every 100 ms.
     pub(crate) fn run(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             while let Some((to, input)) = self.queue.pop_front() {
@@ -151,7 +152,7 @@ impl Pair {
         }
     }
 
-    /// Seconds until something holds, of so many.
+    /// Runs until `condition` is true and returns the elapsed seconds, or `None` after `max_seconds`.
     pub(crate) fn seconds_until(&mut self, max_seconds: u64, mut condition: impl FnMut(&Pair) -> bool) -> Option<u64> {
         for second in 0..max_seconds {
             if condition(self) {
@@ -176,13 +177,13 @@ impl Pair {
     }
 }
 
-/// The third peer says that it has another chain of the liar's log, of this height.
+/// Builds a frontier in which the third peer claims a different chain of the equivocator's log at `height`.
 pub(crate) fn conflicting_head(height: u64) -> Input {
     let heads = vec![(log(), height, EntryHash([1; 32]))];
     message(THIRD, Message::Frontier(vatra_model::wire::FrontierDigest { complete: true, heads }))
 }
 
-/// Where a node has the liar's log end.
+/// Returns the fork point of the equivocator's log at `node`.
 pub(crate) fn forked(node: &Node) -> Option<u64> {
     let status = node.replica.status(node.now);
     status.logs.iter().find(|status| status.log == log()).and_then(|status| status.forked)

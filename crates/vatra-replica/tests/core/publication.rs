@@ -1,4 +1,4 @@
-//! Local changes become entries: grouping, limits, incarnations.
+//! Local publication: grouping of changes into entries, size limits and incarnations.
 
 use std::sync::Arc;
 
@@ -80,7 +80,8 @@ fn higher_reported_own_height_starts_new_log() {
     node.publish(Class::Routine, 2);
     let first = node.replica.own_log();
     node.greet(1, &Frontier::default());
-    // The claim comes while a batch is being written: its answer must name the log that it went to.
+    // The claim arrives while a batch is in flight. The acknowledgement must still name the log that the batch was
+    // written to.
     let mut effects = Vec::new();
     node.replica.handle(node.now, publication(7, Class::Routine, 1, 10), &mut effects);
     node.replica.flush(node.now, &mut effects);

@@ -1,4 +1,4 @@
-//! Room for logs: who takes it, and who gets it back.
+//! Log quotas: which logs count towards them, and how revocation frees them.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use vatra_replica::{Effect, Event, Input, Reject};
 use crate::equivocator::{descriptor, sign_entry};
 use crate::support::*;
 
-/// A key of a node of a member, and the incarnations that are written with it.
+/// A node key of a member, which writes to any number of incarnations.
 struct Writer {
     member: u8,
     secret: Secret,
@@ -50,20 +50,20 @@ impl Writer {
         sign_entry(&self.secret, self.log(incarnation), seq, EntryHash::ZERO, payload)
     }
 
-    /// A peer gives the first entry of an incarnation.
+    /// Has peer 1 push the first entry of an incarnation.
     fn deliver(&self, node: &mut Node, incarnation: u64) -> Vec<Effect> {
         let checked = node.replica.trust().check_log(self.descriptor(incarnation)).expect("certificate is valid");
         let entries = vec![Arc::new(self.entry(incarnation, "open"))];
         node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![checked], entries }])
     }
 
-    /// How much is held of an incarnation of which a peer gave the first entry.
+    /// Delivers the first entry of an incarnation, and returns the node's resulting height for that log.
     fn write(&self, node: &mut Node, incarnation: u64) -> u64 {
         self.deliver(node, incarnation);
         node.height(self.log(incarnation))
     }
 
-    /// A proof that an incarnation began twice.
+    /// Builds a proof that an incarnation has two different first entries.
     fn fork(&self, incarnation: u64) -> ForkProof {
         let header = |payload| SignedHeader::of(self.entry(incarnation, payload).entry());
         ForkProof::new(self.descriptor(incarnation), header("one"), header("other"))
@@ -92,7 +92,7 @@ fn not_entitled(effects: &[Effect]) -> usize {
     events(effects).iter().filter(is_rejected).count()
 }
 
-/// A thief goes on with incarnation after incarnation, and an observer begins to.
+/// A stolen, revoked key and an observer each create many incarnations.
 #[test]
 fn revoked_and_observer_logs_use_no_quota() {
     let (thief, observer) = (Writer::new(9, 70), Writer::new(8, 71));
@@ -131,7 +131,7 @@ fn rejected_log_is_accepted_after_promotion() {
     assert_eq!(node.restarted(0).height(writer.log(1)), 1);
 }
 
-/// What the charter calls valid of a revoked key is still begun by whatever comes first of it.
+/// A log of a revoked key is still registered if the charter declares part of it valid.
 #[test]
 fn revoked_log_with_valid_entry_is_registered() {
     let writer = Writer::new(9, 70);
@@ -148,7 +148,7 @@ fn revoked_log_with_valid_entry_is_registered() {
     assert_eq!((writer.write(&mut node, 1), writer.write(&mut node, 2)), (1, 0));
 }
 
-/// Two members fill what is beyond the shares; who has its share already waits for them.
+/// Two members fill the shared pool, which blocks an honest member that has used up its own share.
 #[test]
 fn revocation_frees_log_quota() {
     let honest = Writer::new(5, 60);
@@ -178,8 +178,8 @@ fn revocation_frees_log_quota() {
     );
 }
 
-/// Answers what is asked of a peer with the first few entries of each range of an incarnation, and that there is more; gives how
-/// often it was asked for that incarnation.
+/// Responds to each non-urgent request for an incarnation with three entries and `more`, and to urgent ones with
+/// nothing. Returns the number of requests.
 fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec<Effect>) -> usize {
     let checked = node.replica.trust().check_log(writer.descriptor(incarnation)).expect("certificate is valid");
     let requests: Vec<_> =
@@ -195,7 +195,7 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
     requests.len()
 }
 
-/// An honest peer took another incarnation of a thief first. It says that it holds it whenever it is asked what it holds.
+/// An honest peer admitted a log that exceeds our quota, and keeps announcing it.
 #[test]
 fn log_over_quota_is_not_requested_until_quota_is_freed() {
     let thieves = [70, 71].map(|seed| Writer::new(9, seed));

@@ -1,4 +1,4 @@
-//! Peers that say or ask too much: what they are refused, and that others are not delayed by it.
+//! Rate limiting and fairness: a flooding or slow peer does not delay other peers or logs.
 
 use vatra_model::wire::{Message, Want, WantClasses};
 use vatra_model::{Class, Frontier, LogId};
@@ -84,7 +84,7 @@ fn trickling_peer_loses_its_range() {
     let (_, first) = wants(&effects)[0];
     node.act([have(2, log, 31)]);
     effects.clear();
-    // One entry every four seconds: it moves, and would take more than a minute.
+    // One entry every four seconds avoids the stall timeout, but exceeds the maximum request duration.
     for seq in 1..26 {
         let input = writer.sent(&node, 1, Some(first.request), &[(log, 31 - seq)]);
         node.act([input]);

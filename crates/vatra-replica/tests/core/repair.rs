@@ -1,4 +1,4 @@
-//! Entries that the disk no longer gives back: fetched again, and put back only if they are the very same.
+//! Repair of corrupt entries: they are fetched again, and restored only if their hash matches.
 
 use vatra_model::wire::{Message, Want};
 use vatra_model::{Class, Frontier, LogId, Seq};
@@ -6,7 +6,8 @@ use vatra_replica::{Effect, Event, IncarnationReason, Input};
 
 use crate::support::*;
 
-/// A writer of ten entries, and node 0 that holds them and has links to these peers, which hold them too.
+/// Returns node 0, the writer of a log of ten entries, and that log. Node 0 and its linked `peers` have all the
+/// entries.
 fn replicated(peers: &[u8]) -> (Node, Node, LogId) {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
@@ -25,7 +26,7 @@ fn replicated(peers: &[u8]) -> (Node, Node, LogId) {
     (node, writer, log)
 }
 
-/// The disk gives back some entries no more, and somebody has noticed.
+/// Removes entries from the node's disk and reports them as corrupt.
 fn corrupt(node: &mut Node, log: LogId, seqs: &[u64]) -> Vec<Effect> {
     for corrupt_seq in seqs {
         node.entries.remove(&(log, *corrupt_seq)).expect("entry is stored");
@@ -79,7 +80,7 @@ fn replacements_are_buffered_until_hash_is_known() {
     let (mut node, writer, log) = replicated(&[1]);
     let requests = wants(&corrupt(&mut node, log, &[3, 4, 5]));
     let want = requests[0].1;
-    // They come one by one, lowest first; only the entry after the holes tells the highest.
+    // The entries arrive in ascending order, but only the hash of the highest is known at first.
     for seq in [3, 4] {
         let input = writer.sent(&node, 1, Some(want.request), &[(log, seq)]);
         assert_eq!(repaired(&node.act([input])), Vec::<u64>::new(), "entry {seq}");
@@ -91,7 +92,7 @@ fn replacements_are_buffered_until_hash_is_known() {
 #[test]
 fn conflicting_entry_is_not_accepted_as_repair() {
     let (mut node, writer, log) = replicated(&[1]);
-    // The same writer, from a copy of its store, signs something else for the place.
+    // A clone of the writer signs a different entry with the same sequence number.
     let mut twin = Node::new(9);
     twin.publish(Class::Routine, 3);
     twin.publish(Class::Priority, 1);
@@ -124,7 +125,7 @@ fn repair_tries_each_peer_then_backs_off() {
     while let Some((peer, want)) = retried.pop() {
         retried.extend(wants(&node.act([done(number(peer), want.request)])));
     }
-    // A peer that comes is asked at once.
+    // A newly linked peer is asked immediately.
     let effects = node.greet(3, &writer.replica.frontier());
     let requests: Vec<_> = wants(&effects).into_iter().filter(|(peer, _)| *peer == key(3)).collect();
     assert_eq!(ranges(&requests), [(4, 5)]);
@@ -136,7 +137,8 @@ fn repair_is_retried_after_failed_write() {
     let want = wants(&corrupt(&mut node, log, &[4]))[0].1;
     node.writes_fail = true;
     let input = writer.sent(&node, 1, Some(want.request), &[(log, 4)]);
-    // What a real store would say of a log of which an entry below its height cannot be read.
+    // A real store keeps the log's height when an entry below it is unreadable. Restore the entry temporarily to mimic
+    // that.
     node.entries.insert((log, 4), writer.entries[&(log, 4)].clone());
     assert_eq!(repaired(&node.act([input])), Vec::<u64>::new());
     node.entries.remove(&(log, 4));
@@ -161,7 +163,7 @@ fn own_corrupt_entry_starts_new_incarnation_only_if_lost() {
     let input = other.sent(&node, 1, Some(want.request), &[(log, 2)]);
     assert_eq!(repaired(&node.act([input])), [2]);
     assert_eq!(node.replica.own_log(), log);
-    // The next one nobody has: others wait at that place, so nothing more is written behind it.
+    // No peer has the next corrupt entry. Other nodes would stall at that gap, so the log must not be extended.
     let want = wants(&corrupt(&mut node, log, &[3]))[0].1;
     let effects = node.act([done(1, want.request)]);
     assert!(
@@ -181,7 +183,7 @@ fn run_is_repaired_from_two_partial_copies() {
     let (mut node, writer, log) = replicated(&[1, 2]);
     let number = |peer| if peer == key(1) { 1 } else { 2 };
     let (first, want) = wants(&corrupt(&mut node, log, &[3, 4, 5]))[0];
-    // The first has lost the top too; the second has nothing else.
+    // The first peer is missing the top entry, and the second peer has only that one.
     let input = writer.sent(&node, number(first), Some(want.request), &[(log, 3), (log, 4)]);
     node.act([input]);
     let effects = node.act([done(number(first), want.request)]);
@@ -238,7 +240,7 @@ fn corruption_reports_for_unknown_entries_are_ignored() {
     assert!(wants(&node.act(inputs)).is_empty());
     assert_eq!(node.replica.status(node.now).corrupt, 0);
     node.greet(2, &Frontier::default());
-    // More than are kept in mind do no harm.
+    // A report with more entries than the tracking limit is harmless.
     let all: Vec<u64> = (0..10).chain(1_000..20_000).collect();
     let effects = node.act([Input::Corrupt { log, seqs: to_seqs(&all) }]);
     assert_eq!(node.replica.status(node.now).corrupt, 10);
@@ -253,7 +255,7 @@ fn truncated_run_is_repaired_from_top() {
     let mut filled = Vec::new();
     for _ in 0..20 {
         let Some((_, want)) = requests.pop() else { break };
-        // An answer has room for one entry.
+        // Each response contains only one entry.
         let input = writer.sent(&node, 1, Some(want.request), &[(log, want.from)]);
         let more = want.to > want.from + 1;
         let mut effects = node.act([input]);
@@ -272,7 +274,7 @@ fn unreadable_successors_are_also_repaired() {
     for seq in [5, 6, 7] {
         node.entries.remove(&(log, seq)).expect("entry is stored");
     }
-    // Only the lowest was noticed.
+    // Only the lowest of the three is reported.
     let mut requests = wants(&node.act([Input::Corrupt { log, seqs: vec![Seq(5)] }]));
     requests.extend(wants(&node.run_for(10_000)));
     let mut filled = Vec::new();
@@ -314,7 +316,7 @@ fn repair_handles_more_entries_than_tracking_limit() {
     let input = writer.sent(&node, 1, None, &all);
     node.act([input, have(1, log, COUNT)]);
     assert_eq!(node.height(log), COUNT);
-    // The disk gives back the newest entry only, and each look finds the rest from below.
+    // Only the newest entry is readable, and each scan reports the others in ascending order.
     node.entries.retain(|(_, seq), _| *seq == COUNT - 1);
     for _ in 0..3 {
         let missing: Vec<Seq> = (0..COUNT).filter(|seq| !node.entries.contains_key(&(log, *seq))).map(Seq).collect();
@@ -329,8 +331,7 @@ fn repair_handles_more_entries_than_tracking_limit() {
     assert_eq!((node.entries.len() as u64, node.replica.status(node.now).corrupt), (COUNT, 0));
 }
 
-/// Between the entry that closes a gap and the batch that writes it, what lay beyond the gap is on disk as before; the
-/// entry itself is not.
+/// While the entry that closes a gap is staged, the entries beyond the gap are durable but that entry is not.
 #[test]
 fn corruption_found_while_gap_closes_is_tracked() {
     let mut writer = Node::new(9);
@@ -359,7 +360,7 @@ fn corruption_found_while_gap_closes_is_tracked() {
     assert_eq!(node.replica.status(node.now).corrupt, 0);
 }
 
-/// Heights do not tell of what a peer holds beyond its own gap, so after those that may hold it all others are asked.
+/// Heights do not cover entries beyond a peer's own gap, so peers with a lower height are asked too.
 #[test]
 fn repair_falls_back_to_peers_with_lower_height() {
     let (mut node, writer, log) = replicated(&[1]);
@@ -381,8 +382,8 @@ fn repair_falls_back_to_peers_with_lower_height() {
     assert_eq!(repaired(&node.act([input])), [5]);
 }
 
-/// A peer that does not hold our lost entry may only be behind: a new incarnation begins when one does not hold it that told
-/// so, or when nobody has had it for about a minute.
+/// A peer without our corrupt entry may just be behind. A new incarnation starts only if a peer that claimed the entry
+/// does not have it, or after about a minute of retries.
 #[test]
 fn lagging_peer_starts_new_incarnation_only_after_retries() {
     let mut node = Node::new(0);

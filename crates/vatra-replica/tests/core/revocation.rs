@@ -1,5 +1,5 @@
-//! Revocations: whatever the order in which entries and the charter that ends their log come, all nodes come to the
-//! same, and nothing past the end is told, served or asked for.
+//! Key revocation: nodes converge regardless of the order in which entries and the revoking charter arrive, and entries
+//! past the end are never advertised, served or requested.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use vatra_replica::{Effect, Event, Input, Reject};
 use crate::equivocator::*;
 use crate::support::*;
 
-/// The charter that revokes the liar's key; this much of its log is valid.
+/// Extends `charter` with an epoch that revokes the equivocator's key after the entry `last`.
 fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
     let last_valid = last.map(|entry| (log(), entry.header().seq, entry.hash())).into_iter().collect();
     next_epoch(charter, MEMBERS, |epoch| {
@@ -20,7 +20,7 @@ fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
     })
 }
 
-/// What a node is given.
+/// An entry or charter to deliver to a node.
 #[derive(Clone)]
 enum Delivery<'g> {
     Entry(&'g CheckedEntry),
@@ -34,7 +34,7 @@ fn apply(node: &mut Node, delivery: &Delivery<'_>) {
     }
 }
 
-/// What a node comes to: where the log is forked, what it tells of it, and which valid entries it holds.
+/// The final state of a node: the fork point, its frontier and the hashes of its valid entries.
 type Verdict = (Option<u64>, Frontier, BTreeSet<EntryHash>);
 
 fn verdict(node: &mut Node, valid: &BTreeSet<EntryHash>) -> Verdict {
@@ -44,8 +44,10 @@ fn verdict(node: &mut Node, valid: &BTreeSet<EntryHash>) -> Verdict {
     (forked, node.replica.frontier(), node.stored().intersection(valid).copied().collect())
 }
 
-/// Every order of these entries and the charter comes to the same, also over a restart in the middle and at the end.
-/// `proof` comes last, as peers tell it that saw two entries.
+/// Asserts that every permutation of `entries` and the revoking charter yields the same verdict, with and without
+/// restarts.
+///
+/// `proof` is delivered last, as it would be by a peer that saw both conflicting entries.
 fn check(case: &str, entries: &[CheckedEntry], last: Option<&CheckedEntry>, proof: Option<&ForkProof>) -> Verdict {
     let charter = with_revocation(fresh().replica.trust().charter(), last);
     let is_valid = |entry: &&CheckedEntry| {
@@ -65,7 +67,7 @@ fn check(case: &str, entries: &[CheckedEntry], last: Option<&CheckedEntry>, proo
                     node.greet(1, &Frontier::default());
                 }
             }
-            // What was dropped while a question was open comes again.
+            // Redeliver everything, because some entries may have been dropped during a fork check.
             for delivery in &all {
                 apply(&mut node, delivery);
             }
@@ -109,8 +111,8 @@ fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
     assert_eq!((forked, stored.len()), (Some(1), 4), "b2 is invalid, because the revocation names a2");
 }
 
-/// What stands in the last place instead of the named entry is refused by whoever knows of the revocation; who held it
-/// before proves the fork to all.
+/// Nodes that know of the revocation reject the conflicting entry. A node that stored it earlier proves the fork to the
+/// others.
 #[test]
 fn named_entry_wins_conflict_at_last_valid_seq() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -157,7 +159,8 @@ fn fork_past_revocation_is_ignored() {
     assert_eq!((forked, frontier), (None, frontier_at(&trunk[1])));
 }
 
-/// Nobody holds the named entry: what all hold in its place has no effect, and nobody asks for it without end.
+/// No node has the named entry. The stored entry at its sequence number has no effect, and the named one is not
+/// requested endlessly.
 #[test]
 fn missing_named_entry_ends_log_at_its_predecessor() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two"]);
@@ -194,13 +197,14 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
     assert_eq!(lag.entries, 0, "entries past the end do not count as missing");
     assert_eq!(wants(&node.run_for(30_000)), vec![]);
     assert_eq!(node.entries.len(), 4, "entries past the end stay on disk as evidence");
-    // It comes again, by whatever path, and is refused.
+    // The entries are rejected if they arrive again.
     let redelivered = deliver(&mut node, 1, &entries[2..]);
     let is_rejected = |event: &Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { .. }, .. });
     assert_eq!(events(&redelivered).iter().filter(|event| is_rejected(event)).count(), 2);
 }
 
-/// A batch is being written when the charter comes: its entries are on disk then, and are told to nobody.
+/// The charter arrives while a batch is in flight. Its invalidated entries reach the disk, but must not be sent to
+/// peers.
 #[test]
 fn in_flight_entries_past_revocation_are_not_pushed() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two", "three"]);
@@ -233,7 +237,7 @@ fn in_flight_entries_past_revocation_are_not_pushed() {
     );
 }
 
-/// Of several revocations of one key the lowest counts, whatever a later epoch says.
+/// Of several revocations of one key, the one with the lowest end applies.
 #[test]
 fn later_epoch_can_only_lower_revocation_end() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two", "three"]);
@@ -260,7 +264,7 @@ fn later_epoch_can_only_lower_revocation_end() {
     assert_eq!(fourth.log_end(code(1), &key(1), &log()), None);
 }
 
-/// An entry in the last valid place that was only staged when the charter came is dropped, and was never on disk.
+/// An invalid entry that is only staged when the charter arrives is dropped, and never reaches the disk.
 #[test]
 fn revocation_in_same_round_keeps_durable_entries() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -281,7 +285,7 @@ fn revocation_in_same_round_keeps_durable_entries() {
     }
 }
 
-/// Evidence that lies beyond a gap is not written over by the named entry of its place.
+/// A conflicting entry beyond a gap is evidence, and the named entry must not overwrite it.
 #[test]
 fn conflicting_entry_beyond_gap_is_kept() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -304,7 +308,7 @@ fn conflicting_entry_beyond_gap_is_kept() {
     }
 }
 
-/// The last valid entry is damaged: what lies before it is still told, and the entry is fetched again.
+/// The entries before the corrupt one are still advertised, and it is fetched again.
 #[test]
 fn corrupt_last_valid_entry_is_refetched() {
     let entries = chain(0, EntryHash::ZERO, &["open", "one", "two", "three"]);
@@ -321,7 +325,8 @@ fn corrupt_last_valid_entry_is_refetched() {
     assert_eq!(node.replica.frontier(), frontier_at(&entries[2]));
 }
 
-/// The same, but both came in one round, so that the other entry was never on disk: it stands in nobody's way.
+/// The conflicting entry and the charter arrive in one round, so the entry never reaches the disk and causes no
+/// conflict.
 #[test]
 fn staged_conflicting_entry_is_discarded() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
@@ -340,7 +345,7 @@ mod trees {
 
     use super::*;
 
-    /// What comes in one round: numbers of entries, and charters as they come.
+    /// One test step. The numbers in a round index the entries, followed by the charters.
     #[derive(Clone, Debug)]
     enum Step {
         Round(Vec<usize>),
@@ -356,7 +361,7 @@ mod trees {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-        /// Two branches and a third one, one or two epochs, in rounds, with failed writes and restarts.
+        /// Delivers three branches and one or two revocations in random rounds, with failed writes and restarts.
         #[test]
         fn random_delivery_with_revocations_converges(
             steps in prop::collection::vec(prop::collection::vec(step(), 1..10), 2..4),
@@ -406,7 +411,7 @@ mod trees {
                         }
                     }
                 }
-                // In the end all of it comes, as often as a question that was open needs.
+                // Finally deliver everything several times, because entries may be dropped during fork checks.
                 node.act([Input::Charter { bytes: newest.encode() }]);
                 for _ in 0..4 {
                     for entry in &all {

@@ -1,4 +1,4 @@
-//! What status views show of links and of catch-up.
+//! Status reports on links, reachability and replication lag.
 
 use vatra_model::wire::{Beacon, Message, Neighbour, SignedBeacon};
 use vatra_model::{Class, Frontier, LogId, MonoMs};
@@ -23,7 +23,7 @@ fn member_status_reports_link_state_and_unlink_time() {
     assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (true, None));
 }
 
-/// When everybody loses a node at once, the map has paths to it until the others have noticed.
+/// When a node fails, the topology keeps paths to it until its other neighbours notice.
 #[test]
 fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
     let mut node = Node::new(0);
@@ -69,7 +69,7 @@ fn lag_reports_catch_up_eta() {
         node.act([input, have(1, log, 200)]);
         node.run_for(1_000);
     }
-    // A hundred of two hundred came in four seconds.
+    // 100 of 200 entries arrived in four seconds.
     assert_eq!((lag(&node).entries, lag(&node).eta_ms), (100, Some(4_000)), "{:?}", lag(&node));
     assert!(lag(&node).behind_ms >= 3_000, "{:?}", lag(&node));
     node.run_for(60_000);
@@ -80,7 +80,7 @@ fn lag_reports_catch_up_eta() {
     assert_eq!((lag(&node).entries, lag(&node).eta_ms, lag(&node).behind_ms), (0, None, 0));
 }
 
-/// A node that holds four entries of member 1, whose own node is not linked, and the writer with two more.
+/// Returns a node with four entries of member 1 but no link to it, the writer with two more entries, and the log.
 fn reader() -> (Node, Node, LogId) {
     let mut writer = Node::new(1);
     writer.publish(Class::Routine, 3);
@@ -99,7 +99,7 @@ fn lag(node: &Node) -> MemberLag {
     node.replica.status(node.now).behind[&code(1)]
 }
 
-/// Lets time pass; a peer that is asked for something answers that it has none.
+/// Advances time, and responds to every request to `peer` without entries.
 fn respond_empty(node: &mut Node, peer: u8, mut effects: Vec<Effect>, seconds: u64) {
     for _ in 0..seconds * 10 {
         effects.extend(node.run_for(100));
@@ -125,7 +125,7 @@ fn unserved_height_stops_counting_as_lag() {
         "repeating the claim does not restore its credibility"
     );
     respond_empty(&mut node, 2, effects, 1);
-    // Another peer is the only one that tells the truth, and counts at once.
+    // An honest peer's height counts immediately, even though no other source confirms it.
     node.act([have(3, log, 6)]);
     assert_eq!(lag(&node).entries, 2);
     let rest = writer.sent(&node, 3, None, &[(log, 4), (log, 5)]);
@@ -155,7 +155,7 @@ fn delivery_restores_peer_credibility() {
     assert_eq!(lag(&node).entries, 41);
 }
 
-/// It neither answers nor says that it has none.
+/// The peer never responds, not even with an empty response.
 #[test]
 fn silent_peer_height_stops_counting_within_minutes() {
     let (mut node, _, log) = reader();
@@ -169,7 +169,7 @@ fn silent_peer_height_stops_counting_within_minutes() {
     assert_eq!((lag(&node).entries, lag(&node).behind_ms), (0, 0));
 }
 
-/// Beacons are signed, but only of one's own logs is that more than a word.
+/// A beacon's signature proves only the heights of its own node's logs.
 #[test]
 fn relayed_beacon_counts_only_for_its_own_logs() {
     let (mut node, _, log) = reader();

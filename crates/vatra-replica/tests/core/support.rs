@@ -1,4 +1,4 @@
-//! A federation of a few nodes, and one replica at a time with a disk that always obeys.
+//! Test fixtures: a small federation, and a driver for one replica with an in-memory disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use vatra_replica::{
     RestoredLog,
 };
 
-/// Member `index` of the test federation.
+/// Returns the code of member `index` of the test federation.
 pub(crate) fn code(index: u8) -> MemberCode {
     format!("M{index:02}").parse().expect("valid member code")
 }
 
-/// A beacon of a node that has neither links nor entries.
+/// Builds a beacon of node `of` without links or heights.
 pub(crate) fn bare_beacon(at: WallMs, of: u8) -> Beacon {
     Beacon {
         node: key(of),
@@ -86,7 +86,7 @@ pub(crate) fn charter_member(index: u8, role: MemberRole) -> CharterMember {
     CharterMember { code: code(index), name, role, root, sealing: [index; 32], addresses: vec![] }
 }
 
-/// A charter of so many members, in its first epoch.
+/// Builds the first epoch of a charter with `members` members.
 pub(crate) fn charter(members: u8) -> Charter {
     let epoch = CharterEpoch {
         epoch: 1,
@@ -108,7 +108,7 @@ pub(crate) fn signed(epoch: CharterEpoch, members: u8) -> SignedEpoch {
     signed
 }
 
-/// The charter with one more epoch.
+/// Returns `charter` extended by one epoch, modified by `change`.
 pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mut CharterEpoch)) -> Charter {
     let mut next = charter.clone();
     let mut epoch = charter.current().clone();
@@ -119,7 +119,8 @@ pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mu
     next
 }
 
-/// Two charters of three members: the last observes in the first one and is a full member in the next.
+/// Returns two successive charters with three members. Member 2 is an observer in the first, and a full member in the
+/// second.
 pub(crate) fn promoted() -> (Charter, Charter) {
     let role = |index| if index == 2 { MemberRole::Observer } else { MemberRole::Member };
     let epoch = CharterEpoch {
@@ -136,7 +137,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
     (before, after)
 }
 
-/// A replica with a clock that stands still unless told, and a disk.
+/// A replica with a manual clock and an in-memory disk.
 pub(crate) struct Node {
     pub(crate) replica: Replica,
     pub(crate) now: Now,
@@ -144,9 +145,9 @@ pub(crate) struct Node {
     pub(crate) entries: BTreeMap<(LogId, u64), Arc<CheckedEntry>>,
     pub(crate) strays: BTreeMap<(LogId, u64, EntryHash), Arc<CheckedEntry>>,
     pub(crate) forks: BTreeMap<LogId, CheckedFork>,
-    /// The charter on disk, if one came.
+    /// The stored charter, if the replica has written one.
     pub(crate) charter: Option<Vec<u8>>,
-    /// Incarnations that were opened on disk.
+    /// The incarnations that the replica has written to disk.
     pub(crate) opened: Vec<Incarnation>,
     pub(crate) writes_fail: bool,
     pub(crate) next_token: u64,
@@ -187,7 +188,7 @@ impl Node {
         }
     }
 
-    /// Takes inputs as one round; batches are written at once.
+    /// Handles `inputs` as one round, performs disk effects immediately, and returns the other effects.
     pub(crate) fn act(&mut self, inputs: impl IntoIterator<Item = Input>) -> Vec<Effect> {
         let mut effects = Vec::new();
         for input in inputs {
@@ -196,7 +197,7 @@ impl Node {
         self.drive(effects)
     }
 
-    /// Performs effects until there is nothing left to write.
+    /// Flushes and performs disk effects until none remain, and returns the other effects.
     pub(crate) fn drive(&mut self, mut effects: Vec<Effect>) -> Vec<Effect> {
         let mut output = Vec::new();
         for round in 0.. {
@@ -254,12 +255,12 @@ impl Node {
         Input::HeadersLoaded { log, from, count_max, headers: headers.take(count_max).collect(), stray }
     }
 
-    /// Everything held, wherever it is kept.
+    /// Returns the hashes of all stored entries, including strays.
     pub(crate) fn stored(&self) -> BTreeSet<EntryHash> {
         self.entries.values().chain(self.strays.values()).map(|entry| entry.hash()).collect()
     }
 
-    /// The node after a restart from its disk.
+    /// Returns a copy of this node, restarted from its disk.
     pub(crate) fn restarted(&self, index: u8) -> Node {
         let restored = Restored {
             incarnation: self.replica.incarnation(),
@@ -311,7 +312,7 @@ impl Node {
         self.act([Input::Tick])
     }
 
-    /// Lets time pass by deadlines alone, as a driver does.
+    /// Advances time by `ms` milliseconds, ticking at each deadline as a real driver does.
     pub(crate) fn run_for(&mut self, ms: u64) -> Vec<Effect> {
         let end = self.now.mono.plus(ms);
         let mut effects = Vec::new();
@@ -324,7 +325,7 @@ impl Node {
         effects
     }
 
-    /// Publishes so many changes, each in a round of its own.
+    /// Publishes `count` changes, one per round.
     pub(crate) fn publish(&mut self, class: Class, count: usize) -> Vec<Effect> {
         let mut effects = Vec::new();
         for _ in 0..count {
@@ -336,21 +337,21 @@ impl Node {
         effects
     }
 
-    /// A link to a peer that has said hello and holds what this frontier says.
+    /// Links to `peer` and delivers its hello with the hash of `frontier`.
     pub(crate) fn greet(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
         let mut effects = self.act([Input::LinkUp { peer: key(peer), cost: Cost::Wan }]);
         effects.extend(self.greet_linked(peer, frontier));
         effects
     }
 
-    /// The hello of a peer with which there is a link already.
+    /// Delivers the hello of a peer that is already linked.
     pub(crate) fn greet_linked(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
         let hello = hello(self.replica.trust().charter(), &certificate(peer), frontier);
         let hello = Hello { clock: self.now.wall, ..hello };
         self.act([message(peer, Message::Hello(hello))])
     }
 
-    /// The entries as another node would send them.
+    /// Builds the input with which peer `from` would deliver these entries of this node to `to`.
     pub(crate) fn sent(&self, to: &Node, from: u8, request: Option<u32>, ids: &[(LogId, u64)]) -> Input {
         let entries = ids.iter().map(|id| self.entries[id].clone()).collect();
         let logs = self.rows.values().map(|row| to.replica.trust().check_log(row.descriptor.clone())).collect();
@@ -367,7 +368,7 @@ pub(crate) fn config(index: u8, charter: Charter) -> ReplicaConfig {
     ReplicaConfig { certificates: (0..MEMBERS).map(certificate).collect(), ..bare(index, charter) }
 }
 
-/// A node that knows of no other yet.
+/// Builds the configuration of a node that knows no other certificates.
 pub(crate) fn bare(index: u8, charter: Charter) -> ReplicaConfig {
     ReplicaConfig {
         secret: secret(index),
@@ -387,7 +388,7 @@ pub(crate) fn have(peer: u8, log: LogId, height: u64) -> Input {
     message(peer, Message::Have { heights: vec![(log, height)] })
 }
 
-/// What is asked of whom.
+/// Returns the range requests in `effects`, with their recipients.
 pub(crate) fn wants(effects: &[Effect]) -> Vec<(NodeKey, Want)> {
     let want = |effect: &Effect| match effect {
         Effect::Send { peer, message: Message::Want(want) } => Some((*peer, *want)),

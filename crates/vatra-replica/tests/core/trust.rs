@@ -1,4 +1,4 @@
-//! Who may write and be linked: observers, revoked nodes, strangers, newcomers.
+//! Permission to write and to link, for observers, revoked nodes, unknown nodes and new members.
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, MemberRole, Revocation};
@@ -17,7 +17,7 @@ fn observer_cannot_publish() {
     assert_eq!((rejected(&effects), published(&effects), node.entries.len()), (2, 0, 0));
 }
 
-/// Entries do not tell under which epoch they were written, so what is taken must not depend on when a charter came.
+/// Entries do not record their charter epoch, so accepting them must not depend on when a charter arrived.
 #[test]
 fn entries_of_demoted_member_are_accepted_in_any_order() {
     let (old, new) = (charter(3), next_epoch(&charter(3), 3, |epoch| epoch.members[2].role = MemberRole::Observer));
@@ -44,7 +44,7 @@ fn entries_of_demoted_member_are_accepted_in_any_order() {
 #[test]
 fn observer_entries_are_rejected_until_promotion() {
     let (observing, promoting) = promoted();
-    // It has a key, and a core of its own that lets it write.
+    // Give the observer a different charter, under which its own replica lets it write.
     let mut writer = Node::with_charter(2, charter(3));
     writer.publish(Class::Routine, 3);
     let log = writer.replica.own_log();
@@ -115,14 +115,14 @@ fn messages_before_hello_are_rejected() {
     assert_eq!(events(&effects).iter().filter(|event| unexpected(event)).count(), 2);
 }
 
-/// A member's entries may come before the charter that names it; their log is told only once.
+/// A new member's entries may arrive before the charter that lists it, and their descriptor is sent only once.
 #[test]
 fn new_member_entries_are_skipped_until_charter_arrives() {
     let new = next_epoch(&charter(3), 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
     assert_skipped_until_charter(Node::with_charter(3, new.clone()), new);
 }
 
-/// The same of a node whose certificate the member's next root has signed.
+/// The node's certificate is signed by a root key that only the newer charter lists.
 #[test]
 fn new_root_entries_are_skipped_until_charter_arrives() {
     let new = next_epoch(&charter(3), 3, |epoch| {
@@ -162,8 +162,7 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
     assert_eq!((descriptors.logs_of(&received.entries).len(), received.entries.len(), received.skipped), (1, 1, None));
 }
 
-/// The only neighbour is of a member that a newer charter names, or whose root that has changed: nobody else could give
-/// that charter.
+/// Only a newer charter admits our only neighbour, so no other node could provide that charter.
 #[test]
 fn hello_with_newer_epoch_waits_for_charter() {
     let renewed_root = next_epoch(&charter(3), 3, |epoch| {
@@ -193,13 +192,13 @@ fn hello_with_newer_epoch_waits_for_charter() {
     assert!(joined(&output) && !closes(&output), "{output:?}");
     assert_eq!(node.replica.trust().node(&key(2)), Some(renewed.certificate()));
 
-    // It comes from elsewhere.
+    // The charter arrives from another source.
     let mut node = linked();
     send_hello(&mut node, &renewed_root);
     let output = node.act([Input::Charter { bytes: renewed_root.encode() }]);
     assert!(joined(&output) && !closes(&output));
 
-    // It has none, or one that does not admit it.
+    // The peer sends an old charter, or a newer one that does not admit it.
     let mut node = linked();
     send_hello(&mut node, &renewed_root);
     assert!(closes(&node.act([message(2, Message::Charter { bytes: charter(3).encode() })])));
@@ -207,7 +206,7 @@ fn hello_with_newer_epoch_waits_for_charter() {
     let mut node = linked();
     send_hello(&mut node, &other);
     assert!(closes(&node.act([message(2, Message::Charter { bytes: other.encode() })])));
-    // And who names none that is newer is judged at once.
+    // A peer that names no newer epoch is rejected immediately.
     assert!(closes(&send_hello(&mut linked(), &charter(3))));
 }
 
@@ -244,7 +243,7 @@ fn higher_certificate_serial_wins_in_any_order() {
     }
 }
 
-/// A certificate of member 2, which needs no consent of the node that it names: member 1's.
+/// Builds a certificate in which member 2 claims member 1's node. Issuing it does not require the node's consent.
 fn stolen() -> SignedCertificate {
     let mut stolen = certificate(1).certificate().clone();
     (stolen.member, stolen.serial) = (code(2), u64::MAX);
@@ -273,7 +272,7 @@ fn node_consent_decides_its_member() {
         let expected = (results.map(Ok).to_vec(), Some(code(member)));
         assert_eq!(learning(&certificates), expected, "{certificates:?}");
     }
-    // What was given by others first is its own word once it says the same.
+    // A third party's certificate becomes final once the node presents the same one.
     let (results, member) = learning(&[(false, own.clone()), (true, own), (true, stolen)]);
     assert_eq!((results, member), (vec![Ok(true), Ok(false), Ok(false)], Some(code(1))));
 }
@@ -307,7 +306,7 @@ fn member_cannot_claim_node_of_another_member() {
     }
 }
 
-/// An operator may have been given a certificate by a member whose node it is not.
+/// The configuration may contain a certificate from a member that does not own the node.
 #[test]
 fn hello_or_beacon_overrides_configured_certificate() {
     let configured = || {

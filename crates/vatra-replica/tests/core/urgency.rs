@@ -1,4 +1,5 @@
-//! A fresh urgent entry passes a backlog, however few and large the entries of that are, and though nobody pushes it.
+//! Prioritised catch-up: a new urgent entry overtakes a backlog without being pushed, even if the backlog has few,
+//! large entries.
 
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX};
 use vatra_model::wire::{Message, Want};
@@ -7,10 +8,10 @@ use vatra_replica::{FLASH_ENTRY_BYTES_MAX, Input};
 
 use crate::support::*;
 
-/// What one answer takes on a thin line, in milliseconds.
+/// Transfer time of one response on the slow link, in milliseconds.
 const RESPONSE_MS: u64 = 1_400;
 
-/// A node behind a thin line, and a peer that answers one request after the other, the most urgent first.
+/// A node behind a low-bandwidth link, and a peer that serves one request at a time, most urgent first.
 struct SlowLink {
     node: Node,
     writer: Node,
@@ -20,7 +21,7 @@ struct SlowLink {
 }
 
 impl SlowLink {
-    /// The node lacks so many entries of a class, each as large as an import makes them.
+    /// Creates a node that is missing `entries` entries of `class`, each as large as a bulk import makes them.
     fn behind(entries: usize, class: Class) -> SlowLink {
         let (mut node, mut writer) = (Node::new(0), Node::new(9));
         let log = writer.replica.own_log();
@@ -37,7 +38,7 @@ impl SlowLink {
         link
     }
 
-    /// The peer says how much it has; no push brings it.
+    /// Has the peer announce its height without pushing the entries.
     fn announce(&mut self) {
         let announcement = have(9, self.log, self.writer.height(self.log));
         let mut effects = self.node.act([announcement]);
@@ -45,7 +46,7 @@ impl SlowLink {
         self.requests.extend(wants(&effects).into_iter().map(|(_, want)| want));
     }
 
-    /// Answers the most urgent request, as far as its budget goes.
+    /// Serves the most urgent pending request, up to its budget.
     fn respond(&mut self) {
         self.requests.sort_by_key(|want| want.classes.response_class());
         assert!(!self.requests.is_empty(), "the link is idle after {} responses", self.responses);
