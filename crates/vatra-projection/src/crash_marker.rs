@@ -1,14 +1,16 @@
-//! Which entry is under work, noted beside the store so that a crash of the process can be laid to it: an entry that
-//! crashes the node twice is held back instead of being tried a third time.
+//! Poison-entry detection.
 //!
-//! A panic is caught where it happens; this is for what cannot be caught, such as an abort, a stack overflow or the
-//! system's killer of processes that take too much memory. The note is a small write without a flush: it survives the
-//! process, because the system holds what was written, and is not believed after a reboot, because a power cut tells
-//! nothing about the entry that was at hand.
+//! A marker file beside the store records the entry being processed, so that a crash can be attributed to it. An entry
+//! that crashes the node twice is quarantined instead of being applied a third time.
 //!
-//! A process that aborts, as one with a full stack does, leaves a mark of that as well. Without it the end was most
-//! likely somebody's `kill -9`, which is no fault of the entry at hand: only one that is at hand at many such ends, and
-//! never gets stored, is held back.
+//! Panics are caught where they occur. The marker covers failures that cannot be caught, such as an abort, a stack
+//! overflow or the out-of-memory killer. It is updated with a small write and no fsync, which survives the process
+//! because the data is in the page cache. A marker from before a reboot is ignored: a power failure says nothing about
+//! the entry being processed.
+//!
+//! A process that aborts, as it does on a stack overflow, also writes an abort flag. An exit without that flag was most
+//! likely a `kill -9`, which is not the entry's fault. Such exits quarantine an entry only if it is in progress during
+//! many of them and is never stored.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -24,51 +26,57 @@ use vatra_model::{EntryHash, LogId, Seq};
 use crate::Result;
 use crate::error::Context;
 
-/// What an end with an entry under work counts for: by an abort, and without a sign of one.
+/// Crash score added to the entry in progress when the process aborts.
 const ABORT_SCORE: u8 = 3;
+/// Crash score added to the entry in progress when the process dies without an abort.
 const KILL_SCORE: u8 = 1;
-/// Count from which an entry is held back: two aborts.
+/// Crash score at which an entry is quarantined: two aborts.
 const POISON_SCORE: u8 = 2 * ABORT_SCORE;
-/// Entries that are stored one by one after a crash, so that the next crash can be laid to one.
+/// Number of entries that are committed one at a time after a crash, so that the next crash identifies a single entry.
 const ISOLATED_ENTRIES: usize = 4096;
-/// Entries whose crashes are counted at a time; more than a few means that something else is wrong.
+/// Maximum number of entries whose crash scores are persisted. More than a few suspects indicate a different problem.
 const SUSPECTS_MAX: usize = 256;
 
 const MAGIC: &[u8; 16] = b"vatra at work 1\n";
-/// Where the note of what is under work stands in the file, behind the title.
+/// File offset of the encoded `Activity`, directly after the magic bytes.
 const ACTIVITY_OFFSET: u64 = MAGIC.len() as u64;
 const BOOT_BYTES: usize = 36;
 const HASH_BYTES: usize = 32;
 const ACTIVITY_BYTES: usize = 1 + BOOT_BYTES + HASH_BYTES;
-/// An entry and how often the process crashed while it was under work.
+/// Size of one suspect in the file: the entry hash and its crash score.
 const SUSPECT_BYTES: usize = HASH_BYTES + 1;
 const FILE_BYTES_MAX: usize = MAGIC.len() + ACTIVITY_BYTES + 1 + SUSPECTS_MAX * SUSPECT_BYTES;
 
-/// What the file says of the process that wrote it.
+/// The work that a process had in progress, as recorded in the marker file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Activity {
     Idle,
-    /// This entry was under work.
+    /// A single entry was being processed.
     Entry(EntryHash),
-    /// Several entries were, together.
+    /// Several entries were being committed together.
     Several,
 }
 
-/// Notes an abort of this process from now on, for the [`CrashMarker`] that the next one opens at the same path.
+/// Installs a `SIGABRT` handler that flags an abort of this process.
+///
+/// The flag is read by the next process that opens a [`CrashMarker`] at `path`.
+///
+/// # Errors
+/// Fails if the flag file cannot be opened or the handler cannot be registered.
 pub fn install_abort_handler(path: &Path) -> std::io::Result<()> {
     let file = OpenOptions::new().append(true).create(true).open(abort_flag_path(path))?;
     signal_hook::low_level::pipe::register(SIGABRT, file)?;
-    // The process must end by the signal all the same: a manager of services sends it to one that hangs.
+    // The signal must still terminate the process: service managers send it to a process that hangs.
     signal_hook::flag::register_conditional_default(SIGABRT, Arc::new(AtomicBool::new(true)))?;
     Ok(())
 }
 
-/// The file that gets a byte when the process aborts.
+/// Returns the path of the flag file, to which the signal handler appends a byte on abort.
 fn abort_flag_path(path: &Path) -> PathBuf {
     path.with_extension("aborted")
 }
 
-/// Whether the last process aborted; told once.
+/// Returns whether the previous process aborted, and clears the flag.
 fn take_abort_flag(path: &Path) -> bool {
     let path = abort_flag_path(path);
     let has_aborted = fs::metadata(&path).is_ok_and(|metadata| metadata.len() > 0);
@@ -78,18 +86,20 @@ fn take_abort_flag(path: &Path) -> bool {
     has_aborted
 }
 
-/// The note of what is under work, and the crashes that it has told of.
+/// Records the entry being processed and keeps a crash score for each entry that was in progress during a crash.
 pub struct CrashMarker {
-    /// The change under work: log, entry, place in the entry. A panic leaves it here.
+    /// The change being applied: log, sequence number and index in the entry. It remains set after a panic.
     pub(crate) current_change: Option<(LogId, Seq, u16)>,
     file: Option<File>,
-    /// What the file says now.
+    /// The activity that the file currently records.
     activity: Activity,
     path: PathBuf,
     boot: [u8; BOOT_BYTES],
     suspects: BTreeMap<EntryHash, u8>,
-    /// Aborts with several entries under work: they count against whichever is alone at the next one.
+    /// Crash score from aborts during which several entries were in progress. It is added to the score of every
+    /// suspect.
     unattributed_crashes: u8,
+    /// Number of entries that must still be committed one at a time.
     isolated_remaining: usize,
 }
 
@@ -110,8 +120,9 @@ impl Default for CrashMarker {
 }
 
 impl CrashMarker {
-    /// Reads what the process before this one was at, and counts its crash. Without the file, or with one that cannot
-    /// be written, the node runs all the same.
+    /// Opens the marker file and accounts for any crash of the previous process.
+    ///
+    /// A file that is missing, corrupt or unwritable does not prevent the node from running.
     pub fn open(path: &Path) -> CrashMarker {
         let boot = boot_id();
         let has_aborted = take_abort_flag(path);
@@ -129,36 +140,38 @@ impl CrashMarker {
         crash_marker
     }
 
-    /// This entry is under work from now on.
+    /// Records that `entry` is being processed.
     pub fn begin(&mut self, entry: EntryHash) {
         self.activity(Activity::Entry(entry));
     }
 
-    /// All entries of a part are under work together from now on, unless the part has but one, or none was noted.
+    /// Records that the `entries_count` entries of a chunk are being committed together.
+    ///
+    /// Does nothing if the chunk has only one entry, or if no entry has been recorded.
     pub fn begin_group(&mut self, entries_count: usize) {
         if entries_count > 1 && self.activity != Activity::Idle {
             self.activity(Activity::Several);
         }
     }
 
-    /// Nothing is under work.
+    /// Records that no entry is being processed.
     pub fn end(&mut self) {
         self.activity(Activity::Idle);
     }
 
-    /// Whether the process ended over the entry too often for it to be tried again.
+    /// Returns whether `entry` has crashed the process too often to be applied again.
     pub fn is_poison(&self, entry: &EntryHash) -> bool {
         self.suspects
             .get(entry)
             .is_some_and(|crashes| crashes.saturating_add(self.unattributed_crashes) >= POISON_SCORE)
     }
 
-    /// How many entries may be under work together.
+    /// Returns the maximum number of entries per commit: 1 after a crash, otherwise unlimited.
     pub fn chunk_entries_max(&self) -> usize {
         if self.isolated_remaining > 0 { 1 } else { usize::MAX }
     }
 
-    /// These entries are stored.
+    /// Clears the crash scores of `entries`, which have been committed.
     pub fn mark_stored(&mut self, entries: impl Iterator<Item = EntryHash>) {
         if self.isolated_remaining == 0 {
             return;
@@ -177,7 +190,7 @@ impl CrashMarker {
         }
     }
 
-    /// The disk takes writes again: what is under work is noted again, if it could not be.
+    /// Recreates the marker file if an earlier write failed. Call this when the disk accepts writes again.
     pub fn resume(&mut self) {
         if self.file.is_none() && !self.path.as_os_str().is_empty() {
             self.reset();
@@ -193,7 +206,7 @@ impl CrashMarker {
         }
     }
 
-    /// Writes the file anew, durably, with nothing under work.
+    /// Replaces the file durably with one that records no activity.
     fn reset(&mut self) {
         self.activity = Activity::Idle;
         self.file = match self.rewrite() {
@@ -222,7 +235,7 @@ impl CrashMarker {
     }
 }
 
-/// The guard as the file has it, with the end that it tells of.
+/// Parses the marker file and adds the crash that it records, if any, to the scores.
 fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> Result<CrashMarker> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
@@ -286,11 +299,11 @@ fn decode(bytes: &[u8; ACTIVITY_BYTES], boot: [u8; BOOT_BYTES]) -> Activity {
     }
 }
 
-/// Names a text that crashes the process when a change contains it, in builds for tests.
+/// Environment variable for debug builds: a change that sets a field to its value aborts the process.
 #[cfg(debug_assertions)]
 const CRASH_VARIABLE: &str = "VATRA_TEST_CRASH_ON";
 
-/// Lets a test see what a crash of the process does.
+/// Aborts the process if `change` sets a field to the text in `VATRA_TEST_CRASH_ON`. Used for fault injection.
 #[cfg(debug_assertions)]
 pub fn inject_crash(change: &vatra_model::Change) {
     use vatra_model::{Change, Op, Value};
@@ -306,13 +319,13 @@ pub fn inject_crash(change: &vatra_model::Change) {
     }
 }
 
-/// What the system calls its present incarnation.
+/// Returns the kernel's boot ID, or zeros if it is unavailable.
 fn boot_id() -> [u8; BOOT_BYTES] {
     let text = fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.first_chunk().copied().unwrap_or([0; BOOT_BYTES])
 }
 
-/// What a process leaves that aborts with an entry under work.
+/// Writes the files that a process leaves behind when it aborts while processing `entry`.
 #[cfg(test)]
 pub fn simulate_abort(path: &Path, entry: EntryHash) {
     CrashMarker::open(path).begin(entry);
@@ -326,7 +339,7 @@ mod tests {
     const POISON: EntryHash = EntryHash([7; 32]);
     const GOOD: EntryHash = EntryHash([8; 32]);
 
-    /// What an abort leaves: the file as the process last wrote it, and the mark.
+    /// Runs `work`, simulates an abort and reopens the marker.
     fn after_crash(path: &Path, work: impl FnOnce(&mut CrashMarker)) -> CrashMarker {
         let mut crash_marker = CrashMarker::open(path);
         work(&mut crash_marker);
@@ -334,7 +347,7 @@ mod tests {
         CrashMarker::open(path)
     }
 
-    /// What `kill -9` leaves.
+    /// Runs `work`, simulates a `kill -9` and reopens the marker.
     fn after_kill(path: &Path, work: impl FnOnce(&mut CrashMarker)) -> CrashMarker {
         work(&mut CrashMarker::open(path));
         CrashMarker::open(path)

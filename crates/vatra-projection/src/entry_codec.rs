@@ -1,4 +1,4 @@
-//! Entries as the store keeps them: header, signature, packed changes.
+//! Storage encoding of entries: header, signature and packed changes.
 
 use vatra_model::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
 use vatra_model::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
@@ -8,13 +8,15 @@ use vatra_model::{Entry, EntryHash, EntryHeader};
 use crate::error::Context;
 use crate::{ProjectionError, Result};
 
-/// Changes of one entry with the length before each.
+/// Maximum size in bytes of an entry's changes, including the length prefix of each.
 const CHANGES_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36;
 
-/// Changes up to this size are left to [`compress_entry`]. Larger ones would only fill the store's journal.
+/// Maximum size in bytes of changes whose compression is left to [`compress_entry`].
+///
+/// Larger changes are compressed immediately, because they would fill the store's write-ahead log.
 const DEFERRED_COMPRESSION_BYTES_MAX: usize = 16 * 1024;
 
-/// The entry as a value for the store.
+/// Encodes `entry` for the store. Small entries are left uncompressed until the next checkpoint.
 pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
     let changes = entry.encode_changes();
     let changes =
@@ -26,21 +28,23 @@ pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
     bytes
 }
 
-/// A value that [`pack_entry`] has left uncompressed, compressed; `None` for any other. The store calls it when nobody waits.
+/// Compresses a value that [`pack_entry`] left uncompressed, or returns `None` for any other value.
+///
+/// The store calls this at a checkpoint, off the commit path.
 pub fn compress_entry(packer: &mut Packer, bytes: &[u8]) -> Option<Vec<u8>> {
     let (head, changes) = bytes.split_at_checked(SIGNED_HEADER_LEN)?;
     let plain = plain_bytes(changes).filter(|plain| plain.len() <= DEFERRED_COMPRESSION_BYTES_MAX)?;
     Some([head, &packer.pack(plain)].concat())
 }
 
-/// The header of a stored value and the entry's hash.
+/// Decodes the header of a stored entry and computes the entry's hash.
 pub fn unpack_header(bytes: &[u8]) -> Result<(EntryHeader, EntryHash)> {
     let head = bytes.first_chunk::<HEADER_LEN>().context("stored entry is truncated")?;
     let header = EntryHeader::decode(head)?;
     Ok((header, header.hash()))
 }
 
-/// The entry of a stored value. Its signature was checked before it was stored.
+/// Decodes a stored entry. The signature is not verified: that was done before the entry was stored.
 pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
     if bytes.len() <= SIGNED_HEADER_LEN {
         return Err(ProjectionError::corrupt("stored entry is truncated"));

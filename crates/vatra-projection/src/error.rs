@@ -1,4 +1,4 @@
-//! What can go wrong in working with a store.
+//! The error type of this crate.
 
 use std::error::Error;
 use std::fmt;
@@ -10,24 +10,28 @@ use vatra_model::entry::EntryError;
 use vatra_model::pack::UnpackError;
 use vatra_store::ReadError;
 
-/// A store cannot be read, or what stands in it does not hold together. `{:#}` prints the causes as well.
+/// An error that occurs when the store cannot be accessed or its contents are inconsistent.
+///
+/// The alternate format (`{:#}`) also prints the chain of causes.
 #[derive(Debug)]
 pub struct ProjectionError {
     message: String,
     cause: Option<Box<dyn Error + Send + Sync>>,
 }
 
-/// Of what fails by the store.
+/// A result whose error type defaults to [`ProjectionError`].
 pub type Result<T, E = ProjectionError> = std::result::Result<T, E>;
 
 impl ProjectionError {
-    /// What stands in the store does not hold together.
+    /// Creates an error that reports corrupt or inconsistent store contents.
     #[must_use]
     pub fn corrupt(message: impl Into<String>) -> ProjectionError {
         ProjectionError { message: message.into(), cause: None }
     }
 
-    /// Whether reading failed by the disk, so that trying again may help, and not by what stands on it.
+    /// Returns whether the error was caused by a failed read in the storage engine, rather than by corrupt data.
+    ///
+    /// Retrying the operation may succeed in that case.
     #[must_use]
     pub fn is_io(&self) -> bool {
         let mut cause = self.source();
@@ -59,7 +63,7 @@ impl Error for ProjectionError {
     }
 }
 
-/// Errors that are told as what failed while a store was worked with.
+/// Implements `From` for each error type, with a fixed message and the original error as the source.
 macro_rules! from_errors {
     ($($error:ty => $message:literal),+ $(,)?) => {
         $(impl From<$error> for ProjectionError {
@@ -79,7 +83,7 @@ from_errors! {
     io::Error => "file operation failed",
 }
 
-/// Says what was being done when something failed, or was not there.
+/// Converts an error or a missing value into a [`ProjectionError`] with a message.
 pub(crate) trait Context<T> {
     fn context(self, message: &str) -> Result<T>;
     fn with_context(self, message: impl FnOnce() -> String) -> Result<T>;

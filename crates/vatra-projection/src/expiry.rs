@@ -1,7 +1,8 @@
-//! When records cease to count: an alert expires, a contact ends.
+//! Expiry index and watermark for alerts and contacts.
 //!
-//! Views know no clock, so every node notes by its own how far it has told its readers of that. Whether a record is
-//! expired in lists, views and events follows from that mark, or from the clock where somebody asks just now.
+//! Views do not depend on a clock. Instead, each node keeps a watermark: the point in the expiry index up to which it
+//! has notified subscribers, by its own clock. Lists, views and events treat a record as expired if it is at or below
+//! the watermark. Queries for the present moment compare with the clock directly.
 
 use std::sync::Arc;
 
@@ -12,35 +13,35 @@ use vatra_store::{Commit, MetaKey, ReadError, SmallRows, Snapshot};
 
 use crate::Result;
 
-/// What the keys of index rows begin with that tell when records cease to count; the time and the record follow.
+/// Key prefix of the expiry index. The expiry time and the record ID follow.
 const PREFIX: &[u8] = b"expires/";
-/// Up to where readers were told.
+/// Meta key of the expiry watermark.
 const WATERMARK_KEY: MetaKey = MetaKey::new("expired");
 
-/// The moment at which one record ceases to count, in the order of the index.
+/// The time at which a record expires. Values are ordered like the keys of the expiry index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
 pub struct Expiry {
-    /// When.
+    /// The expiry time.
     pub at: WallMs,
-    /// Which record.
+    /// The record that expires.
     pub record: RecordId,
 }
 
 impl Expiry {
-    /// Before every other.
+    /// The lowest possible value.
     pub const FIRST: Expiry = Expiry { at: WallMs(0), record: RecordId([0; 16]) };
 
-    /// The last that may be at a moment.
+    /// Returns the highest possible value with the time `at`.
     pub fn last_at(at: WallMs) -> Expiry {
         Expiry { at, record: RecordId([0xff; 16]) }
     }
 
-    /// When a view ceases to count, if it ever does.
+    /// Returns the expiry of `view`, or `None` if it never expires.
     pub fn of(view: &View) -> Option<Expiry> {
         Some(Expiry { at: view.expires()?, record: view.id() })
     }
 
-    /// The one right before this.
+    /// Returns the value that immediately precedes this one.
     pub fn previous(self) -> Expiry {
         match u128::from_be_bytes(self.record.0).checked_sub(1) {
             Some(record) => Expiry { record: RecordId(record.to_be_bytes()), ..self },
@@ -48,7 +49,7 @@ impl Expiry {
         }
     }
 
-    /// The key of its index row.
+    /// Returns the key of this value's index row.
     pub fn key(self) -> Vec<u8> {
         [PREFIX, &self.at.0.to_be_bytes(), &self.record.0].concat()
     }
@@ -59,56 +60,56 @@ impl Expiry {
     }
 }
 
-/// Up to where this store has told its readers of expired records.
+/// Reads the expiry watermark, up to which subscribers have been notified of expired records.
 ///
 /// # Errors
-/// The store cannot be read.
+/// Fails if the store cannot be read.
 pub fn watermark(snapshot: &Snapshot) -> Result<Expiry, ReadError> {
     let row = match snapshot.meta(WATERMARK_KEY) {
-        // One that is damaged says nothing: then records are told of once more.
+        // Treat a corrupt watermark as missing. The expiry notices are then emitted again.
         Err(ReadError::Corrupt(_)) => None,
         row => row?,
     };
     Ok(row.and_then(|row| codec::decode(&row, "the expiry watermark").ok()).unwrap_or(Expiry::FIRST))
 }
 
-/// Notes that with a commit.
+/// Adds the expiry watermark to `commit`.
 pub fn save_watermark(commit: &mut Commit, watermark: Expiry) {
     commit.meta.push((WATERMARK_KEY, codec::encode(&watermark)));
 }
 
-/// The first after one, in order.
+/// Returns up to `limit` expiries greater than `after`, in ascending order.
 pub fn after(snapshot: &Snapshot, after: Expiry, limit: usize) -> Result<Vec<Expiry>, ReadError> {
     let mut expiries = parse_page(snapshot.index_with_prefix(PREFIX, Some(&after.key()), limit)?);
     expiries.sort_unstable();
     Ok(expiries)
 }
 
-/// The last up to and including one, the latest first.
+/// Returns up to `limit` expiries less than or equal to `last`, in descending order.
 pub fn up_to(snapshot: &Snapshot, last: Expiry, limit: usize) -> Result<Vec<Expiry>, ReadError> {
     let mut expiries = parse_page(snapshot.index_up_to(PREFIX, &last.key(), limit)?);
     expiries.sort_unstable_by(|a, b| b.cmp(a));
     Ok(expiries)
 }
 
-/// What stands in a key is whole even if the empty value's checksum is not.
+/// Parses the keys of a page. Rows with a checksum mismatch are included, because the key holds all the data.
 fn parse_page(page: SmallRows) -> Vec<Expiry> {
     let corrupt = page.corrupt.iter().map(|corruption| &corruption.key);
     page.rows.iter().map(|(key, _)| key).chain(corrupt).filter_map(|key| Expiry::from_key(key)).collect()
 }
 
-/// What filters see of a view in a store that has told its readers so far.
+/// Returns the summary of `view` that filters match against, with `is_expired` set according to `watermark`.
 pub fn summary(view: &View, watermark: Expiry) -> Summary {
     apply_watermark(view.summary(), Expiry::of(view), watermark)
 }
 
-/// The same of a view's own summary.
+/// Returns `summary` with `is_expired` set if the record is active and `expires` is at or below `watermark`.
 pub fn apply_watermark(summary: Summary, expires: Option<Expiry>, watermark: Expiry) -> Summary {
     let has_passed = expires.is_some_and(|expiry| expiry <= watermark);
     Summary { is_expired: has_passed && summary.status == AlertStatus::Active, ..summary }
 }
 
-/// A view's JSON as readers get it: beside its fields it says whether the record is expired.
+/// Appends `"expired":true` to the JSON object `view` if `summary` is expired.
 pub fn with_expired_flag(view: Vec<u8>, summary: &Summary) -> Arc<[u8]> {
     let mut json = view;
     if summary.is_expired && json.pop_if(|last| *last == b'}').is_some() {

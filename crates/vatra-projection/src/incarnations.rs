@@ -1,8 +1,8 @@
-//! The incarnations of a node's store: which there were, when each was opened and why, and an order to open the next.
+//! Incarnation history of a store, and requests to open a new incarnation.
 //!
-//! An incarnation is one unbroken life of a store. The notes are for people: no rule of replication reads them. The order
-//! is written into a store that is not open in a node, when it is restored, cloned or repaired, and is part of that copy,
-//! so that it cannot be left behind.
+//! An incarnation is a period during which a store's history is unbroken. The history is informational: replication
+//! never reads it. A request is written to an offline store when it is restored, cloned or repaired. It is stored
+//! inside that store so that the two cannot be separated.
 
 use vatra_model::{Incarnation, WallMs, codec};
 use vatra_replica::IncarnationReason;
@@ -11,22 +11,23 @@ use vatra_store::{Commit, MetaKey, Reader};
 use crate::error::Context;
 use crate::{ProjectionError, Result};
 
-/// Incarnations that are remembered; more say nothing that the latest do not.
+/// Maximum number of incarnations in the history. The oldest are discarded first.
 pub const INCARNATIONS_MAX: usize = 16;
 
 const INCARNATIONS: MetaKey = MetaKey::new("lives");
 const REQUEST_KEY: MetaKey = MetaKey::new("life order");
 
-/// Why an incarnation is opened while the node runs: another process may write in its name. Notes of older versions go on
-/// after this.
+/// The reason recorded when peers reveal that another process may be writing with this node's key.
+///
+/// This text is persisted and matched as a prefix (older versions appended to it), so it must not change.
 pub const REVEALED: &str = "peers showed entries of this node that its store lacked";
 
-/// An incarnation as people read it everywhere: in logs, status and doctor.
+/// Formats an incarnation as it appears in logs, status output and `vatra doctor`: 16 hexadecimal digits.
 pub fn format_incarnation(incarnation: Incarnation) -> String {
     format!("{:016x}", incarnation.0)
 }
 
-/// Why an incarnation is opened while the node runs.
+/// Returns the text recorded for an incarnation that is opened while the node is running.
 pub fn describe_reason(reason: IncarnationReason) -> &'static str {
     match reason {
         IncarnationReason::StaleStore => REVEALED,
@@ -36,32 +37,32 @@ pub fn describe_reason(reason: IncarnationReason) -> &'static str {
     }
 }
 
-/// One incarnation of the store.
+/// One item of a store's incarnation history.
 #[derive(Clone, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct IncarnationInfo {
-    /// Its number.
+    /// The incarnation number.
     pub number: Incarnation,
-    /// When it began.
+    /// The time at which the incarnation was opened.
     pub opened: WallMs,
-    /// Why it was opened; `None` for the first, and where it was not noted.
+    /// The reason it was opened, or `None` for the first incarnation and where no reason was recorded.
     pub reason: Option<String>,
 }
 
-/// What an operator's command asks of the next start.
+/// A request, written by an operator command, to open a new incarnation at the next start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncarnationRequest {
-    /// A backup of this node's store was put in place of it.
+    /// The store was restored from a backup of this node.
     Restored,
-    /// The store came from another node.
+    /// The store was cloned from another node.
     Cloned,
-    /// The node has got a new key.
+    /// The node's key was rotated.
     Rekeyed,
-    /// The store was made anew from what could be read of its entries.
+    /// The store was rebuilt from its readable entries.
     Repaired,
 }
 
 impl IncarnationRequest {
-    /// Why the incarnation is opened.
+    /// Returns the reason to record in the incarnation history.
     pub fn reason(self) -> &'static str {
         match self {
             IncarnationRequest::Restored => "the store was restored from a backup by `vatra node restore`",
@@ -80,7 +81,10 @@ impl IncarnationRequest {
         }
     }
 
-    /// The order that a store carries, if any.
+    /// Reads the pending request, if the store has one.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or the request is unknown to this version.
     pub fn read(reader: &Reader) -> Result<Option<IncarnationRequest>> {
         match reader.meta(REQUEST_KEY)?.as_deref() {
             None | Some([]) => Ok(None),
@@ -98,22 +102,22 @@ impl IncarnationRequest {
         }
     }
 
-    /// Puts the order into a store's next commit.
+    /// Adds the request to `commit`. A clone request also clears the incarnation history.
     pub fn save(self, commit: &mut Commit) {
         if self == IncarnationRequest::Cloned {
-            // They are the incarnations of the other node, and tell nothing of this one.
+            // The history belongs to the source node, not to this one.
             commit.meta.push((INCARNATIONS, codec::encode(&Vec::<IncarnationInfo>::new())));
         }
         commit.meta.push((REQUEST_KEY, vec![self.byte()]));
     }
 
-    /// Marks an order as carried out, in the commit that carries it out.
+    /// Clears the pending request. Pass the commit that opens the new incarnation.
     pub fn clear(commit: &mut Commit) {
         commit.meta.push((REQUEST_KEY, Vec::new()));
     }
 }
 
-/// The incarnations noted in a store, the latest last.
+/// Reads the incarnation history, oldest first.
 pub fn read(reader: &Reader) -> Result<Vec<IncarnationInfo>> {
     match reader.meta(INCARNATIONS)? {
         None => Ok(Vec::new()),
@@ -123,7 +127,9 @@ pub fn read(reader: &Reader) -> Result<Vec<IncarnationInfo>> {
     }
 }
 
-/// Notes an incarnation in the commit that opens it. One that is noted already keeps its reason.
+/// Appends `incarnation` to the history and adds the result to `commit`, which must be the commit that opens it.
+///
+/// If it is already the latest item, that item keeps its original reason.
 pub fn append(commit: &mut Commit, mut incarnations: Vec<IncarnationInfo>, incarnation: IncarnationInfo) {
     if incarnations.last().is_none_or(|last| last.number != incarnation.number) {
         incarnations.push(incarnation);
@@ -161,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn clone_request_clears_history() {
+    fn cloning_store_clears_incarnation_history() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
         for (request, remaining) in [(IncarnationRequest::Restored, 1), (IncarnationRequest::Cloned, 0)] {

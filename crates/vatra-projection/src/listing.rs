@@ -1,6 +1,6 @@
-//! What lists choose from: one small row per record, in memory, in order of arrival here.
+//! In-memory index for list queries: one small row per record, in order of local arrival.
 //!
-//! Rebuilt from the stream rows at start, so that a commit need not write filter indexes.
+//! The index is rebuilt from the stream rows at startup, so that commits do not have to write filter indexes.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
@@ -19,42 +19,46 @@ use crate::projector::revoked_log_ends;
 use crate::sealed::is_masked;
 use crate::views::{DocumentRow, Views, event_type};
 
-/// One record.
+/// The list metadata of one record.
 #[derive(Clone, Copy, Debug)]
 pub struct ListRow {
-    /// Where it was created here.
+    /// The stream position at which the record was created on this node.
     pub created: Position,
-    /// Where it was last changed here.
+    /// The stream position of the record's latest change.
     pub latest: Position,
-    /// When that was, by this node's clock.
+    /// The local time of the latest change.
     pub latest_at: WallMs,
-    /// The record.
+    /// The record ID.
     pub record: RecordId,
-    /// What filters see of it.
+    /// The fields that filters match against.
     pub summary: Summary,
-    /// The time of its last change on a scale on which every position has a millisecond of its own: never behind the clock,
-    /// ahead of it after a burst. Clients of TAXII page by it.
+    /// The time of the latest change, adjusted so that every position has a distinct millisecond.
+    ///
+    /// It is never earlier than the clock, and runs ahead of it after a burst. TAXII clients paginate by this value.
     pub added: WallMs,
-    /// The most open label that it ever had.
+    /// The least restrictive TLP label that the record has ever had.
     pub lowest_tlp: Tlp,
-    /// It is shown no longer.
+    /// Whether the record is no longer visible.
     pub is_hidden: bool,
     is_pruned: bool,
 }
 
-/// All records that have a view.
+/// The list rows of all records that have a view.
 #[derive(Default)]
 pub struct Listing {
     rows: Vec<ListRow>,
-    /// Places in `rows`, by the hash of their record. A map would hold each id once more, and take five times the memory.
+    /// Indexes into `rows`, hashed by record ID. A map would duplicate each ID and use five times the memory.
     slots: HashTable<u32>,
     hasher: DefaultHashBuilder,
-    /// What is added to a position for [`ListRow::added`]; it only grows.
+    /// Offset added to a position to compute [`ListRow::added`]. It never decreases.
     offset_ms: u64,
 }
 
 impl Listing {
-    /// Reads the whole stream once.
+    /// Builds the listing by scanning the whole stream.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a stream row has an invalid summary.
     pub fn load(views: &Views) -> Result<Listing> {
         let snapshot = views.reader.snapshot()?;
         let counts = snapshot.counts()?;
@@ -77,7 +81,8 @@ impl Listing {
                 }
                 let summary = Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")?;
                 if row.is_notice() && listing.get(row.record).is_none() {
-                    // Its record is gone. Feeds go on saying so of one that was erased.
+                    // The record no longer exists. Keep a hidden row if it was erased, so that feeds still report the
+                    // erasure.
                     if event_type(row.kind).is_some_and(EventType::is_retraction) {
                         listing.upsert(row.record, row.position, row.received, summary);
                         listing.hide(&row.record);
@@ -85,7 +90,8 @@ impl Listing {
                     continue;
                 }
                 listing.upsert(row.record, row.position, row.received, summary);
-                // What is past the end of its log, or beside a log, and cannot be read was taken back without a word.
+                // An unreadable entry past the end of a revoked log, or an unreadable stray, is retracted without an
+                // event. Such records must be checked against their documents too.
                 let may_be_past = || match ends.get(&row.log) {
                     Some(end_seq) => row.seq.0 >= *end_seq,
                     None => !ends.is_empty() && !logs.contains(&row.log),
@@ -100,7 +106,7 @@ impl Listing {
             }
         }
         for record in retracted {
-            // A document that cannot be read says nothing; then the record is listed as its last change was told.
+            // If the document is unreadable, keep the summary of the record's latest event.
             let document = snapshot.document(record).ok().flatten();
             let Some(row) =
                 document.and_then(|row| DocumentRow::decode(&views.origins.open_document(&row).ok()??).ok())
@@ -121,13 +127,13 @@ impl Listing {
         WallMs(self.offset_ms.saturating_add(position.0))
     }
 
-    /// Where the row of a record is, unless that is pruned.
+    /// Returns the index of `record` in `rows`, or `None` if it is unknown or pruned.
     fn slot(&self, record: &RecordId) -> Option<usize> {
         let found = self.slots.find(self.hasher.hash_one(record), |place| self.rows[*place as usize].record == *record);
         found.map(|place| *place as usize)
     }
 
-    /// Adds the row of a record that has none.
+    /// Appends the row of a record that is not in the listing.
     fn push(&mut self, row: ListRow) {
         let slot = u32::try_from(self.rows.len()).expect("listing should have fewer than 2^32 rows");
         self.rows.push(row);
@@ -135,12 +141,12 @@ impl Listing {
         self.slots.insert_unique(hash_of(&slot), slot, hash_of);
     }
 
-    /// All rows, hidden ones too.
+    /// Returns all rows that are not pruned, including hidden rows.
     pub fn all(&self) -> impl Iterator<Item = &ListRow> {
         self.rows.iter().filter(|row| !row.is_pruned)
     }
 
-    /// A record is pruned. Rows are moved together once most of them are.
+    /// Removes a pruned record. The rows are compacted once more than three quarters of them are pruned.
     pub fn remove(&mut self, record: &RecordId) {
         let is_match = |slot: &u32| self.rows[*slot as usize].record == *record;
         let Ok(found) = self.slots.find_entry(self.hasher.hash_one(record), is_match) else { return };
@@ -152,7 +158,7 @@ impl Listing {
         }
     }
 
-    /// A record was created or changed at a position. Positions come in order.
+    /// Inserts or updates the row of a record that changed at `position`. Calls must be in position order.
     pub fn upsert(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
         let added = self.advance_added(position, at);
         match self.slot(&record) {
@@ -178,32 +184,32 @@ impl Listing {
         }
     }
 
-    /// What a record is now, whatever its last change was told as.
+    /// Replaces the summary of `record` with its current one, which may differ from that of its latest event.
     fn set_summary(&mut self, record: &RecordId, summary: Summary) {
         if let Some(slot) = self.slot(record) {
             self.rows[slot].summary = summary;
         }
     }
 
-    /// A record is shown no longer. Should it be again, it stands where it stood, as it would after a restart.
+    /// Hides `record`. Its row stays in place, so that it reappears in the same order as it would after a restart.
     pub fn hide(&mut self, record: &RecordId) {
         if let Some(slot) = self.slot(record) {
             self.rows[slot].is_hidden = true;
         }
     }
 
-    /// One record, if it is shown.
+    /// Returns the row of `record` if it is visible.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
         self.slot(&record).map(|slot| &self.rows[slot]).filter(|row| !row.is_hidden)
     }
 
-    /// Rows created before a position, newest first.
+    /// Returns the visible rows created before `before`, newest first.
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));
         self.rows[..end].iter().rev().filter(|row| !row.is_hidden)
     }
 
-    /// Rows created after a position, oldest first.
+    /// Returns the visible rows created after `after`, oldest first.
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let start = after.map_or(0, |after| self.rows.partition_point(|row| row.created <= after));
         self.rows[start..].iter().filter(|row| !row.is_hidden)

@@ -1,4 +1,4 @@
-//! What working out changes comes to, counted.
+//! Prometheus metrics of the projector.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,42 @@ use vatra_model::MemberCode;
 
 use crate::quarantine::Reason;
 
-/// Why a change has no effect.
+/// Label set: the reason a change was quarantined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByReason {
     reason: &'static str,
 }
 
-/// Whose changes have none.
+/// Label set: the member whose changes were quarantined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ByMember {
     member: String,
 }
 
-/// Counters of a projector; clones count together.
+/// The metrics of a projector. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct ProjectorMetrics {
-    /// Entries that took longer to work out than one may.
+    /// Entries that exceeded the per-entry time budget.
     pub slow_entries: Counter,
-    /// Changes that have no effect, by reason.
+    /// Changes quarantined since startup, by reason.
     pub quarantined: Family<ByReason, Counter>,
-    /// Changes of each member that have no effect, those of before this start too.
+    /// Changes in quarantine, by member, including those from before startup.
     pub quarantine: Family<ByMember, Gauge>,
-    /// Changes that wait for their record's repair.
+    /// Changes deferred until their record is repaired.
     pub deferred: Counter,
-    /// Changes of a newer version than this node.
+    /// Changes in a format newer than this node supports.
     pub newer: Counter,
-    /// Changes that a revocation took back after readers were told of them.
+    /// Changes retracted after subscribers were notified of them.
     pub retracted: Counter,
-    /// Panics caught; any is a fault.
+    /// Panics caught. Every panic is a bug.
     pub panics: Counter,
 }
 
 impl ProjectorMetrics {
-    /// Names the counters in a registry. Those of a fixed set of labels are there from the start, with 0: a rise from
-    /// nothing is no rise to whoever reads the numbers.
+    /// Registers the metrics with `registry`.
+    ///
+    /// Counters with a fixed label set are initialised to 0, because a monitoring system cannot detect an increase in a
+    /// series that did not exist before.
     pub fn register(&self, registry: &mut Registry) {
         for reason in Reason::ALL {
             self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc_by(0);
@@ -66,7 +68,7 @@ impl ProjectorMetrics {
         registry.register("vatra_panics", "Panics caught", self.panics.clone());
     }
 
-    /// Shows how many changes of each member have no effect.
+    /// Sets the quarantine gauge of each member.
     pub fn set_quarantine_counts(&self, by_member: BTreeMap<MemberCode, u64>) {
         for (member, count) in by_member {
             let label = ByMember { member: member.to_string() };
@@ -74,7 +76,7 @@ impl ProjectorMetrics {
         }
     }
 
-    /// Counts a change without effect.
+    /// Counts one quarantined change.
     pub fn count_quarantined(&self, reason: Reason) {
         self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc();
     }

@@ -1,4 +1,4 @@
-//! Batches written where no thread does it: to a store that no node has open, and in simulated nodes.
+//! Synchronous projection, for offline stores and simulated nodes.
 
 use vatra_model::{NodeKey, WallMs};
 use vatra_replica::Batch;
@@ -8,14 +8,16 @@ use crate::error::Context;
 use crate::projector::Projector;
 use crate::{ProjectionError, Result};
 
-/// Commits that one batch and what follows from it may take.
+/// Maximum number of commits for one batch and its follow-up work.
 const COMMITS_MAX: usize = 100_000;
 
 impl Projector {
-    /// Works a batch out, writes it, and does all that it makes necessary. Its changes count as received `now`.
+    /// Projects and commits `batch`, then runs all follow-up work to completion.
+    ///
+    /// `me` is this node's key. The changes are recorded as received at `now`.
     ///
     /// # Errors
-    /// The store cannot be read or written.
+    /// Fails if the store cannot be read or written, or if the follow-up work does not terminate.
     pub fn write(&mut self, store: &mut Store, batch: &Batch, me: NodeKey, now: WallMs) -> Result<()> {
         let follow_up = Batch { hlc: batch.hlc, ..Batch::default() };
         let mut current = batch;

@@ -1,4 +1,6 @@
-//! Who writes which log, for everyone who reads: replaced as a whole when a log is added.
+//! Registry of log origins, forks, revocations and erasures, shared by all readers.
+//!
+//! The log and fork maps are copy-on-write: an update replaces the whole map.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -14,32 +16,32 @@ use vatra_store::Snapshot;
 
 use crate::error::Result;
 
-/// The writer of a log.
+/// The node that writes a log.
 #[derive(Clone, Debug)]
 pub struct OriginInfo {
-    /// Whose node it is.
+    /// The member that owns the node.
     pub member: MemberCode,
-    /// Its key.
+    /// The node's public key.
     pub node: NodeKey,
-    /// The log as others are told of it.
+    /// The descriptor that identifies the log to peers.
     pub descriptor: LogDescriptor,
     key: OnceLock<Arc<SealedLog>>,
 }
 
 impl OriginInfo {
-    /// Whether the log is for an audience.
+    /// Returns whether the log is sealed for an audience.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         self.descriptor.audience != AudienceId::FEDERATION
     }
 
-    /// Whether the log is sealed and this node lacks its key.
+    /// Returns whether the log is sealed and this node does not have its key.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.is_sealed() && self.key().is_none()
     }
 
-    /// The key of a sealed log that this node reads.
+    /// Returns the log key, if the log is sealed and this node can decrypt it.
     #[must_use]
     pub fn key(&self) -> Option<&Arc<SealedLog>> {
         self.key.get()
@@ -50,24 +52,24 @@ impl OriginInfo {
     }
 }
 
-/// All logs of the store.
+/// The origins of all logs in the store.
 #[derive(Default)]
 pub struct Origins {
     logs: RwLock<Arc<BTreeMap<LogId, Arc<OriginInfo>>>>,
-    /// Where logs are forked.
+    /// The sequence number at which each forked log forks.
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
-    /// The charter in force, if it revokes any key.
+    /// The current charter, if it revokes any key.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
-    /// The sealed logs of strays, by the names under which these are stored.
+    /// Maps the storage ID of each sealed stray to the log that it belongs to.
     sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
     erasure_ledger: RwLock<ErasureLedger>,
 }
 
 impl Origins {
-    /// The logs of a store; sealed ones are closed.
+    /// Loads the logs of a store. Sealed logs start without their keys.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn load(snapshot: &Snapshot) -> Result<Origins> {
         let mut rows: BTreeMap<LogId, LogRow> = BTreeMap::new();
         for (log, row) in snapshot.log_rows()?.rows {
@@ -78,7 +80,7 @@ impl Origins {
         Ok(origins)
     }
 
-    /// What is erased and pruned, as of the last commit.
+    /// Returns the erased and pruned changes as of the last commit.
     pub fn erasure_ledger(&self) -> ErasureLedger {
         self.erasure_ledger.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -87,7 +89,9 @@ impl Origins {
         std::mem::replace(&mut self.erasure_ledger.write().unwrap_or_else(PoisonError::into_inner), ledger)
     }
 
-    /// Masks the record of a sealed change for a statement, or unmasks it: from its id a relay could guess what it was about.
+    /// Masks the record ID of a sealed change for use in a statement. Applying the mask again unmasks the ID.
+    ///
+    /// Without the mask, a relay could guess the record's subject from its ID.
     pub fn masked_record(&self, change: &ChangeRef, mut record: RecordId) -> RecordId {
         if let Some(key) = self.key_of(&change.log) {
             record
@@ -99,12 +103,12 @@ impl Origins {
         record
     }
 
-    /// All sealed logs.
+    /// Returns all sealed logs.
     pub fn sealed(&self) -> Vec<(LogId, Arc<OriginInfo>)> {
         self.all().iter().filter(|(_, origin)| origin.is_sealed()).map(|(log, origin)| (*log, origin.clone())).collect()
     }
 
-    /// The key for entries that are stored under a name, if they are sealed and this node reads them.
+    /// Returns the key for entries stored under the ID `stored`, if they are sealed and this node can decrypt them.
     pub fn key_of(&self, stored: &LogId) -> Option<Arc<SealedLog>> {
         let of_stray = || self.get(self.sealed_strays.read().unwrap_or_else(PoisonError::into_inner).get(stored)?);
         self.get(stored).or_else(of_stray)?.key().cloned()
@@ -114,7 +118,7 @@ impl Origins {
         self.sealed_strays.write().unwrap_or_else(PoisonError::into_inner).insert(stored, log);
     }
 
-    /// Adds logs; their certificates were checked before they were stored.
+    /// Adds logs that are not yet known. Their certificates must have been verified already.
     pub fn add<'r>(&self, rows: impl IntoIterator<Item = (&'r LogId, &'r LogRow)>) {
         let known = self.all();
         let mut added = BTreeMap::new();
@@ -139,7 +143,7 @@ impl Origins {
         }
     }
 
-    /// Notes where logs are forked; of several places of one log the lowest counts.
+    /// Records forks. If a log has several, the lowest sequence number is kept.
     pub fn set_forks<'f>(&self, forks: impl IntoIterator<Item = &'f CheckedFork>) {
         let mut forks = forks.into_iter().peekable();
         if forks.peek().is_none() {
@@ -153,31 +157,31 @@ impl Origins {
         *self.forks.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(all);
     }
 
-    /// Where logs are forked.
+    /// Returns the sequence number at which each forked log forks.
     pub fn forks(&self) -> Arc<BTreeMap<LogId, u64>> {
         self.forks.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// A charter is in force: what it revokes ends the logs of these keys.
+    /// Applies the revocations of `charter`, which end the logs of the revoked keys.
     pub fn apply_charter(&self, charter: &Charter) {
         if charter.has_revocations() {
             *self.revoking_charter.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(charter.clone()));
         }
     }
 
-    /// Whether any log may be ended by a revocation.
+    /// Returns whether the charter revokes any key, and so may end a log.
     pub fn has_revocations(&self) -> bool {
         self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Where a revocation ends a log, if its key is revoked.
+    /// Returns the point at which a revocation ends `log`, or `None` if its key is not revoked.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).clone()?;
         let writer = self.get(log)?;
         charter.log_end(writer.member, &writer.node, log)
     }
 
-    /// All logs of revoked keys, and where they end.
+    /// Returns every log of a revoked key, with its end.
     pub fn revoked_logs(&self) -> Vec<(LogId, LogEnd)> {
         if !self.has_revocations() {
             return Vec::new();
@@ -185,12 +189,12 @@ impl Origins {
         self.all().keys().filter_map(|log| Some((*log, self.end_of(log)?))).collect()
     }
 
-    /// The writer of a log, if the log is known.
+    /// Returns the origin of `log`, if the log is known.
     pub fn get(&self, log: &LogId) -> Option<Arc<OriginInfo>> {
         self.all().get(log).cloned()
     }
 
-    /// A log as others are told of it.
+    /// Returns the descriptor of `log`, if the log is known.
     pub fn descriptor(&self, log: &LogId) -> Option<LogDescriptor> {
         self.get(log).map(|info| info.descriptor.clone())
     }

@@ -1,9 +1,9 @@
-//! Changes without a place in the stream: those that wait for what they rest on, and those of records that cannot be
-//! shown yet.
+//! Index of pending changes, which have no stream position yet.
 //!
-//! A small row names each, under the one thing that it waits for. When that has come, the row tells where the change
-//! is, and the change has its turn: it takes effect, or waits under the next thing that is missing. So what waits costs
-//! nothing until then, and what one member lets wait never stands before what another does.
+//! A change is pending if one of its causal dependencies is missing, or if its record is not visible yet. Each pending
+//! change has a small index row, keyed by the single dependency that it waits for. When that dependency arrives, the
+//! row locates the change, which is then either applied or indexed under its next missing dependency. A pending change
+//! therefore costs nothing until then, and one member's pending changes never block another member's.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,61 +15,61 @@ use vatra_store::{ReadError, Snapshot, StreamRow};
 use crate::Result;
 use crate::views::{DecodedEntry, Views};
 
-/// What the keys of these rows begin with.
+/// Key prefix of pending-change rows.
 const PREFIX: &[u8] = b"waits/";
-/// What they began with in stores of version 0.1, which did not say for what each waits.
+/// Key prefix used by version 0.1, whose keys did not include the dependency.
 const LEGACY_PREFIX: &[u8] = b"pending/";
-/// Pending changes of one record that are looked at when it is made anew.
+/// Maximum number of pending changes that are read at once, for example to rebuild a record.
 pub(crate) const PENDING_READ_MAX: usize = 4096;
-/// Stands in a key for the record's create, or for a repair of the record.
+/// Placeholder dependency in a key: the change waits for the record's create, or for the record to be repaired.
 const RECORD_DEPENDENCY: ChangeId = ChangeId([0; 16]);
 
-/// A change without a place in the stream.
+/// A change that has no stream position yet.
 #[derive(Clone)]
 pub struct PendingChange {
-    /// The entry that holds it.
+    /// The entry that contains the change.
     pub entry: Arc<DecodedEntry>,
-    /// Its place in the entry.
+    /// The index of the change in the entry.
     pub index: u16,
-    /// The section that it edits.
+    /// The section that the change edits.
     pub section: SectionId,
-    /// Its id.
+    /// The change ID.
     pub id: ChangeId,
 }
 
-/// Where the bytes of a pending change are.
+/// The location of a change in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeLocation {
-    /// The log, or the name of a stray.
+    /// The log ID, or the storage ID of a stray.
     pub log: LogId,
-    /// The entry in it.
+    /// The sequence number of the entry.
     pub seq: Seq,
-    /// The change in that.
+    /// The index of the change in the entry.
     pub index: u16,
 }
 
 impl ChangeLocation {
-    /// Of what a row of the stream tells.
+    /// Returns the location of the change that a stream row refers to.
     pub fn of(row: &StreamRow) -> ChangeLocation {
         ChangeLocation { log: row.log, seq: row.seq, index: row.change_index }
     }
 }
 
 impl PendingChange {
-    /// Where its bytes are.
+    /// Returns the location of the change in the store.
     pub fn location(&self) -> ChangeLocation {
         let header = &self.entry.entry.header;
         ChangeLocation { log: self.entry.stored, seq: header.seq, index: self.index }
     }
 }
 
-/// The key of the row of a change that waits for something.
+/// Returns the index key of the change at `location`, which waits for `dependency`.
 pub fn key(record: RecordId, dependency: MissingDependency, location: ChangeLocation) -> Vec<u8> {
     let tail = [&location.log.0[..], &location.seq.0.to_be_bytes(), &location.index.to_be_bytes()].concat();
     [&prefix(record, dependency)[..], &tail].concat()
 }
 
-/// What the keys of all changes of a record begin with that wait for one thing.
+/// Returns the key prefix of all changes of `record` that wait for `dependency`.
 pub fn prefix(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
     let dep = match dependency {
         MissingDependency::Create => RECORD_DEPENDENCY,
@@ -78,10 +78,10 @@ pub fn prefix(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
     [PREFIX, &record.0, &dep.0].concat()
 }
 
-/// Keys and places of pending changes, and whether there are more.
+/// Index keys and locations of pending changes, and whether more exist.
 pub type PendingPage = (Vec<(Vec<u8>, ChangeLocation)>, bool);
 
-/// The changes of a record that wait for one thing.
+/// Returns up to `max` changes of `record` that wait for `dependency`.
 pub fn waiting_for(
     snapshot: &Snapshot,
     record: RecordId,
@@ -89,6 +89,7 @@ pub fn waiting_for(
     max: usize,
 ) -> Result<PendingPage, ReadError> {
     let (mut rows, mut has_more) = read_rows(snapshot, &prefix(record, dependency), max)?;
+    // Legacy keys name no dependency, so they are treated as waiting for the record.
     if dependency == MissingDependency::Create && !has_more {
         let (old, has_more_legacy) = read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max - rows.len())?;
         rows.extend(old);
@@ -97,21 +98,21 @@ pub fn waiting_for(
     Ok((rows, has_more))
 }
 
-/// The places of a record's pending changes, at most some thousands of them.
+/// Returns the locations of the pending changes of `record`: at most 4,096 for each key format.
 pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
     rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), PENDING_READ_MAX)?.0);
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
-/// The places of all pending changes, at most some thousands of them.
+/// Returns the locations of the pending changes of all records: at most 4,096 for each key format.
 pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
     let mut rows = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?.0;
     rows.extend(read_rows(snapshot, LEGACY_PREFIX, PENDING_READ_MAX)?.0);
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
-/// Keys of a record's rows, up to a number.
+/// Returns the index keys of the pending changes of `record`: at most `max` for each key format.
 pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec<u8>>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;
     rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max)?.0);
@@ -120,27 +121,30 @@ pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec
 
 fn read_rows(snapshot: &Snapshot, prefix: &[u8], max: usize) -> Result<PendingPage, ReadError> {
     let page = snapshot.index_with_prefix(prefix, None, max)?;
-    // What stands in the key is whole even if the empty value's checksum is not.
+    // Include rows with a checksum mismatch: the key holds all the data, and the value is empty.
     let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
     let keys = page.rows.into_iter().map(|(key, _)| key).chain(corrupt);
     let rows = keys.filter_map(|key| parse(&key).map(|location| (key, location))).collect();
     Ok((rows, page.has_more))
 }
 
-/// What the keys of rows begin with that name what has come although not all that waited for it had its turn.
+/// Key prefix of backlog rows. Each names a dependency that has arrived but still has pending changes to apply.
 const BACKLOG_PREFIX: &[u8] = b"backlog/";
 
-/// The key of the row of a backlog.
+/// Returns the key of the backlog row for `dependency` of `record`.
 pub fn backlog_key(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
     [BACKLOG_PREFIX, &prefix(record, dependency)[PREFIX.len()..]].concat()
 }
 
-/// Backlogs that an earlier process left, as many as one page holds; each that is worked off makes room for others.
+/// Loads the backlog left by an earlier process, up to one page. Processed rows are deleted, so a later load returns
+/// the next ones.
 pub fn load_backlog(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     dependencies(snapshot, BACKLOG_PREFIX)
 }
 
-/// What pending changes wait for, as many as one page holds. It may have come while a sealing key was away.
+/// Returns the dependencies of pending changes, up to one page.
+///
+/// Any of them may have arrived while a sealing key was unavailable.
 pub fn awaited_dependencies(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     dependencies(snapshot, PREFIX)
 }
@@ -158,19 +162,19 @@ fn dependencies(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<(RecordId
     Ok(page.rows.iter().filter_map(|(key, _)| parse(key)).collect())
 }
 
-/// Reads a pending change.
+/// Reads the pending change at `location`.
 pub fn read(views: &Views, snapshot: &Snapshot, location: ChangeLocation) -> Result<PendingChange> {
     from_entry(views.entry(snapshot, location.log, location.seq)?, location.index)
 }
 
-/// A pending change of an entry at hand.
+/// Returns change `index` of an already decoded entry as a pending change.
 pub fn from_entry(entry: Arc<DecodedEntry>, index: u16) -> Result<PendingChange> {
     let section = section_of(&entry.change(index)?);
     let id = entry.change_id(index);
     Ok(PendingChange { entry, index, section, id })
 }
 
-/// The section that a change writes.
+/// Returns the section that `change` writes.
 pub fn section_of(change: &vatra_model::Change) -> SectionId {
     match change {
         vatra_model::Change::Edit(edit) => edit.section,
@@ -178,7 +182,7 @@ pub fn section_of(change: &vatra_model::Change) -> SectionId {
     }
 }
 
-/// The place at the end of a key.
+/// Parses the change location at the end of an index key.
 pub(crate) fn parse(key: &[u8]) -> Option<ChangeLocation> {
     const LOCATION_BYTES: usize = 26;
     let (_, tail) = key.split_at_checked(key.len().checked_sub(LOCATION_BYTES)?)?;

@@ -1,7 +1,8 @@
-//! From a batch of accepted entries to one commit: rows, positions, views, digest, events.
+//! Projection of accepted entries into store rows, stream positions, views, the digest and events.
 //!
-//! Most alerts are never edited; they go straight from their fields to a view, and only an edited record gets a
-//! document row. Within one batch a record may be touched several times, so what was worked out is kept at hand.
+//! A batch is projected in one or more chunks, each of which fits in one commit. Most alerts are never edited, so their
+//! view is built directly from the create, and only edited records get a document row. A record may change several
+//! times within a chunk, so its intermediate state is cached until the chunk is complete.
 
 mod apply;
 mod backlog;
@@ -50,134 +51,142 @@ pub use retraction::revoked_log_ends;
 use retraction::{RETRACTED_MAX, RetractionProgress};
 use round::Round;
 
-/// Changes after which one commit takes no further entry.
+/// Number of changes after which a chunk accepts no further entries.
 const CHUNK_CHANGES: usize = 2048;
-/// Bytes of entries and documents after which one commit takes no further entry.
+/// Size in bytes of entries and documents after which a chunk accepts no further entries.
 const CHUNK_BYTES: usize = 16 << 20;
-/// Changes that waited and have their turn in one commit; more have it in the next.
+/// Maximum number of pending changes that one chunk applies. The rest stay in the backlog.
 const CHUNK_UNBLOCKED_MAX: usize = if cfg!(test) { 320 } else { 1024 };
-/// Bytes of documents in one commit; records beyond it are left to be made anew from their changes.
+/// Maximum size in bytes of the documents in one chunk. Further records are stored without their state, and are rebuilt
+/// from their changes when read.
 const CHUNK_DOCUMENT_BYTES_MAX: usize = 40 << 20;
-/// Changes that may panic in one commit before the fault is taken to lie elsewhere.
+/// Maximum number of changes that may panic in one chunk. Beyond that, the cause is assumed to lie elsewhere and the
+/// panic is propagated.
 const PANICS_MAX: usize = 16;
-/// Time that one entry may take; what takes longer is counted, and is no reason to judge it otherwise.
+/// Time after which an entry is counted as slow. This only affects metrics, never the result.
 const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_millis(50);
 
-// With one more entry, each change of which may be a part's whose alert is told of too, all still fits a commit.
+// A full chunk plus one more entry must fit in a commit, even if each change of that entry belongs to a part and so
+// adds a notice for its alert.
 const _: () = assert!(
     CHUNK_CHANGES + CHUNK_UNBLOCKED_MAX + RETRACTED_MAX + 2 * vatra_model::limits::ENTRY_CHANGES_MAX
         <= vatra_store::COMMIT_CHANGES_MAX
 );
 
-/// Where each change of this node's own entries stands.
+/// The stream position of each change in this node's own entries.
 pub type Positions = HashMap<ChangeAddress, StoredChange>;
 
-/// What a part of a batch comes to.
+/// The result of projecting one chunk of a batch.
 pub struct ProjectedChunk {
-    /// What is to be written.
+    /// The rows to write.
     pub commit: Commit,
-    /// The first entry of the batch that is not in the commit.
+    /// The index of the first batch entry that is not in this chunk.
     pub next_entry: usize,
-    /// Where each effective change of this node's own entries stands.
+    /// The stream position of each effective change in this node's own entries.
     pub positions: Positions,
-    /// What readers learn once the commit is durable.
+    /// The events to publish once the commit is durable.
     pub events: Vec<StoredEvent>,
-    /// What lists know of the records that changed.
+    /// Listing updates for the records that changed.
     pub list_updates: Vec<(RecordId, Position, Summary)>,
-    /// Changes that have no effect.
+    /// The changes that were quarantined.
     pub quarantined: Vec<QuarantinedChange>,
-    /// The state after the batch.
+    /// The store state after this chunk.
     pub state: StateRow,
-    /// How far the rows of logs tell that they go, once the commit is durable.
+    /// The height stored in each log row once the commit is durable.
     heights: Vec<(LogId, u64)>,
-    /// What has come although not all that waited for it had its turn, and what is no longer of that kind.
+    /// Backlog updates by dependency: `true` if changes waiting on it remain to be applied.
     backlog: BTreeMap<(RecordId, MissingDependency), bool>,
     hashes: Vec<EntryHash>,
-    /// An entry that could not be read was put back.
+    /// Whether the chunk restores an entry that was unreadable.
     pub has_repairs: bool,
-    /// Records that are shown no longer.
+    /// Records that are no longer visible.
     pub hidden: Vec<RecordId>,
-    /// Records that are gone without a word to readers.
+    /// Records that were removed without an event.
     pub pruned: Vec<RecordId>,
-    /// All that is erased and pruned, if the batch has new statements.
+    /// The complete set of erased and pruned changes, if the batch contains new statements.
     erasure_ledger: Option<ErasureLedger>,
-    /// The step of dropping that was done, and the one that goes on from it.
+    /// The erasure step that this chunk performed, and the step that continues it, if any.
     erasure_step: Option<(ErasureStep, Option<ErasureStep>)>,
-    /// The first of the records that the batch made to expire later.
+    /// The earliest expiry above the watermark that this chunk added.
     next_expiry: Option<Expiry>,
-    /// What is left to be taken back once the commit is durable, if that changes.
+    /// The retraction work that remains once the commit is durable, if this chunk did any.
     retraction: Option<RetractionProgress>,
     unsealed: UnsealUpdate,
 }
 
 impl ProjectedChunk {
-    /// Whether a revocation or a statement took something back, of which not all has a place in the stream.
+    /// Returns whether a revocation or a statement retracted changes. The stream may not have an event for each of
+    /// them.
     pub fn has_retractions(&self) -> bool {
         self.retraction.is_some() || !self.commit.deleted.stream.is_empty()
     }
 }
 
-/// A change of this node's own, in place.
+/// The result of storing one of this node's own changes.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredChange {
-    /// The record.
+    /// The record that the change belongs to.
     pub record: RecordId,
-    /// Its place in the stream.
+    /// The stream position of the change.
     pub position: Position,
-    /// Whether it created the record.
+    /// Whether the change created the record.
     pub is_new: bool,
 }
 
-/// A change: log, entry, place in the entry.
+/// The address of a change: log, sequence number and index in the entry.
 pub type ChangeAddress = (LogId, Seq, u16);
 
-/// What readers were told of records that cease to count.
+/// Progress of expiry notices.
 struct ExpiryProgress {
-    /// Up to where they were.
+    /// The point up to which subscribers have been notified.
     watermark: Expiry,
-    /// The next that is known to expire after that. At first, something may have while the node was stopped.
+    /// The next known expiry above the watermark. It starts at the lowest value, because records may have expired while
+    /// the node was stopped.
     next: Option<Expiry>,
 }
 
-/// Works batches out. Holds what the last durable commit left.
+/// Turns batches of entries into commits and events.
+///
+/// Call [`Projector::project`], write the resulting commit, then call [`Projector::after_commit`]. The projector's
+/// state reflects the last durable commit.
 pub struct Projector {
-    /// Reads what was written.
+    /// Read access to the projected data.
     pub views: Arc<Views>,
-    /// What it counts.
+    /// The projector's metrics.
     pub metrics: ProjectorMetrics,
-    /// Changes without effect.
+    /// The changes that have no effect.
     pub quarantine: Arc<Quarantine>,
-    /// Which entry is under work.
+    /// Records the entry being processed, for poison-entry detection.
     pub crash_marker: CrashMarker,
-    /// Packs entries for the store.
+    /// Compresses entries for the store.
     pub packer: Packer,
-    /// State as of the last durable commit.
+    /// The store state as of the last durable commit.
     pub state: StateRow,
-    /// The present incarnation.
+    /// The current incarnation.
     pub incarnation: IncarnationRow,
-    /// What has come although not all that waited for it had its turn.
+    /// Dependencies that have arrived but still have pending changes to apply.
     pub backlog: BTreeSet<(RecordId, MissingDependency)>,
     expiry: ExpiryProgress,
     removal_work: RemovalWork,
-    /// How far the rows of logs tell that they go.
+    /// The height stored in each log row.
     heights: BTreeMap<LogId, u64>,
     sealed_logs: UnsealState,
 }
 
-/// What has yet to leave the views.
+/// Outstanding work that removes changes from the views.
 #[derive(Default)]
 struct RemovalWork {
-    /// By revocations.
+    /// Work caused by key revocations.
     retraction: RetractionProgress,
-    /// By erasures and checkpoints.
+    /// Work caused by erasure statements and retention checkpoints.
     erasure: ErasureQueue,
 }
 
 impl Projector {
-    /// The projector of an opened store, as the last commit left it, under a charter.
+    /// Restores the projector's state from the last commit of a store, and applies `charter`.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn open(
         reader: &Reader,
         incarnation: IncarnationRow,
@@ -197,7 +206,7 @@ impl Projector {
         Ok(projector)
     }
 
-    /// A projector with nothing in its backlog.
+    /// Creates a projector with an empty backlog.
     pub fn new(
         views: Arc<Views>,
         metrics: ProjectorMetrics,
@@ -222,10 +231,18 @@ impl Projector {
         }
     }
 
-    /// Works out a batch from one of its entries on, as far as one commit can hold it, at the node `me`; `next` is the store's next position, and
-    /// `now` by this node's clock. Nothing is remembered until
-    /// [`Projector::after_commit`]. A change that makes this code panic is held back, so that it cannot keep the rest of its
-    /// log away.
+    /// Projects the entries of `batch` from index `from`, up to the capacity of one commit.
+    ///
+    /// `me` is this node's key, `next` is the store's next stream position and `now` is the local time. The result is
+    /// not recorded in the projector until [`Projector::after_commit`] is called. A change that causes a panic is
+    /// quarantined, so that it cannot block the rest of its log.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    ///
+    /// # Panics
+    /// Propagates a panic that cannot be attributed to a change, or that occurs after too many others in the same
+    /// chunk.
     pub fn project(
         &mut self,
         batch: &Batch,
@@ -236,7 +253,7 @@ impl Projector {
     ) -> Result<ProjectedChunk> {
         let mut skipped = BTreeSet::new();
         loop {
-            // Nothing but the packer outlives a panic: the round is thrown away as a whole.
+            // Unwinding is safe here: the round is discarded as a whole, and the packer is replaced below.
             let result = catch_unwind(AssertUnwindSafe(|| self.project_chunk(batch, from, me, (next, now), &skipped)));
             self.crash_marker.end();
             match result {
@@ -296,7 +313,7 @@ impl Projector {
         self.finish(round)
     }
 
-    /// The commit is durable.
+    /// Updates the projector's state. Call this once the commit of `projected` is durable.
     pub fn after_commit(&mut self, projected: &ProjectedChunk) {
         self.state = projected.state;
         self.after_removal(projected);
@@ -331,7 +348,7 @@ impl Projector {
         }
     }
 
-    /// Whether something is left to be done beside what comes in.
+    /// Returns whether background work remains. If so, call [`Projector::project`] with an empty batch.
     pub fn has_work(&self) -> bool {
         !self.backlog.is_empty()
             || self.sealed_logs.has_work()
@@ -350,7 +367,7 @@ impl Projector {
         let stored = if is_stray { stray_log(header.log, hash) } else { header.log };
         round.out.commit.entries.push(EntryRow { log: stored, seq: header.seq, bytes });
         let decoded = Arc::new(DecodedEntry { entry: checked.entry().clone(), hash, stored, origin });
-        // An entry whose row is there had its effects when that was written.
+        // If a corrupt row exists for this entry, its changes were applied when that row was written.
         let is_corrupt = || matches!(round.snapshot.entry(stored, header.seq), Err(ReadError::Corrupt(_)));
         let is_repair = round.batch.repaired.contains(&hash) || (is_corrupt() && was_applied(round, &decoded));
         if is_stray {
@@ -366,7 +383,7 @@ impl Projector {
         self.project_changes(round, skip_reason)
     }
 
-    /// Notes that an entry is under work, unless it may crash this program: then it says why it is held back.
+    /// Records the entry in the crash marker. Returns a quarantine reason instead if the entry may crash the process.
     fn begin_entry(&mut self, round: &mut Round<'_>, origin: &OriginInfo, hash: EntryHash) -> Option<Reason> {
         round.out.hashes.push(hash);
         if self.crash_marker.is_poison(&hash) {
@@ -375,19 +392,19 @@ impl Projector {
         if origin.node != round.me && self.quarantine.is_origin_blocked(&origin.node) {
             return Some(Reason::OriginBlocked);
         }
-        // What was just signed here is gone after a crash, so it cannot cause a second one.
+        // An entry that was just signed locally is lost in a crash, so it cannot cause a second one.
         if !round.batch.is_just_signed {
             self.crash_marker.begin(hash);
         }
         None
     }
 
-    /// Gives the changes of the round's last entry their turn.
+    /// Applies the changes of the round's last entry, or quarantines the whole entry if `skip_reason` is set.
     fn project_changes(&mut self, round: &mut Round<'_>, skip_reason: Option<Reason>) -> Result<()> {
         let entry_index = round.entries.len() - 1;
         let header = round.entries[entry_index].entry.header;
         if self.views.is_past_end(&round.entries[entry_index]) {
-            // It is kept as evidence.
+            // The entry is stored only as evidence.
             return Ok(());
         }
         if let Some(reason) = skip_reason {
@@ -411,8 +428,10 @@ impl Projector {
     }
 }
 
-/// Whether the stream tells of an entry's creates that they stood in this place: another entry for the place, of a
-/// writer that contradicts itself, creates something else.
+/// Returns whether the creates in `decoded` were already applied from the same log and sequence number.
+///
+/// This distinguishes a repaired entry from a different entry that an equivocating writer signed with the same sequence
+/// number, which creates other records.
 fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
     let (header, stored, member) = (&decoded.entry.header, decoded.stored, decoded.origin.member);
     let mut creates = (0..header.change_count).filter_map(|index| match decoded.change(index) {
@@ -421,7 +440,7 @@ fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
     });
     creates.all(|(index, record)| match round.snapshot.id(record) {
         Ok(Some(id)) if id.created.0 > 0 => match round.snapshot.stream_row(id.created) {
-            // A record may be created twice, of which the first counts.
+            // A record may be created in two logs, and only the first create is recorded.
             Ok(Some(row)) => (row.log, row.seq, row.change_index) == (stored, header.seq, index) || row.log != stored,
             _ => true,
         },
@@ -431,7 +450,7 @@ fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
     })
 }
 
-/// Lets tests see what a panic and what a crash of the process does; nothing of it is in a production build.
+/// Injects a panic or a crash for tests. Does nothing in release builds.
 fn inject_faults(_change: &Change) {
     #[cfg(test)]
     tests::inject_panic(_change);

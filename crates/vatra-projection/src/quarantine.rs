@@ -1,8 +1,8 @@
-//! Changes without effect: which, whose and why, durably and for everyone who asks.
+//! Durable record of quarantined changes, which are stored and relayed but have no effect.
 //!
-//! Most are a matter of their bytes and of what they rest on, and then every node finds the same. The others are faults
-//! of this program, which a change brought to light; they are held back and brought again by the next version, so that
-//! nodes agree again once no version with the fault is left.
+//! Most reasons depend only on a change's bytes and its dependencies, so every node reaches the same verdict. The
+//! others are bugs in this version that a change triggered. Those changes are retried by the next version, so nodes
+//! converge again once no affected version is running.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,42 +15,42 @@ use crate::Result;
 use crate::origins::Origins;
 use crate::pending::ChangeLocation;
 
-/// Changes of which the place is kept; past it they are only counted.
+/// Maximum number of quarantine rows. Further changes are only counted, unless they triggered a bug.
 const ROWS_MAX: usize = 10_000;
-/// The newest ones, which are at hand for whoever asks.
+/// Number of recent changes that are kept in memory for queries.
 const NEWEST_MAX: usize = 256;
-/// Entries of one origin that crashed this program, after which its further ones are not tried any more.
+/// Number of poison entries from one origin after which its further entries are not applied.
 const ORIGIN_CRASHES_MAX: u32 = 3;
-/// What the keys of the rows begin with.
+/// Key prefix of quarantine rows.
 const PREFIX: &[u8] = b"quarantine/";
-/// Stands for all changes of an entry.
+/// The change index that denotes all changes of an entry.
 pub const WHOLE_ENTRY: u16 = u16::MAX;
-/// This version, by which a later one knows what to try again.
+/// The version stored in each row, so that a different version knows which changes to retry.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Why a change has no effect.
+/// The reason a change is quarantined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Its bytes are no change.
+    /// The bytes do not decode to a change.
     Malformed,
-    /// It stands in a sealed log and does not open to a change.
+    /// The change is in a sealed log and does not decrypt to a valid change.
     Unreadable,
-    /// Its log is not sealed as its entry 0 says; nothing in that log has an effect.
+    /// The log is not sealed as its entry 0 declares. No change in that log has an effect.
     SealingMismatch,
-    /// Its author may not make it.
+    /// The author is not allowed to make the change.
     Rejected(RejectReason),
-    /// The record does not take it.
+    /// The record cannot accept the change.
     Quarantined(QuarantineReason),
-    /// It makes this version panic.
+    /// The change makes this version panic.
     Panicked,
-    /// It crashed this version twice.
+    /// The entry crashed this version twice.
     Crashed,
-    /// Other entries of its origin crashed this version.
+    /// Other entries from the same origin crashed this version.
     OriginBlocked,
 }
 
 impl Reason {
-    /// All of them.
+    /// All reasons.
     pub const ALL: [Reason; 16] = [
         Reason::Unreadable,
         Reason::SealingMismatch,
@@ -70,7 +70,7 @@ impl Reason {
         Reason::Quarantined(QuarantineReason::Underivable),
     ];
 
-    /// One word for it, of a fixed set.
+    /// Returns the stable name of the reason, as used in metrics and in stored rows.
     pub fn name(self) -> &'static str {
         match self {
             Reason::Malformed => "malformed",
@@ -92,32 +92,32 @@ impl Reason {
         }
     }
 
-    /// Whether it is a fault of this version, so that another may take the change.
+    /// Returns whether the reason is a bug in this version, so that another version may apply the change.
     pub fn is_bug(self) -> bool {
         matches!(self, Reason::Panicked | Reason::Crashed | Reason::OriginBlocked)
     }
 }
 
-/// A change without effect.
+/// A change that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuarantinedChange {
-    /// The log of its entry.
+    /// The log that contains the entry.
     pub log: LogId,
-    /// The entry's place in the log.
+    /// The entry's sequence number.
     pub seq: Seq,
-    /// The change's place in the entry, or [`WHOLE_ENTRY`].
+    /// The index of the change in the entry, or [`WHOLE_ENTRY`].
     pub index: u16,
-    /// Whose node signed it.
+    /// The member whose node signed the entry.
     pub member: MemberCode,
-    /// The node that signed it.
+    /// The node that signed the entry.
     pub node: NodeKey,
-    /// Why.
+    /// The reason the change is quarantined.
     pub reason: Reason,
-    /// When this node found out.
+    /// The local time at which the change was quarantined.
     pub at: WallMs,
 }
 
-/// A row as the store keeps it; its key tells the place.
+/// The value of a quarantine row. The key holds the change's location.
 #[derive(bincode::Encode, bincode::Decode)]
 struct Row {
     reason: String,
@@ -125,7 +125,7 @@ struct Row {
     version: String,
 }
 
-/// All that this node knows of changes without effect.
+/// This node's quarantined changes. Can be shared between threads.
 #[derive(Default)]
 pub struct Quarantine(Mutex<QuarantineState>);
 
@@ -134,15 +134,15 @@ struct QuarantineState {
     by_member: BTreeMap<MemberCode, u64>,
     newest: VecDeque<QuarantinedChange>,
     rows: usize,
-    /// The second in which the log was told last.
+    /// The Unix second of the last warning, used to rate-limit logging.
     last_logged_second: Option<u64>,
     crashes: BTreeMap<NodeKey, u32>,
-    /// What another version held back.
+    /// Changes that another version quarantined because of a bug.
     retries: Vec<ChangeLocation>,
 }
 
 impl Quarantine {
-    /// As the store has it.
+    /// Loads the quarantine from the store.
     pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<Quarantine, ReadError> {
         let mut state = QuarantineState::default();
         let mut after: Option<Vec<u8>> = None;
@@ -161,9 +161,9 @@ impl Quarantine {
         Ok(Quarantine(Mutex::new(state)))
     }
 
-    /// The row of a change, unless there are too many already.
+    /// Returns the index key and value for `change`, or `None` if the row limit is reached.
     pub fn row(&self, change: &QuarantinedChange) -> Option<(Vec<u8>, Vec<u8>)> {
-        // What is to be tried again must not be forgotten.
+        // Changes that must be retried are always persisted, regardless of the limit.
         if self.lock().rows >= ROWS_MAX && !change.reason.is_bug() {
             return None;
         }
@@ -171,7 +171,7 @@ impl Quarantine {
         Some((key(change.log, change.seq, change.index), codec::encode(&row)))
     }
 
-    /// These changes have no effect, durably. The log says so once a second at most.
+    /// Records changes whose quarantine is durable. Logs a warning at most once per second.
     pub fn add(&self, changes: &[QuarantinedChange]) {
         let mut state = self.lock();
         for change in changes {
@@ -186,22 +186,22 @@ impl Quarantine {
         }
     }
 
-    /// Whether entries of this node are not tried any more.
+    /// Returns whether entries from `node` are no longer applied because too many of them crashed the process.
     pub fn is_origin_blocked(&self, node: &NodeKey) -> bool {
         self.lock().crashes.get(node).is_some_and(|crashes| *crashes >= ORIGIN_CRASHES_MAX)
     }
 
-    /// What another version held back, once.
+    /// Takes the changes that another version quarantined because of a bug. A second call returns none.
     pub fn take_retries(&self) -> Vec<ChangeLocation> {
         std::mem::take(&mut self.lock().retries)
     }
 
-    /// How many changes of each member have no effect; of an entry that is held back as a whole, one is counted.
+    /// Returns the number of quarantined changes per member. A wholly quarantined entry counts as one.
     pub fn by_member(&self) -> BTreeMap<MemberCode, u64> {
         self.lock().by_member.clone()
     }
 
-    /// The newest changes without effect, newest first.
+    /// Returns the most recently quarantined changes (at most 256), newest first.
     pub fn newest(&self) -> Vec<QuarantinedChange> {
         self.lock().newest.iter().take(NEWEST_MAX).cloned().collect()
     }
@@ -223,7 +223,7 @@ impl QuarantineState {
         }
         let (member, node) = (origin.member, origin.node);
         self.insert(QuarantinedChange { log, seq, index, member, node, reason, at: row.at });
-        // Rows come in the order of their logs; the newest are found when all are there.
+        // Rows are ordered by log, not by time. Sort before truncating, so that the newest are kept.
         if self.newest.len() >= 2 * NEWEST_MAX {
             self.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
             self.newest.truncate(NEWEST_MAX);
@@ -241,7 +241,7 @@ impl QuarantineState {
     }
 }
 
-/// The key of the row of a change.
+/// Returns the index key of a quarantined change.
 pub fn key(log: LogId, seq: Seq, index: u16) -> Vec<u8> {
     [PREFIX, &log.0, &seq.0.to_be_bytes(), &index.to_be_bytes()].concat()
 }

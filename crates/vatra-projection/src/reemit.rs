@@ -1,21 +1,24 @@
-//! Events that are told again. Readers of the stream go past an event whose entry cannot be read; once the entry is put back,
-//! all its events are told again, so that damage leaves no hole in a subscription (P7 in docs/promises.md).
+//! Queue of events to re-emit after a repair.
+//!
+//! Stream readers skip an event whose entry is unreadable. Once the entry is repaired, all its events are re-emitted,
+//! so that corruption leaves no gap in a subscription (P7 in docs/concepts/guarantees.md).
 
 use vatra_model::Position;
 use vatra_store::{ReadError, Snapshot};
 
 use crate::Result;
 
-/// What the keys of the rows begin with that say which events are due; the position follows.
+/// Key prefix of the queue's rows. The stream position follows.
 const PREFIX: &[u8] = b"again/";
 
-/// The key of the row that says that the event at a position is due.
+/// Returns the index key that queues the event at `position` for re-emission.
 pub fn key(position: Position) -> Vec<u8> {
     [PREFIX, &position.0.to_be_bytes()].concat()
 }
 
-/// Events that are due after a position, lowest first, at most so many, and whether there are more. A damaged row is as
-/// good as a whole one: its key says all.
+/// Returns up to `max` queued positions after `after`, in ascending order, and whether more exist.
+///
+/// Rows with a checksum mismatch are included, because the key holds all the data.
 pub fn due(snapshot: &Snapshot, after: Position, max: usize) -> Result<(Vec<Position>, bool), ReadError> {
     let page = snapshot.index_with_prefix(PREFIX, Some(&key(after)), max)?;
     let position = |key: &[u8]| Some(Position(u64::from_be_bytes(key.strip_prefix(PREFIX)?.try_into().ok()?)));

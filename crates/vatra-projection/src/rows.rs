@@ -1,4 +1,4 @@
-//! Small rows that every commit or start renews.
+//! Meta rows that are updated by commits or at startup.
 
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::{Hlc, Incarnation, WallMs, codec};
@@ -6,54 +6,54 @@ use vatra_store::{MetaKey, Reader};
 
 use crate::Result;
 
-/// What changes with every commit: digest, stamp, counts.
+/// Meta key of the [`StateRow`].
 pub const STATE: MetaKey = MetaKey::new("state");
 
-/// What every commit renews.
+/// Store-wide state that is updated by every projected commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct StateRow {
-    /// Digest over all views.
+    /// The digest of all views.
     pub digest: [u8; 32],
-    /// The highest stamp given or seen.
+    /// The highest HLC timestamp issued or observed.
     pub hlc: Hlc,
-    /// Alerts shown.
+    /// The number of visible alerts.
     pub alerts: u64,
-    /// Contacts shown.
+    /// The number of visible contacts.
     pub contacts: u64,
 }
 
-/// Which incarnation of the store this is.
+/// The store's current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct IncarnationRow {
-    /// Its number.
+    /// The incarnation number.
     pub number: Incarnation,
-    /// When it began.
+    /// The time at which the incarnation was opened.
     pub opened: WallMs,
-    /// Starts of the node in it, this one included.
+    /// The number of node starts in this incarnation, including the current one.
     pub boot: u64,
 }
 
-/// What the last commit left of digest, stamp and counts.
+/// Reads the state as of the last commit. Returns the default for a new store.
 pub fn stored_state(reader: &Reader) -> Result<StateRow> {
     let bytes = reader.meta(STATE)?;
     Ok(bytes.map(|bytes| codec::decode(&bytes, "the store state")).transpose()?.unwrap_or_default())
 }
 
-/// The incarnation that a store was last written in; none if it is new.
+/// Reads the incarnation in which the store was last written, or `None` for a new store.
 pub fn current_incarnation(reader: &Reader) -> Result<Option<IncarnationRow>> {
     let bytes = reader.meta(MetaKey::INCARNATION)?;
     Ok(bytes.map(|bytes| codec::decode(&bytes, "the store incarnation")).transpose()?)
 }
 
-/// What members have erased and pruned.
+/// Meta key of the set of changes that members have erased and pruned.
 pub const ERASURE_LEDGER: MetaKey = MetaKey::new("forgotten");
 
-/// Reads that.
+/// Reads the set of changes that members have erased and pruned.
 pub fn stored_erasure_ledger(reader: &Reader) -> Result<ErasureLedger> {
     Ok(ErasureLedger::decode(&reader.meta(ERASURE_LEDGER)?.unwrap_or_default())?)
 }
 
-/// How many changes were dropped since the store was compacted; `u64::MAX` once one was erased.
+/// Reads the number of changes dropped since the last compaction, or `u64::MAX` if any of them was erased.
 pub fn garbage(reader: &Reader) -> Result<u64> {
     Ok(reader.meta(MetaKey::GARBAGE)?.map_or(Ok(0), |row| codec::decode(&row, "the garbage count"))?)
 }

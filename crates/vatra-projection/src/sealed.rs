@@ -1,5 +1,7 @@
-//! What a reader derives from sealed entries is sealed on its disk too, under keys that follow from the log key. The store
-//! holds no key: after a start the logs are opened again by the member's sealing key.
+//! Encryption at rest for data derived from sealed entries.
+//!
+//! Documents and stream summaries of sealed records are encrypted with keys derived from the log key. The store
+//! contains no plaintext key: after a restart, the log keys are unwrapped again with the member's sealing key.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -15,37 +17,37 @@ use vatra_store::{Commit, PageLimits, ReadError, Snapshot, StreamRow};
 use crate::error::{Context, Result};
 use crate::origins::Origins;
 
-/// Bit of a summary's first byte that no summary has: the other bits are masked.
+/// Flag in a summary's first byte that marks the remaining bits as masked. A plaintext summary never sets it.
 const MASKED: u8 = 0x80;
-/// First byte of a sealed document row; the log whose key seals it follows.
+/// First byte of a sealed document row. The ID of the log whose key encrypts the row follows.
 const SEALED_DOCUMENT: u8 = 2;
 
-/// The key of the index row that has this member's wrap of a log.
+/// Returns the index key of this member's wrapped key for `log`.
 pub(crate) fn wrap_key(log: LogId) -> Vec<u8> {
     [&b"wrap/"[..], &log.0].concat()
 }
 
-/// Whether a row is of a sealed record and was not unmasked.
+/// Returns whether `row` belongs to a sealed record and is still masked.
 #[must_use]
 pub fn is_masked(row: &StreamRow) -> bool {
     row.summary[0] & MASKED != 0
 }
 
-/// A document row as the disk has it.
+/// Encrypts a document row for storage.
 pub(crate) fn seal_document(log: &SealedLog, row: &[u8]) -> Vec<u8> {
     [&[SEALED_DOCUMENT][..], &log.id().0, &log.seal_row(row)].concat()
 }
 
 impl Origins {
-    /// Opens the logs that were read here before, as far as these keys do. Gives those that were closed until now.
+    /// Unwraps the stored keys of sealed logs with `keys`. Returns the logs that were closed and are now open.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn reopen(&self, snapshot: &Snapshot, keys: &SealingKeys) -> Result<Vec<LogId>> {
         let mut opened = Vec::new();
         for (log, origin) in self.sealed().into_iter().filter(|(_, origin)| origin.is_closed()) {
             let saved = match snapshot.index(&wrap_key(log)) {
-                // It is made anew with the whole store.
+                // A corrupt wrapped key is only restored by rebuilding the store.
                 Err(ReadError::Corrupt(_)) => None,
                 saved => saved?,
             };
@@ -61,7 +63,7 @@ impl Origins {
         Ok(opened)
     }
 
-    /// The members of an audience that cannot open what is stored under one of these names.
+    /// Returns the audience members that cannot decrypt the entries under at least one of the storage IDs in `stored`.
     pub fn members_without_key<'l>(
         &self,
         stored: impl IntoIterator<Item = &'l LogId>,
@@ -71,20 +73,21 @@ impl Origins {
         keys.flat_map(|key| key.readers().without_key(charter)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Masks the summaries of sealed records in a commit. Every commit with stream rows goes through here.
+    /// Masks the summaries of sealed records in `commit`. Must be called on every commit that has stream rows.
     pub fn mask(&self, commit: &mut Commit) {
         let is_sealed =
             |row: &&mut StreamRow| Summary::from_bytes(&row.summary).is_some_and(|summary| summary.is_sealed);
         for row in commit.stream.iter_mut().filter(is_sealed) {
             match self.key_of(&row.log) {
                 Some(key) => toggle_mask(&key, row),
-                // Only damage loses a key that was just used; the row then says nothing.
+                // A key that was just used can only be missing because of corruption. Blank the summary rather than
+                // leak it.
                 None => (row.summary, row.before) = ([MASKED; SUMMARY_BYTES], None),
             }
         }
     }
 
-    /// A stored row with its summaries readable, unless this node lacks the key.
+    /// Returns `row` with its summaries unmasked, or unchanged if this node does not have the key.
     #[must_use]
     pub fn unmasked(&self, mut row: StreamRow) -> StreamRow {
         if is_masked(&row)
@@ -95,10 +98,10 @@ impl Origins {
         row
     }
 
-    /// A stored document row in clear; `None` if this node lacks the key.
+    /// Returns the plaintext of a stored document row, or `None` if this node does not have the key.
     ///
     /// # Errors
-    /// The row is damaged.
+    /// Fails if the row is corrupt.
     pub fn open_document<'r>(&self, row: &'r [u8]) -> Result<Option<Cow<'r, [u8]>>> {
         let Some(([SEALED_DOCUMENT, log @ ..], sealed)) = row.split_first_chunk::<17>() else {
             return Ok(Some(row.into()));
@@ -109,7 +112,9 @@ impl Origins {
     }
 }
 
-/// Masks or unmasks. A store that was put back uses a position again, so the time is part of the pad's name.
+/// Masks or unmasks the summaries of `row` by XOR with a keystream.
+///
+/// A restored store reuses positions, so the keystream also depends on the receive time.
 fn toggle_mask(key: &SealedLog, row: &mut StreamRow) {
     let nonce = [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat();
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {

@@ -1,7 +1,8 @@
-//! Forked logs in the store: their proofs, and where strays and headers lie.
+//! Storage of forked (equivocating) logs: fork proofs, strays and headers.
 //!
-//! Entries that a store held before it knew of a fork stay in their places. Those that come later are kept under a
-//! name of their own ([`stray_log`]), so that several may claim one place; a small row beside each lists them by log.
+//! Entries stored before a fork was known stay under their log ID. Later entries are stored under a storage ID of their
+//! own ([`stray_log`]), so that several can have the same sequence number. A small row for each stray lists it under
+//! its log.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +17,22 @@ use crate::Result;
 use crate::entry_codec::unpack_header;
 use crate::error::Context;
 
-/// What the keys of proofs in the store's index begin with; the log follows.
+/// Key prefix of fork proofs in the index. The log ID follows.
 const FORK_PREFIX: &[u8] = b"fork/";
-/// Bytes of entries that one look through the store reads at a time.
+/// Maximum number of bytes that a scan reads per page.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// The index row of a fork.
+/// Returns the index row that stores the proof of `fork`.
 pub fn fork_row(fork: &CheckedFork) -> (Vec<u8>, Option<Vec<u8>>) {
     ([FORK_PREFIX, &fork.log.0].concat(), Some(codec::encode(&fork.proof)))
 }
 
-/// The list row of a stray; its entry is stored under [`stray_log`].
+/// Returns the row that lists a stray. The entry itself is stored under [`stray_log`].
 pub fn stray_row(log: LogId, seq: Seq, hash: EntryHash, prev: EntryHash) -> StrayRow {
     StrayRow { log, seq, hash, bytes: prev.0.to_vec() }
 }
 
-/// All forks that the store knows, by log. Their signatures are checked by who believes them.
+/// Reads all stored forks, by log. Signatures are not verified: the caller must do so before trusting a proof.
 pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
     let mut forks = BTreeMap::new();
     let mut after: Option<Vec<u8>> = None;
@@ -54,7 +55,7 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
     }
 }
 
-/// The listed strays of a log: those kept under names of their own.
+/// Returns the readable strays of `log` that are stored under their own storage IDs.
 pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
     let page = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE_BYTES })?;
     for corruption in &page.corrupt {
@@ -64,12 +65,13 @@ pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
         let prev = EntryHash::from_slice(&row.bytes)?;
         Some(AheadRow { seq: row.seq.0, hash: row.hash, prev })
     };
-    // One that cannot be read is missing, and is fetched again from peers.
+    // Treat an unreadable stray as missing, so that it is fetched again from peers.
     let is_readable = |row: &AheadRow| matches!(reader.entry(stray_log(log, row.hash), Seq(row.seq)), Ok(Some(_)));
     Ok(page.rows.into_iter().filter_map(row).filter(is_readable).collect())
 }
 
-/// The packed bytes of a stray, wherever it is kept; `None` if it is damaged there.
+/// Reads the packed bytes of a stray from its log or from its own storage ID. Returns `None` if it is missing or
+/// corrupt.
 pub fn stray_bytes(reader: &Reader, log: LogId, seq: Seq, hash: EntryHash) -> Result<Option<Vec<u8>>, ReadError> {
     let has_hash = |bytes: &Vec<u8>| unpack_header(bytes).is_ok_and(|(_, found)| found == hash);
     let read = |name: LogId| match reader.entry(name, seq) {
@@ -82,14 +84,15 @@ pub fn stray_bytes(reader: &Reader, log: LogId, seq: Seq, hash: EntryHash) -> Re
     }
 }
 
-/// The signed header of a stored entry.
+/// Extracts the signed header from a stored entry.
 pub fn signed_header(bytes: &[u8]) -> Option<SignedHeader> {
     let header = *bytes.first_chunk::<HEADER_LEN>()?;
     let signature = bytes.get(HEADER_LEN..SIGNED_HEADER_LEN)?.try_into().ok()?;
     Some(SignedHeader { header, signature })
 }
 
-/// Signed headers of a log in their places, from one on, over gaps. Damaged ones are passed over.
+/// Returns up to `count_max` signed headers of `log`, starting at sequence number `from`. Gaps and corrupt entries are
+/// skipped.
 pub fn headers(reader: &Reader, log: LogId, from: u64, count_max: usize) -> Result<Vec<SignedHeader>> {
     let mut headers = Vec::new();
     let mut next = Seq(from);
@@ -105,12 +108,13 @@ pub fn headers(reader: &Reader, log: LogId, from: u64, count_max: usize) -> Resu
     Ok(headers)
 }
 
-/// Whether a name is that of a stray with this header.
+/// Returns whether `name` is the storage ID of the stray with `hash` in `log`.
 pub fn is_storage_id_of(name: LogId, log: LogId, hash: EntryHash) -> bool {
     stray_log(log, hash) == name
 }
 
-/// The last hash of a trunk that ends at a place; `None` if the entry before it cannot be read.
+/// Returns the hash of the last trunk entry of a log that forks at `fork_seq`, or `None` if there is no such readable
+/// entry.
 pub fn trunk_hash(snapshot: &Snapshot, log: LogId, fork_seq: u64) -> Option<EntryHash> {
     let last = Seq(fork_seq.checked_sub(1)?);
     let bytes = snapshot.entry(log, last).ok().flatten()?;

@@ -1,4 +1,4 @@
-//! A store with its projector and two members who write, for tests here and of whoever reads what a projector wrote.
+//! Test fixture: a store, its projector and two writing members. Also used by the tests of dependent crates.
 #![allow(missing_docs, reason = "test-only module with self-explanatory names")]
 
 use std::collections::{BTreeSet, HashMap};
@@ -26,7 +26,7 @@ use crate::quarantine::{Quarantine, Reason};
 use crate::rows::{IncarnationRow, StateRow};
 use crate::views::Views;
 
-/// A store and its projector, and two members who write.
+/// A store and its projector, with the log heads of two writing members.
 pub struct ProjectorFixture {
     pub store: Store,
     pub projector: Projector,
@@ -115,12 +115,12 @@ impl ProjectorFixture {
         Arc::new(entry)
     }
 
-    /// Stores entries; the events of it, and how many commits it took.
+    /// Projects and commits `entries`. Returns the events and the number of commits.
     pub fn ingest(&mut self, entries: Vec<Arc<CheckedEntry>>) -> (Vec<(EventType, RecordId)>, usize) {
         self.ingest_with_repairs(entries, BTreeSet::new())
     }
 
-    /// The same; some of them were held before and could not be read any more.
+    /// Like `ingest`, but treats the entries in `repaired` as replacements for unreadable ones.
     pub fn ingest_with_repairs(
         &mut self,
         entries: Vec<Arc<CheckedEntry>>,
@@ -149,14 +149,14 @@ impl ProjectorFixture {
         (events, commits)
     }
 
-    /// The first entry of UA cannot be read any more, by a node that starts anew and so remembers nothing decoded.
+    /// Corrupts UA's first entry and restarts the projector, which clears the entry cache.
     pub fn corrupt_first_ua_entry(&mut self) {
         let row = EntryRow { log: log_of(UA), seq: Seq(0), bytes: b"damaged".to_vec() };
         self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
 
-    /// Takes a charter, and does all that it makes necessary; what readers are told.
+    /// Applies `charter` and runs all follow-up work. Returns the events.
     pub fn ingest_charter(&mut self, charter: &Charter) -> Vec<StoredEvent> {
         let batch = Batch { charter: Some(charter.encode()), ..Batch::default() };
         let mut emitted = self.commit_chunk(&batch);
@@ -174,7 +174,7 @@ impl ProjectorFixture {
         chunk.events
     }
 
-    /// Goes on until nothing is left to be done.
+    /// Commits background work until none remains. Returns the events.
     pub fn finish(&mut self) -> Vec<StoredEvent> {
         let mut emitted = Vec::new();
         for round in 0.. {
@@ -187,20 +187,20 @@ impl ProjectorFixture {
         emitted
     }
 
-    /// The process ends and starts again from its store.
+    /// Simulates a restart by recreating the projector from the store.
     pub fn restart(&mut self, charter: &Charter) {
         self.projector = projector(&self.store, self.projector.state);
         let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
         self.projector.apply_charter(charter, &snapshot).expect("store should be readable");
     }
 
-    /// An entry cannot be read any more, by a node that starts anew and so remembers nothing decoded.
+    /// Corrupts `entry` and restarts the projector, which clears the entry cache.
     pub fn corrupt_entry(&mut self, stored: LogId, entry: &CheckedEntry) {
         let row = EntryRow { log: stored, seq: entry.header().seq, bytes: b"damaged".to_vec() };
         self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
-    /// One commit of what is in the backlog; how many events it told.
+    /// Commits one chunk of the backlog. Returns the number of events.
     pub fn process_backlog(&mut self) -> usize {
         let batch = Batch::default();
         let chunk = self
@@ -236,7 +236,7 @@ impl ProjectorFixture {
         snapshot.history(record, Position(0), PAGE_ROWS_MAX).expect("store should be readable").len()
     }
 
-    /// Places in their entries of the changes without effect, and why.
+    /// Returns the index in its entry and the reason of each quarantined change.
     pub fn quarantined(&self) -> Vec<(u16, Reason)> {
         self.projector.quarantine.newest().iter().map(|change| (change.index, change.reason)).collect()
     }
@@ -272,7 +272,7 @@ pub fn response_edit(record: RecordId, note: &str) -> Change {
     edit(record, SectionId::Response(member(LT)), Vec::new(), text("note", note))
 }
 
-/// A charter that revokes a writer's key after the entry of its log at a place; all of it, if none is given.
+/// Returns a charter that revokes the key of `writer` after the entry `last`, or entirely if `last` is `None`.
 pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
     let listed = |writer: u8| CharterMember {
         code: member(writer),
@@ -320,7 +320,7 @@ pub fn title_edit(record: RecordId, deps: Vec<ChangeId>, title: &str) -> Change 
     edit(record, SectionId::Core, deps, text("title", title))
 }
 
-/// Another node of UA's, which took over, creates a record.
+/// Returns a batch in which a replacement node of UA creates a record.
 pub fn batch_from_another_node(named: Create) -> Batch {
     let log = LogId([0x77; 16]);
     let draft = EntryDraft {
@@ -348,7 +348,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
     Batch { entries: vec![Arc::new(entry)], logs: vec![(log, row)], ..Batch::default() }
 }
 
-/// The wall clock.
+/// Returns the wall-clock time.
 #[must_use]
 pub fn now() -> WallMs {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

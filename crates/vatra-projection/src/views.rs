@@ -1,4 +1,4 @@
-//! Views and events read from the store, for the API, the streams and the driver.
+//! Read access to views and events, for the API, the event streams and the node's driver.
 
 mod documents;
 mod items;
@@ -33,53 +33,53 @@ use items::ItemCache;
 pub use items::{ListItem, ResponseStatus, SourceEntry, received_at, response_statuses};
 pub use source_states::{SOURCE_STATES, source_state};
 
-/// Decoded entries kept, because neighbours in the stream are mostly of one entry.
+/// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;
-/// Packers kept for the next reader.
+/// Maximum number of packers pooled for reuse.
 const PACKER_POOL_CAPACITY: usize = 8;
 
-/// Bit of [`vatra_store::IdRow::flags`]`[0]`: the record has a document row.
+/// Flag in [`vatra_store::IdRow::flags`]`[0]`: the record has a document row.
 pub const FLAG_EDITED: u8 = 1;
-/// Bit of the same: some of the record's changes have no place in the stream.
+/// Flag in [`vatra_store::IdRow::flags`]`[0]`: the record has pending changes.
 pub const FLAG_PENDING: u8 = 2;
 
 const NO_KEY: &str =
     "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
 
 thread_local! {
-    /// Unpacks sealed changes, each when it is asked for.
+    /// Decompresses sealed changes on demand.
     static UNPACKER: RefCell<Packer> = RefCell::default();
 }
 
-/// Reads records; shared by all readers of a node.
+/// Reads records and events from the store. Shared by all readers of a node.
 pub struct Views {
-    /// The store.
+    /// The store reader.
     pub reader: Reader,
-    /// Who writes which log.
+    /// The origin of each log.
     pub origins: Arc<Origins>,
     packers: Mutex<Vec<Packer>>,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
 }
 
-/// A record with the parts that people see as one with it.
+/// A record together with its parts, which users see as a single record.
 pub struct RecordWithParts {
     record: RecordId,
     parts: Vec<PartRef>,
 }
 
 impl RecordWithParts {
-    /// All of these records.
+    /// Returns the IDs of the record and its parts.
     pub fn records(&self) -> impl Iterator<Item = RecordId> {
         std::iter::once(self.record).chain(self.parts.iter().map(|part| part.id))
     }
 
-    /// The part that a record is, if it is one.
+    /// Returns the part with the ID `record`, if there is one.
     pub fn part(&self, record: RecordId) -> Option<&PartRef> {
         self.parts.iter().find(|part| part.id == record)
     }
 
-    /// The positions of all their changes, oldest first.
+    /// Returns the stream positions of all changes to the record and its parts, oldest first.
     pub fn all_positions(&self, snapshot: &Snapshot) -> Result<Vec<Position>, ReadError> {
         let mut all = Vec::new();
         for record in self.records() {
@@ -90,25 +90,25 @@ impl RecordWithParts {
     }
 }
 
-/// An entry with its hash.
+/// A stored entry in decoded form, with its hash and origin.
 pub struct DecodedEntry {
     /// The entry.
     pub entry: Entry,
-    /// Its hash.
+    /// The entry's hash.
     pub hash: EntryHash,
-    /// The name under which it is stored: its log, or that of a stray.
+    /// The storage ID: the entry's log ID, or the ID derived for a stray.
     pub stored: LogId,
-    /// The writer of its log.
+    /// The origin of the entry's log.
     pub origin: Arc<OriginInfo>,
 }
 
 impl Views {
-    /// Views of a store.
+    /// Creates a `Views` over `reader`.
     pub fn new(reader: Reader, origins: Arc<Origins>) -> Views {
         Views { reader, origins, packers: Mutex::default(), entries: Mutex::default(), items: Mutex::default() }
     }
 
-    /// The record with all its changes; `None` if this store does not know it.
+    /// Loads the CRDT state of `record`, or returns `None` if the record is unknown.
     pub fn record(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<Record>> {
         let Some(id) = snapshot.id(record)? else { return Ok(None) };
         if id.flags[0] & FLAG_EDITED != 0 {
@@ -122,10 +122,10 @@ impl Views {
         Ok(Some(loaded))
     }
 
-    /// The record's view; `None` if it is unknown or its creation has not arrived.
+    /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         self.read_view(snapshot, record).or_else(|error| {
-            // A record whose sealing key was taken away is as unknown as at a relay.
+            // If the sealing key was removed, treat the record as unknown, as a relay does.
             for position in all_positions(snapshot, record)? {
                 if snapshot.stream_row(position)?.is_some_and(|row| is_masked(&self.origins.unmasked(row))) {
                     return Ok(None);
@@ -145,7 +145,7 @@ impl Views {
         decoded.view_of_create(record, row.change_index).map(Some)
     }
 
-    /// A record and, if it is an alert, all parts that it ever had.
+    /// Returns `record` and, if it is an alert, every part that it has ever had.
     pub fn with_parts(&self, snapshot: &Snapshot, record: RecordId) -> Result<RecordWithParts> {
         let parts = match self.view(snapshot, record)? {
             Some(View::Alert(alert)) => alert.all_parts(),
@@ -154,11 +154,11 @@ impl Views {
         Ok(RecordWithParts { record, parts })
     }
 
-    /// The parts of an alert that are held here.
+    /// Returns the parts of `alert` that are stored on this node.
     pub fn stored_parts(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<StoredPart>> {
         let mut parts = Vec::new();
         for part in alert.active_parts() {
-            // Most parts are never edited; their views need no document.
+            // Most parts are never edited, so their views can be built without a document.
             if snapshot.id(part.id)?.is_some_and(|id| id.flags[0] & FLAG_EDITED != 0) {
                 parts.extend(self.record(snapshot, part.id)?.and_then(|record| record.stored_part()));
             } else if let Some(View::Part(view)) = self.view(snapshot, part.id)? {
@@ -168,12 +168,12 @@ impl Views {
         Ok(parts)
     }
 
-    /// Whether a record that was told of is shown still: a revocation may have taken it back.
+    /// Returns whether a record that had an event is still visible. A revocation may have retracted it.
     pub fn is_visible(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
         Ok(!self.origins.has_revocations() || self.view(snapshot, record)?.is_some())
     }
 
-    /// The record's view as people see it: marked if a change of it lies past a fork.
+    /// Returns the view of `record` as users see it: flagged as forked if one of its changes lies past a fork.
     pub fn user_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         let Some(mut view) = self.view(snapshot, record)? else { return Ok(None) };
         if self.is_forked(snapshot, record)? {
@@ -182,7 +182,7 @@ impl Views {
         Ok(Some(view))
     }
 
-    /// Whether a change of a record lies past a fork.
+    /// Returns whether an effective change of `record` lies past a fork.
     pub fn is_forked(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
         let forks = self.origins.forks();
         if forks.is_empty() {
@@ -190,7 +190,7 @@ impl Views {
         }
         for position in all_positions(snapshot, record)? {
             let Some(row) = snapshot.stream_row(position)? else { continue };
-            // A stray's name is no log's.
+            // A stray's storage ID is never a known log ID.
             let is_stray = || self.origins.get(&row.log).is_none();
             let is_past_fork = forks.get(&row.log).is_some_and(|location| row.seq.0 >= *location) || is_stray();
             if is_past_fork && !self.is_revoked(snapshot, &row)? {
@@ -200,17 +200,17 @@ impl Views {
         Ok(false)
     }
 
-    /// Whether a revocation took the effect of a stream row's change away.
+    /// Returns whether a revocation has invalidated the change that `row` refers to.
     pub fn is_revoked(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
         if !self.origins.has_revocations() {
             return Ok(false);
         }
         match self.origins.end_of(&row.log) {
-            // Whether it can be read or not.
+            // The sequence number decides, even if the entry is unreadable.
             Some(end) if row.seq.0 >= end.height() => Ok(true),
             Some(end) if end.last.is_some_and(|(last, _)| row.seq < last) => Ok(false),
             None if self.origins.get(&row.log).is_some() => Ok(false),
-            // In the last valid place, and of what is stored beside a log, the hash decides.
+            // For the last valid sequence number and for strays, the entry's hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {
                 Ok(decoded) => Ok(self.is_past_end(&decoded)),
                 Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => Ok(true),
@@ -219,8 +219,9 @@ impl Views {
         }
     }
 
-    /// Whether the entry of a row, which cannot be read, is past the end of its log; if it lies beside a log, the rows of
-    /// strays tell of which.
+    /// Returns whether the unreadable entry that `row` refers to is past the end of a revoked log.
+    ///
+    /// If the entry is a stray, its log is found through the stray rows.
     pub fn is_unreadable_past_end(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
         if let Some(end) = self.origins.end_of(&row.log) {
             return Ok(row.seq.0 >= end.height());
@@ -237,13 +238,16 @@ impl Views {
         Ok(false)
     }
 
-    /// Whether a revocation ends the log of an entry before it: it has no effect.
+    /// Returns whether `decoded` is past the point at which a revocation ends its log, and so has no effect.
     pub fn is_past_end(&self, decoded: &DecodedEntry) -> bool {
         let header = &decoded.entry.header;
         self.origins.end_of(&header.log).is_some_and(|end| !end.covers(header.seq, decoded.hash))
     }
 
-    /// A stored entry, decoded.
+    /// Reads and decodes the entry at `seq` under the storage ID `log`, using a small cache.
+    ///
+    /// # Errors
+    /// Fails if the entry is missing or corrupt, if its log is unknown, or if the store cannot be read.
     pub fn entry(&self, snapshot: &Snapshot, log: LogId, seq: Seq) -> Result<Arc<DecodedEntry>> {
         if let Some(cached) = self.cached_entry(log, seq) {
             return Ok(cached);
@@ -266,12 +270,15 @@ impl Views {
         Ok(decoded)
     }
 
-    /// Entries have lost changes: they are read anew.
+    /// Clears the entry cache. Required after changes have been dropped from stored entries.
     pub(crate) fn clear_entry_cache(&self) {
         lock(&self.entries).clear();
     }
 
-    /// Of more waiting changes than are read at once, some keys outlast their entries, or even their log.
+    /// Returns whether the change at `location` is pruned.
+    ///
+    /// If a record has more pending changes than are read at once, some index keys outlive their entries or even their
+    /// log.
     pub(crate) fn is_pruned(&self, location: &crate::pending::ChangeLocation) -> bool {
         let (ledger, origin) = (self.origins.erasure_ledger(), self.origins.get(&location.log));
         let has_pruned = |(member, dropped): (_, &vatra_model::erasure::DroppedChanges)| {
@@ -284,7 +291,7 @@ impl Views {
         ledger.iter().any(has_pruned)
     }
 
-    /// All changes of a record that are held, with a place in the stream or without.
+    /// Returns the entry and index of every stored change of `record`, including pending changes.
     pub fn changes_of(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
         let mut locations = std::collections::BTreeSet::from_iter(crate::pending::locations(snapshot, record)?);
         locations.retain(|location| !self.is_pruned(location));
@@ -298,7 +305,9 @@ impl Views {
             .collect()
     }
 
-    /// The entry of a change, in its log or beside it, unless it is not held or a revocation ends the log before it.
+    /// Returns the entry that contains `change`, from its log or from the strays.
+    ///
+    /// Returns `None` if the entry is not stored, is unreadable or is past the end of a revoked log.
     pub fn valid_entry(&self, snapshot: &Snapshot, change: &ChangeRef) -> Option<Arc<DecodedEntry>> {
         let read = |stored| {
             self.entry(snapshot, stored, change.seq).ok().filter(|entry| entry.change_id(change.index) == change.id)
@@ -318,8 +327,10 @@ impl Views {
         entries.iter().find(|cached| cached.stored == log && cached.entry.header.seq == seq).cloned()
     }
 
-    /// Events after a position as the store has them, each with its record's present view. What cannot be read is left out;
-    /// it is told again once its entry is put back.
+    /// Reads the events in up to `limit` stream rows after `after`, each with its record's current view.
+    ///
+    /// Also returns the position to resume after. Unreadable events are skipped, and are re-emitted once their entry is
+    /// repaired.
     pub fn events(&self, after: Position, limit: usize) -> Result<(Vec<StoredEvent>, Position), ReadError> {
         let snapshot = self.reader.snapshot()?;
         let watermark = expiry::watermark(&snapshot)?;
@@ -334,20 +345,22 @@ impl Views {
                 }
             }
         }
-        // The last rows may have been deleted.
+        // Advance past any deleted rows at the end of the stream.
         let end = if page.has_more { page.last.unwrap_or(after) } else { snapshot.last_position()?.max(after) };
         Ok((events, end))
     }
 
-    /// The event of a stream row, with its record's present view; `None` if there is nothing to tell: the record is not
-    /// shown, or a revocation took the change's effect away. Readers were told of what has expired up to `told_to`.
+    /// Builds the event for a stream row, with its record's current view.
+    ///
+    /// Returns `None` if there is nothing to emit, for example because the record is not visible or the change was
+    /// revoked. Records up to the expiry `watermark` are reported as expired.
     pub fn event(&self, snapshot: &Snapshot, row: &StreamRow, watermark: Expiry) -> Result<Option<StoredEvent>> {
         let row = &self.origins.unmasked(*row);
         if is_masked(row) {
             return Ok(None);
         }
         if Summary::from_bytes(&row.summary).is_some_and(|summary| summary.record_kind == RecordKind::Part) {
-            // A notice of the alert that it belongs to tells of it.
+            // A part is a child record of an alert. Its changes are reported by a node-local event for that alert.
             return Ok(None);
         }
         let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
@@ -355,7 +368,7 @@ impl Views {
             return Ok(None);
         }
         let decoded = self.entry(snapshot, row.log, row.seq)?;
-        // A notice is this store's own, whatever became of the change that it refers to.
+        // A notice is local to this store and stays valid even if the change that it refers to is revoked.
         let is_void = !is_retraction && !row.is_notice() && self.is_past_end(&decoded);
         if is_void && row.before.is_none() {
             return Ok(None);
@@ -375,14 +388,17 @@ impl Views {
     }
 }
 
-/// What an event tells of a record that is shown no longer.
+/// Returns the JSON that an event carries for a record that is no longer visible.
 pub fn tombstone_json(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
     let kind = if kind == RecordKind::Contact { "contact" } else { "alert" };
     format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}").into_bytes().into()
 }
 
 impl DecodedEntry {
-    /// One change, decoded. Sealed ones are opened here and nowhere else.
+    /// Decodes change `index`. This is the only place where sealed changes are decrypted.
+    ///
+    /// # Errors
+    /// Fails if the change does not exist, was erased or is malformed, or if it is sealed and cannot be decrypted.
     pub fn change(&self, index: u16) -> Result<Change> {
         let slot = self.entry.changes.get(usize::from(index)).context("change index is out of range")?;
         let bytes = slot.bytes().context("the change was erased")?;
@@ -390,7 +406,8 @@ impl DecodedEntry {
             return Ok(Change::decode(bytes)?);
         }
         if self.entry.header.seq == Seq(0) {
-            // It is in clear, and what else stood in it would count for the federation at readers only.
+            // Entry 0 is plaintext. Any other change in it would count as federation-wide, but only on nodes in the
+            // audience.
             let open = Some(Change::decode(bytes)?).filter(|change| matches!(change, Change::Open(_)));
             return open.context("entry 0 of a sealed log may only open the log");
         }
@@ -402,32 +419,32 @@ impl DecodedEntry {
         }
     }
 
-    /// One change as statements name it.
+    /// Returns the reference by which statements identify change `index`.
     pub fn change_ref(&self, index: u16) -> ChangeRef {
         ChangeRef::of(&self.entry, &self.hash, index)
     }
 
-    /// The statement that a change is, if it is one.
+    /// Decodes change `index` as a statement, if it is one. Sealed logs contain no statements.
     pub fn statement(&self, index: u16) -> Option<Statement> {
         Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?).filter(|_| !self.origin.is_sealed())
     }
 
-    /// Whether only the hash of a change is left.
+    /// Returns whether change `index` was erased or pruned, leaving only its hash.
     pub fn is_dropped(&self, index: u16) -> bool {
         self.entry.changes.get(usize::from(index)).is_some_and(|slot| slot.bytes().is_none())
     }
 
-    /// The id of one change.
+    /// Returns the ID of change `index`.
     pub fn change_id(&self, index: u16) -> ChangeId {
         ChangeId::derive(&self.hash, index)
     }
 
-    /// Bytes that one change takes.
+    /// Returns the encoded size of change `index` in bytes, or 0 if it was dropped.
     pub fn change_bytes(&self, index: u16) -> usize {
         self.entry.changes.get(usize::from(index)).and_then(|slot| slot.bytes()).map_or(0, <[u8]>::len)
     }
 
-    /// The change with its author, as records take it.
+    /// Attaches the ID, author and timestamp to `change`, as required to apply it to a record.
     pub fn authored<'c>(&self, index: u16, change: &'c Change) -> AuthoredChange<'c> {
         AuthoredChange {
             id: self.change_id(index),
@@ -451,7 +468,9 @@ impl DecodedEntry {
             .with_context(|| format!("failed to build the view of record {record}"))
     }
 
-    /// When a change was made. Only one whose stamp is ahead of its arrival may say another time than its stamp.
+    /// Returns the time at which a change was made.
+    ///
+    /// This differs from the entry's HLC timestamp only if that timestamp is later than the receive time.
     fn made_at(&self, row: &StreamRow) -> Result<WallMs> {
         let hlc = self.entry.header.hlc;
         if hlc.wall() <= row.received || self.is_dropped(row.change_index) {
@@ -461,7 +480,7 @@ impl DecodedEntry {
         }
     }
 
-    /// The event of one of the entry's changes, or of what became of its record since.
+    /// Builds the event for `row`, which refers to a change in this entry or is a later notice for its record.
     pub fn event(&self, row: &StreamRow, summary: Option<Summary>, view: Arc<[u8]>) -> Result<StoredEvent> {
         let event_type = event_type(row.kind).context("stream row has an unknown event kind")?;
         let retracted = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
@@ -482,24 +501,24 @@ impl DecodedEntry {
     }
 }
 
-/// The stored number of an event type.
+/// Returns the number that represents `event_type` in stream rows.
 pub fn event_kind(event_type: EventType) -> u8 {
     let index =
         EventType::ALL.iter().position(|known| *known == event_type).expect("`EventType::ALL` should list every type");
     u8::try_from(index).expect("event kinds should fit in a byte")
 }
 
-/// The event type of a stream row's kind.
+/// Returns the event type for a stream row's `kind`, ignoring the notice flag.
 pub fn event_type(kind: u8) -> Option<EventType> {
     EventType::ALL.get(usize::from(kind & !StreamRow::NOTICE)).copied()
 }
 
-/// Whether anything of a record is in the stream. Nothing is before its create comes, or after that is dropped.
+/// Returns whether `record` has a stream position. It has none before its create arrives or after that is dropped.
 pub fn has_position(snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
     Ok(snapshot.id(record)?.is_some_and(|id| id.created > Position(0)))
 }
 
-/// The positions of all changes of a record, oldest first.
+/// Returns the stream positions of all changes of `record`, oldest first.
 pub fn all_positions(snapshot: &Snapshot, record: RecordId) -> Result<Vec<Position>, ReadError> {
     let mut all = Vec::new();
     let mut after = Position(0);

@@ -1,4 +1,4 @@
-//! One change and its record: whether it takes effect, and what readers learn of it.
+//! Application of a single change to its record, and emission of the resulting events.
 
 use vatra_model::view::View;
 use vatra_model::{Change, Position, RecordId};
@@ -20,7 +20,7 @@ impl Projector {
             return Ok(());
         }
         let Ok(change) = decoded.change(index) else {
-            // The entry is kept and relayed; the change has no effect, here as everywhere.
+            // The entry is still stored and relayed. Every node that decodes the change quarantines it.
             let reason = if decoded.origin.is_sealed() { Reason::Unreadable } else { Reason::Malformed };
             round.quarantine(&decoded, index, reason);
             return Ok(());
@@ -32,7 +32,7 @@ impl Projector {
         inject_faults(&change);
         match self.apply_or_create(round, entry_index, index, record, &change) {
             Err(error) if !error.is_io() => {
-                // What this store holds of the record is damaged. That must not keep the rest of the log away.
+                // The stored record is corrupt. Defer the change, so that it does not block the rest of the log.
                 self.metrics.deferred.inc();
                 tracing::error!(%record, error = format!("{error:#}"), "change deferred until its record is repaired");
                 round.defer(record, &decoded, index)
@@ -49,6 +49,7 @@ impl Projector {
         record: RecordId,
         change: &Change,
     ) -> Result<()> {
+        // Fast path: build the view of a new record directly from its create, without a CRDT document.
         if let Change::Create(create) = change
             && !round.records.contains_key(&record)
             && round.snapshot.id(record)?.is_none()
@@ -62,7 +63,7 @@ impl Projector {
         self.apply(round, entry_index, index, record, change)
     }
 
-    /// Any other change of a record.
+    /// Applies a change through the record's CRDT state. Handles every change except the create of a new record.
     fn apply(
         &mut self,
         round: &mut Round<'_>,
@@ -97,7 +98,7 @@ impl Projector {
                     round.quarantine(&decoded, index, Reason::Quarantined(reason));
                     self.publish_change(round, &mut state, record_id, pending(), None)
                 }
-                // Only what lacks something waits.
+                // Not expected, because missing dependencies were checked above. Keep the change pending.
                 ApplyOutcome::Waiting | ApplyOutcome::Overflow => {
                     state.add_pending(record_id, MissingDependency::Create, pending());
                     Ok(())
@@ -108,8 +109,9 @@ impl Projector {
         result
     }
 
-    /// A change has become part of a record: what waited for it gets its turn, and readers learn of all of it.
-    /// `change` is given if it has an effect.
+    /// Emits the event for a change that was merged into its record, then for the pending changes that it unblocks.
+    ///
+    /// `change` is `None` if the change was quarantined and so has no effect.
     fn publish_change(
         &mut self,
         round: &mut Round<'_>,
@@ -151,7 +153,7 @@ impl Projector {
         state.id.latest = position;
         if !was_visible {
             round.out.hidden.retain(|hidden| *hidden != record_id);
-            // One that was shown before a revocation took it back keeps its first place.
+            // A record that reappears after a retraction keeps its original position.
             if state.id.created == Position(0) {
                 state.id.created = position;
             }
@@ -162,7 +164,7 @@ impl Projector {
     }
 }
 
-/// A record that is new here and has nothing but its create.
+/// Emits the create of a new record and adds the record to the round.
 fn create_record(round: &mut Round<'_>, entry_index: usize, index: u16, record: RecordId, view: &View) {
     let mut state = RecordState::new(IdRow { created: Position(0), latest: Position(0), flags: [0; 8] }, None);
     let payload = state.set_view(round, record, view);

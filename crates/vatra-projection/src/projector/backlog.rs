@@ -1,4 +1,4 @@
-//! The turn of changes that waited for what has now come.
+//! Application of pending changes whose dependencies have arrived.
 
 use vatra_model::RecordId;
 use vatra_record::{ApplyOutcome, MissingDependency, Record};
@@ -10,8 +10,10 @@ use crate::Result;
 use crate::pending::{self, ChangeLocation, PendingChange};
 
 impl Projector {
-    /// Gives their turn to changes that wait for something that has come, and to those that wait for them. What became
-    /// part of the record, oldest first. What exceeds a commit stays in the backlog for the next.
+    /// Applies the changes that wait for `dependencies` and, transitively, the changes that wait for those.
+    ///
+    /// Returns the changes merged into the record, oldest first. Changes that do not fit in this commit stay in the
+    /// backlog.
     pub(super) fn unblock(
         &mut self,
         round: &mut Round<'_>,
@@ -41,11 +43,12 @@ impl Projector {
                     unblocked.push(done);
                 }
             }
-            // A row that cannot be read is no reason to come back at once.
+            // Requeue only after progress or for lack of capacity. Retrying unreadable rows would loop forever.
             if has_more && (capacity == 0 || round.unblocked > before) {
                 round.out.backlog.insert((record, dependency), true);
             }
         }
+        // Applying pending changes overwrote the crash marker. Point it back at the entry being projected.
         self.crash_marker.current_change = at;
         if let Some(entry) = current_entry {
             self.crash_marker.begin(entry);
@@ -76,7 +79,7 @@ impl Projector {
         }
     }
 
-    /// Brings one change that waited to its record.
+    /// Applies one pending change. Returns it if it was merged into the record.
     fn apply_pending(
         &mut self,
         round: &mut Round<'_>,
@@ -123,7 +126,7 @@ impl Projector {
         }
     }
 
-    /// Goes on with what earlier commits left in the backlog.
+    /// Applies the pending changes that earlier commits left in the backlog.
     pub(super) fn process_backlog(&mut self, round: &mut Round<'_>) -> Result<()> {
         for (record, dependency) in self.backlog.clone() {
             if round.unblocked >= CHUNK_UNBLOCKED_MAX {
@@ -153,7 +156,7 @@ impl Projector {
             MissingDependency::Create => true,
         };
         let result = match state.record.as_ref().filter(has_dependency).and_then(Record::view) {
-            // A revocation took back what had come.
+            // The dependency was retracted by a revocation after it arrived.
             None => Ok(()),
             Some(_) => self.unblock(round, &mut state, record, vec![dependency]).map(|unblocked| {
                 let view = state.record.as_ref().and_then(Record::view);
@@ -169,7 +172,9 @@ impl Projector {
 }
 
 impl RecordState {
-    /// What waits for one thing: keys, places, and the changes of this batch.
+    /// Returns the index keys and locations of the changes that wait for `dependency`, and whether more exist.
+    ///
+    /// Changes that became pending in this chunk are returned in decoded form too.
     #[expect(clippy::type_complexity, reason = "used in one place")]
     fn waiting_for(
         &self,
@@ -184,7 +189,7 @@ impl RecordState {
         let mut rows: Vec<_> = fresh.map(|(key, pending)| (key, pending.location(), Some(pending))).collect();
         let mut has_more = false;
         if self.has_pending_rows {
-            // Rows that this batch has deleted are still in the snapshot.
+            // Read extra rows, because the snapshot still contains those that this chunk deleted.
             let deleted = self.pending_updates.len();
             let (stored, more) =
                 pending::waiting_for(&round.snapshot, record, dependency, max.saturating_add(deleted))?;

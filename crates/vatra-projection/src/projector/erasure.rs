@@ -1,7 +1,8 @@
-//! Dropping what statements name, a few records with each commit.
+//! Incremental erasure and pruning of the changes that statements name, a few records per commit.
 //!
-//! First a record loses the rows of all its dropped changes, and is left as a node would have it that never got them. Only then do
-//! their entries lose the bytes, or go. So the entries tell what is left to do, and a start finds it again.
+//! Each record first loses the rows of all its dropped changes, which leaves it as it would be on a node that never
+//! received them. Only then are the change bytes removed from their entries, or the entries deleted. The stored entries
+//! therefore show which work remains, and it resumes after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,41 +30,44 @@ use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::sealed::wrap_key;
 use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json};
 
-/// Records, or entries, that one commit works on: a few milliseconds, which an urgent alert may have to wait.
+/// Maximum number of records or entries per commit. A step takes a few milliseconds, during which an urgent alert may
+/// have to wait.
 const STEP_ITEMS_MAX: usize = 16;
-/// Rows of the stream that one step looks through.
+/// Number of stream rows that one sweep step scans.
 const SWEEP_ROWS: usize = 512;
 
-/// What is left to do, in its order.
+/// A unit of outstanding work. Steps run in the order of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ErasureStep {
-    /// A place with erased changes, after its number among those that came with it: many do not hold up a few.
+    /// Erases changes in one entry: its rank among the log's newly erased entries, the log and the sequence number.
+    ///
+    /// Ordering by rank keeps a large erasure from delaying a small one.
     Erase(usize, LogId, u64),
-    /// A log with pruned places, from one on.
+    /// Prunes a log, starting at a sequence number.
     Prune(LogId, u64),
-    /// The stream after a position: notices stand in no record's history.
+    /// Scans the stream after a position for obsolete notices, which are not listed in any record's history.
     Sweep(Position),
 }
 
 pub(super) type ErasureQueue = BTreeSet<ErasureStep>;
 
-/// One commit of it.
+/// The state of one erasure commit.
 struct ErasureRound<'b> {
     round: Round<'b>,
     ledger: ErasureLedger,
     records: BTreeSet<RecordId>,
-    /// As [`crate::rows::garbage`] counts.
+    /// The amount to add to the counter that [`crate::rows::garbage`] reads.
     garbage: u64,
 }
 
-/// All that is read of a record before any of it is changed.
+/// A record rebuilt without its dropped changes. All reads complete before any row is changed.
 struct RebuiltRecord {
     id: IdRow,
     digest_item: Option<[u8; 32]>,
     before: Option<View>,
-    /// Rows of the stream, with the change unless it is dropped.
+    /// The record's stream rows, each with its entry and, unless it is dropped, its change.
     rows: Vec<(StreamRow, Arc<DecodedEntry>, Option<Change>)>,
-    /// Keys of waiting changes that are dropped.
+    /// Index keys of pending changes that are dropped.
     dropped_pending: Vec<Vec<u8>>,
     has_pending: bool,
     after: Record,
@@ -71,7 +75,7 @@ struct RebuiltRecord {
 }
 
 impl Projector {
-    /// These statements are in force: what is new of them is to be carried out.
+    /// Replaces the set of erased and pruned changes, and queues work for those that are new.
     pub fn apply_statements(&mut self, ledger: ErasureLedger) {
         let before = self.views.origins.replace_erasure_ledger(ledger.clone());
         for (log, origin) in self.views.origins.all().iter() {
@@ -97,12 +101,12 @@ impl Projector {
         }
     }
 
-    /// Whether anything is left to do for statements.
+    /// Returns whether any erasure or pruning work remains.
     pub fn has_removal_work(&self) -> bool {
         !self.removal_work.erasure.is_empty()
     }
 
-    /// Whether erased changes may still be shown.
+    /// Returns whether erased changes may still be visible.
     pub fn is_erasing(&self) -> bool {
         matches!(self.removal_work.erasure.first(), Some(ErasureStep::Erase(..)))
     }
@@ -119,7 +123,12 @@ impl Projector {
         }
     }
 
-    /// Works out the next step, as [`Projector::project`] does a batch. The commit is empty if it found nothing to drop.
+    /// Projects the next erasure or pruning step, in the same way as [`Projector::project`] projects a batch.
+    ///
+    /// The commit is empty if the step found nothing to drop.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or no work remains.
     pub fn project_removal_step(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<ProjectedChunk> {
         let step = *self.removal_work.erasure.first().context("no erasure or pruning work remains")?;
         let (batch, skipped) = (Batch::default(), BTreeSet::new());
@@ -143,7 +152,7 @@ impl Projector {
         if round.out.commit.is_empty() && round.records.is_empty() { Ok(round.out) } else { self.finish(round) }
     }
 
-    /// Works on the next pruned places of a log; says where to go on.
+    /// Drops the next pruned entries of `log`. Returns the sequence number to resume at, or `None` when done.
     fn prune(&mut self, work: &mut ErasureRound<'_>, log: LogId, mut from: u64) -> Result<Option<u64>> {
         let dropped = work.ledger.for_member(self.views.origins.get(&log).context("unknown log")?.member).clone();
         let next_stored = |work: &ErasureRound<'_>, from| {
@@ -168,11 +177,13 @@ impl Projector {
         Ok(Some(from))
     }
 
-    /// Drops what is to go at one place of a log, in every branch; `false` if this commit has no room for all of it.
+    /// Drops the erased and pruned changes at `seq` in every branch of `log`.
+    ///
+    /// Returns `false` if the commit is full and the call must be repeated.
     fn drop_at(&mut self, work: &mut ErasureRound<'_>, log: LogId, seq: Seq) -> Result<bool> {
         let origin = self.views.origins.get(&log).context("unknown log")?;
         let dropped = work.ledger.for_member(origin.member).clone();
-        // Nodes compare a fork by the headers from the end of its trunk on.
+        // Keep these entries: nodes compare a fork by the headers from the end of its trunk onwards.
         let is_forked =
             self.views.origins.forks().get(&log).is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
         let strays =
@@ -184,7 +195,7 @@ impl Projector {
             let decoded = match self.views.entry(&work.round.snapshot, stored, seq) {
                 Ok(decoded) => decoded,
                 Err(error) if error.is_io() => return Err(error),
-                // It has not come yet, or is damaged; then the sweep finds its rows.
+                // The entry has not arrived or is corrupt. In the latter case, the sweep finds its rows.
                 Err(_) => continue,
             };
             let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
@@ -218,7 +229,7 @@ impl Projector {
         Ok(true)
     }
 
-    /// Takes all dropped changes out of a record.
+    /// Rebuilds `record` without the changes that the erasure ledger lists as erased or pruned.
     fn drop_from(&self, work: &mut ErasureRound<'_>, record: RecordId) -> Result<()> {
         if work.records.contains(&record) {
             return Ok(());
@@ -240,7 +251,7 @@ impl Projector {
         Ok(())
     }
 
-    /// The record without its dropped changes; `None` if it has none.
+    /// Rebuilds `record` without its dropped changes, or returns `None` if it has none.
     fn rebuild_without_dropped(
         &self,
         snapshot: &Snapshot,
@@ -284,8 +295,10 @@ impl Projector {
         Ok(Some(RebuiltRecord { id, digest_item, before, rows, dropped_pending, has_pending, after, missing }))
     }
 
-    /// Deletes notices of what is gone; says where to go on. A row of a dropped change is left only where its entry could not be
-    /// read or opened, and then the store has to be made anew.
+    /// Deletes the notices of removed records. Returns the position to resume after, or `None` when done.
+    ///
+    /// A row of a dropped change remains only if its entry could not be read or decrypted. The store is then flagged
+    /// for a rebuild.
     fn sweep(&self, work: &mut ErasureRound<'_>, after: Position) -> Result<Option<Position>> {
         let Round { snapshot, out, .. } = &mut work.round;
         let page = snapshot.stream_after(after, SWEEP_ROWS)?;
@@ -337,7 +350,7 @@ impl RebuiltRecord {
         for (row, entry, change) in self.rows {
             let (index, id) = (row.change_index, entry.change_id(row.change_index));
             let is_kept = view.is_some() && change.is_some() && !self.missing.contains_key(&id);
-            // The first row of a record stands in no history.
+            // A record's first row has no history row, so delete the history row of the change that becomes first.
             if !is_kept || state.id.created == Position(0) {
                 deleted.history.push((record, row.position));
             }
@@ -356,7 +369,7 @@ impl RebuiltRecord {
             }
         }
         if let Some(view) = &view {
-            // Readers are not told: its owner's statement is on the way, and the record goes with that.
+            // Emit no event: the owner's statement is on its way and will remove the record.
             state.set_view(round, record, view);
             increment_count(&mut round.out.state, view, 1);
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
@@ -368,7 +381,7 @@ impl RebuiltRecord {
         Ok(())
     }
 
-    /// Whoever was shown an erased record is told to let go of it. A pruned one had ended long ago.
+    /// Emits a retraction if the record was visible and is erased. A pruned record ended long ago and gets no event.
     fn emit_removal(&self, round: &mut Round<'_>, ledger: &ErasureLedger, record: RecordId) -> Result<()> {
         let Some(before) = &self.before else { return Ok(()) };
         let erased = self.rows.iter().find(|(row, entry, _)| {

@@ -1,4 +1,7 @@
-//! Notices: what readers are told when records cease to count, each once, and when a wrong clock had said so.
+//! Expiry notices.
+//!
+//! Emits one event when a record expires, and a correcting event if the record had only expired because the clock was
+//! wrong.
 
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::Summary;
@@ -11,19 +14,19 @@ use crate::Result;
 use crate::expiry::{self, Expiry};
 use crate::views::event_kind;
 
-/// Records that one commit tells of.
+/// Maximum number of records that one commit emits notices for.
 const RECORDS_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// Bytes of views after which one commit tells of no further one.
+/// Size in bytes of views after which a commit accepts no further notices.
 const BYTES_MAX: usize = 4 << 20;
-/// A clock that was set back by less is no reason to take anything back.
+/// Minimum backward clock step, in milliseconds, that reverts expiries.
 const CLOCK_STEP_BACK_MS_MIN: u64 = 60_000;
 
-/// What is to be told, in one commit.
+/// The expiry notices of one commit.
 pub struct Notices {
     pub commit: Commit,
     pub events: Vec<StoredEvent>,
     pub list_updates: Vec<(RecordId, Position, Summary)>,
-    /// When they are made, by this node's clock.
+    /// The local time at which the notices were created.
     at: WallMs,
     first: Position,
     watermark: Expiry,
@@ -31,8 +34,14 @@ pub struct Notices {
 }
 
 impl Projector {
-    /// The notices that are due at a moment, with positions from one on; `None` if there are none. If the clock was set
-    /// back, records that were told to be expired and are not are told as they are, the last first.
+    /// Builds the notices that are due at `now`, with stream positions starting at `first`.
+    ///
+    /// Returns `None` if no notice is due. If the clock has stepped back, emits an update for each record that was
+    /// reported as expired but no longer is, latest expiry first. Call [`Projector::after_notices`] once the commit is
+    /// durable.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
     pub fn notices(&mut self, now: WallMs, first: Position) -> Result<Option<Notices>> {
         let has_stepped_back = self.has_clock_stepped_back(now);
         if !has_stepped_back && self.expiry.next.is_none_or(|next| next.at > now) {
@@ -73,7 +82,7 @@ impl Projector {
             }
         } else {
             let expiries = expiry::after(&snapshot, self.expiry.watermark, RECORDS_MAX)?;
-            // Behind a full page there may be more right away.
+            // After a full page, more records may be due immediately.
             notices.next = expiries.last().copied().filter(|_| expiries.len() == RECORDS_MAX);
             for expiry in expiries {
                 if expiry.at > now || is_full(&notices) {
@@ -91,7 +100,7 @@ impl Projector {
         Ok(Some(notices))
     }
 
-    /// When there is something to tell next, as far as is known: `now` or later.
+    /// Returns the time at which the next known notice is due, which is never earlier than `now`.
     pub fn notices_due_at(&self, now: WallMs) -> Option<WallMs> {
         if self.has_clock_stepped_back(now) { Some(now) } else { self.expiry.next.map(|next| next.at.max(now)) }
     }
@@ -100,12 +109,12 @@ impl Projector {
         now.0.saturating_add(CLOCK_STEP_BACK_MS_MIN) < self.expiry.watermark.at.0
     }
 
-    /// The notices are durable.
+    /// Advances the expiry watermark. Call this once the commit of `notices` is durable.
     pub fn after_notices(&mut self, notices: &Notices) {
         (self.expiry.watermark, self.expiry.next) = (notices.watermark, notices.next);
     }
 
-    /// Adds what readers are told of a record that expires, or does so no longer, now that they are told up to a moment.
+    /// Adds the notice for a record that expires, or is no longer expired, according to the watermark in `notices`.
     fn push_notice(&self, snapshot: &Snapshot, expiry: Expiry, notices: &mut Notices) -> Result<()> {
         let Some(id) = snapshot.id(expiry.record)? else { return Ok(()) };
         let Some(latest) = snapshot.stream_row(id.latest)? else { return Ok(()) };
@@ -114,7 +123,7 @@ impl Projector {
             Err(error) if error.is_io() => return Err(error),
             Err(_) => Summary::from_bytes(&self.views.origins.unmasked(latest).summary),
         };
-        // What somebody ended does not expire.
+        // Only active records expire.
         let Some(summary) = summary.filter(|summary| summary.status == AlertStatus::Active) else { return Ok(()) };
         let is_expired = expiry <= notices.watermark;
         let (before, now) = (Summary { is_expired: !is_expired, ..summary }, Summary { is_expired, ..summary });
@@ -135,7 +144,7 @@ impl Projector {
         match self.views.event(snapshot, &row, notices.watermark) {
             Ok(event) => notices.events.extend(event),
             Err(error) if error.is_io() => return Err(error),
-            // It is told once its entry is put back.
+            // The event is emitted once its entry is repaired.
             Err(_) => {}
         }
         notices.list_updates.push((expiry.record, row.position, now));

@@ -1,4 +1,6 @@
-//! Parts of alerts that have come, changed or gone: readers are told of the alert, never of a part.
+//! Notices for alerts whose parts were added, changed or removed.
+//!
+//! Subscribers receive events for the alert, never for a part.
 
 use std::collections::HashSet;
 
@@ -14,8 +16,10 @@ use crate::expiry;
 use crate::views::event_kind;
 
 impl Projector {
-    /// Tells once of each alert that names a part of this batch, unless it is told of anyway. A part that comes before its
-    /// alert needs no word: whoever is told of the alert then finds it.
+    /// Emits one notice for each alert that references a part changed in this chunk, unless the alert already has an
+    /// event.
+    ///
+    /// A part that arrives before its alert needs no notice: it is available by the time the alert's event is emitted.
     pub(super) fn emit_part_notices(&self, round: &mut Round<'_>) -> Result<()> {
         if round.parts.is_empty() {
             return Ok(());
@@ -60,7 +64,7 @@ impl Projector {
     }
 }
 
-/// The alert that a record is a part of, by its changes.
+/// Returns the alert that a record is a part of, given the record's changes.
 pub(super) fn alert_of<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Option<RecordId> {
     changes.into_iter().find_map(|change| match change {
         Change::Create(create) if create.kind == RecordKind::Part => {

@@ -1,4 +1,4 @@
-//! A record under work: as one batch has left it so far.
+//! Cached state of a record while a chunk is being projected.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +14,38 @@ use crate::expiry::{self, Expiry};
 use crate::pending::{self, PendingChange};
 use crate::views::{FLAG_EDITED, FLAG_PENDING};
 
-/// A record as this batch has left it so far.
+/// A record with the changes of the current chunk applied so far.
 pub(super) struct RecordState {
     pub(super) id: IdRow,
-    /// Loaded once an edit needs it; a fresh create is kept as its place in the batch.
+    /// The CRDT state, loaded when an edit first needs it.
     pub(super) record: Option<Record>,
+    /// The entry index and change index of the create, if the record was created in this chunk.
     pub(super) fresh: Option<(usize, u16)>,
-    /// What the record adds to the digest in `state`.
+    /// The record's contribution to the store digest.
     pub(super) digest_item: Option<[u8; 32]>,
-    /// What filters see of it, and when it ceases to count.
+    /// The record's summary and expiry, if it is visible.
     visible: Option<(Summary, Option<Expiry>)>,
-    /// Its document row must be written.
+    /// Whether the document row must be written.
     pub(super) is_edited: bool,
-    /// Its id row must be written.
+    /// Whether the ID row must be written.
     pub(super) is_changed: bool,
-    /// A change of it waits for its repair.
+    /// Whether a change is deferred until the record is repaired.
     pub(super) has_deferred: bool,
-    /// The store has rows of changes that wait for something of this record.
+    /// Whether the store has pending-change rows for this record.
     pub(super) has_pending_rows: bool,
-    /// Such rows that this batch puts, or deletes (`None`).
+    /// The pending-change rows that this chunk inserts (`Some`) or deletes (`None`).
     pub(super) pending_updates: BTreeMap<Vec<u8>, Option<PendingChange>>,
 }
 
-/// A change that waited and has become part of its record.
+/// A pending change that has been merged into its record.
 pub(super) struct UnblockedChange {
     pub(super) pending: PendingChange,
-    /// Why it has no effect, if it has none.
+    /// The reason the change is quarantined, if it is.
     pub(super) reason: Option<Reason>,
 }
 
 impl Projector {
-    /// Takes a record out of the round to work on it, loaded.
+    /// Removes the state of `record` from the round and returns it, with its CRDT state loaded.
     pub(super) fn take_record_state(&self, round: &mut Round<'_>, record: RecordId) -> Result<RecordState> {
         if !round.records.contains_key(&record) {
             let state = self.load(round, record)?;
@@ -98,18 +99,18 @@ impl RecordState {
         }
     }
 
-    /// Notes a change that has no place in the stream for now.
+    /// Makes a change pending on `dependency`.
     pub(super) fn add_pending(&mut self, record: RecordId, dependency: MissingDependency, pending: PendingChange) {
         (self.is_edited, self.is_changed) = (true, true);
         self.pending_updates.insert(pending::key(record, dependency, pending.location()), Some(pending));
     }
 
-    /// Whether there may be changes that wait.
+    /// Returns whether the record may have pending changes.
     pub(super) fn may_have_pending(&self) -> bool {
         self.has_pending_rows || !self.pending_updates.is_empty()
     }
 
-    /// The record has no view any more; what filters saw of it.
+    /// Removes the record from the digest and the expiry index. Returns its previous summary, if it was visible.
     pub(super) fn hide(&mut self, round: &mut Round<'_>) -> Option<Summary> {
         if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
@@ -119,7 +120,7 @@ impl RecordState {
         Some(before)
     }
 
-    /// The record has this view now; what readers are told of it.
+    /// Sets the record's view, and updates the digest and the expiry index. Returns the payload for its event.
     pub(super) fn set_view(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> EventPayload {
         if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
@@ -130,7 +131,7 @@ impl RecordState {
         let bytes = view.canonical_bytes();
         let item = view.digest_item_of(&bytes);
         if view.audience().is_some() {
-            // A sealed change is packed inside, so its entry does not tell how large it is.
+            // A sealed change is compressed before encryption, so the entry's size does not reflect the view's size.
             round.bytes += bytes.len();
         }
         round.digest.add(&item);
@@ -143,7 +144,7 @@ impl RecordState {
         EventPayload { now: Some(now), before, retracted: None, view: expiry::with_expired_flag(bytes, &now) }
     }
 
-    /// Gives what waited its place in the stream.
+    /// Assigns stream positions to the unblocked changes and emits their events.
     pub(super) fn emit_unblocked(
         &mut self,
         round: &mut Round<'_>,
@@ -166,7 +167,7 @@ impl RecordState {
         }
     }
 
-    /// Whether changes wait once this batch is stored.
+    /// Returns whether the record still has pending changes after this chunk is committed.
     pub(super) fn has_pending_after_commit(&self, round: &Round<'_>, record: RecordId) -> Result<bool> {
         if self.has_deferred || self.pending_updates.values().any(Option::is_some) {
             return Ok(true);

@@ -1,8 +1,8 @@
-//! Changes that lose their effect because a revocation ends their log before them (ADR 0031).
+//! Retraction of changes that lie past the point at which a revocation ends their log (ADR 0031).
 //!
-//! A charter that ends a log makes the log be looked through from there on, and each record with a change past the end
-//! be made anew without it. Both are done a part at a time, noted in rows of the index, so that a crash loses nothing of
-//! it and no commit becomes large. Readers are told of every change that they were told before.
+//! When a charter ends a log, the log is scanned from that point, and every record with a change past the end is
+//! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small
+//! and a crash loses no work. Subscribers receive a retraction for every affected change that had an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,23 +24,24 @@ use crate::pending::{ChangeLocation, PendingChange, section_of};
 use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json};
 use crate::{ProjectionError, Result};
 
-/// What the keys of rows begin with that tell how far an ended log was looked through; the log follows.
+/// Key prefix of the rows that record the scan progress of a revoked log. The log ID follows.
 const SCAN_PREFIX: &[u8] = b"ended/";
-/// Entries that one commit looks through, and bytes of them.
+/// Maximum number of entries that one commit scans.
 const SCAN_ENTRIES_MAX: usize = 64;
+/// Maximum number of entry bytes that one commit scans.
 const SCAN_BYTES_MAX: usize = 4 << 20;
-/// Records that one commit makes anew: each may be large, and takes some events.
+/// Maximum number of records that one commit rebuilds. Each may be large and emit several events.
 const RECORDS_MAX: usize = if cfg!(test) { 4 } else { 64 };
-/// Changes that one commit takes back.
+/// Maximum number of changes that one commit retracts.
 pub(super) const RETRACTED_MAX: usize = if cfg!(test) { 8 } else { 512 };
 
-/// How far an ended log was looked through.
+/// The scan progress of a revoked log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub(super) struct LogScan {
     end: LogEnd,
-    /// The next place; `None` once all was looked at.
+    /// The next sequence number to scan, or `None` once all entries have been scanned.
     next: Option<u64>,
-    /// The number of the next of its strays; `None` once all were looked at.
+    /// The index of the next stray to scan, or `None` once all strays have been scanned.
     next_stray: Option<u32>,
 }
 
@@ -54,17 +55,17 @@ impl LogScan {
     }
 }
 
-/// Where logs end, as far as they were looked through.
+/// Returns the sequence number at which each revoked log ends, for the logs whose scan has started.
 ///
 /// # Errors
-/// The store cannot be read.
+/// Fails if the store cannot be read.
 pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
     let (mut ends, mut after) = (BTreeMap::new(), None);
     loop {
         let page = snapshot.index_with_prefix(SCAN_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         for (key, row) in &page.rows {
             let log = key.strip_prefix(SCAN_PREFIX).and_then(|log| log.try_into().ok()).map(LogId);
-            // One that is damaged says nothing: the log is looked through anew.
+            // Ignore a corrupt row. The log is then scanned again.
             let scan = codec::decode::<LogScan>(row, "the scan progress of a revoked log").ok();
             ends.extend(log.zip(scan.map(|scan| scan.end.height())));
         }
@@ -75,37 +76,40 @@ pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
     }
 }
 
-/// What is left to be done.
+/// The retraction work that remains.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetractionProgress {
     scans: BTreeMap<LogId, LogScan>,
     has_records: bool,
-    /// The key of the last record that had its turn, while the rest has not.
+    /// The index key of the last record processed, if more records follow it.
     after: Option<Vec<u8>>,
-    /// A charter is applied that is not on disk yet: what it takes back is not noted before that.
+    /// Whether a charter is applied but not yet durable. Its retractions must not be recorded before it is.
     pub(super) awaits_charter: bool,
 }
 
 impl RetractionProgress {
-    /// Whether there is something left.
+    /// Returns whether any work remains.
     pub(super) fn has_work(&self) -> bool {
         self.has_records || !self.scans.is_empty()
     }
 
-    /// Something was repaired: records that could not be read get another turn.
+    /// Restarts the pass over queued records, for example because a repair may have made them readable.
     pub(super) fn retry_records(&mut self) {
         (self.has_records, self.after) = (true, None);
     }
 }
 
 impl Projector {
-    /// A charter is in force: logs that it ends otherwise than was known are to be looked through.
+    /// Applies `charter`, and schedules a scan of each revoked log whose end is new or not yet fully scanned.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
         self.sealed_logs.current_keys =
             charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
         for (log, end) in self.views.origins.revoked_logs() {
-            // One that is damaged says nothing: the log is looked through anew.
+            // Ignore a corrupt row. The log is then scanned again.
             let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
                 Ok(saved) => {
                     saved.and_then(|row| codec::decode::<LogScan>(&row, "the scan progress of a revoked log").ok())
@@ -126,7 +130,7 @@ impl Projector {
         Ok(())
     }
 
-    /// Does the next part of what is left.
+    /// Performs the next increment of retraction work.
     pub(super) fn retract(&mut self, round: &mut Round<'_>) -> Result<()> {
         if !self.removal_work.retraction.has_work()
             || (self.removal_work.retraction.awaits_charter && round.batch.charter.is_none())
@@ -138,7 +142,7 @@ impl Projector {
             let page = round.snapshot.index_with_prefix(RETRACT_PREFIX, remaining.after.as_deref(), RECORDS_MAX)?;
             remaining.has_records = page.has_more;
             remaining.after = page.last.filter(|_| page.has_more);
-            // What stands in the key is whole even if the empty value's checksum is not.
+            // Include rows with a checksum mismatch: the key alone identifies the record.
             let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
             for key in page.rows.into_iter().map(|(key, _)| key).chain(corrupt) {
                 if round.retracted >= RETRACTED_MAX {
@@ -156,13 +160,13 @@ impl Projector {
                             .push((key, Some(AppliedRetraction::row(self.views.origins.revoked_logs()))));
                         remaining.retry_records();
                     }
-                    // It gets another turn when something is put back, and at the next start.
+                    // Retried after the next repair, and at the next start.
                     RetractionOutcome::Unreadable => {}
                 }
             }
         }
         if let Some((log, scan)) = remaining.scans.pop_first() {
-            // The scan of a sealed log stays unfinished in the store until its key is here.
+            // The scan of a sealed log stays unfinished in the store until its key is available.
             let is_closed = self.views.origins.get(&log).is_some_and(|origin| origin.is_closed());
             let (scan, affected) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
             if !affected.is_empty() {
@@ -170,8 +174,8 @@ impl Projector {
             }
             for record in affected {
                 let key = [RETRACT_PREFIX, &record.0].concat();
-                // One that was just made anew is named again: what this part found of it was not looked at. One that is
-                // named already keeps what its row says.
+                // Queue a record again even if it was just rebuilt, because that rebuild did not cover this scan's
+                // results. A record that is still queued keeps the value of its row.
                 let staged = round.out.commit.index.iter().rev().find(|(changed, _)| *changed == key);
                 let is_queued = match staged {
                     Some((_, row)) => row.is_some(),
@@ -190,7 +194,7 @@ impl Projector {
         Ok(())
     }
 
-    /// The records with changes in the next entries past the end of a log, and how far that went.
+    /// Scans the next entries past the end of `log`. Returns the new progress and the records that they change.
     fn scan_log(&self, round: &Round<'_>, log: LogId, mut scan: LogScan) -> Result<(LogScan, BTreeSet<RecordId>)> {
         let (snapshot, mut affected) = (&round.snapshot, BTreeSet::new());
         if let Some(from) = scan.next {
@@ -217,7 +221,7 @@ impl Projector {
         Ok((scan, affected))
     }
 
-    /// Adds the records of an entry that is past the end of its log.
+    /// Adds the records that an entry changes to `affected`, if the entry is past the end of its log.
     fn collect_affected(
         &self,
         snapshot: &Snapshot,
@@ -240,9 +244,9 @@ impl Projector {
         Ok(())
     }
 
-    /// Makes a record anew without the changes past the ends of their logs, and tells what that takes back.
+    /// Rebuilds `record` without the changes past the ends of their logs, and emits their retractions.
     fn retract_from(&mut self, round: &mut Round<'_>, record: RecordId) -> Result<RetractionOutcome> {
-        // Nothing of the round is touched before all that may fail is done.
+        // Complete every fallible step before modifying the round.
         let rebuild = catch_unwind(AssertUnwindSafe(|| self.rebuild_without_revoked(&round.snapshot, record)));
         let rebuild = rebuild.unwrap_or_else(|_| {
             self.metrics.panics.inc();
@@ -277,7 +281,7 @@ impl Projector {
         let mut outcome = RetractionOutcome::Done;
         for EmittedChange { decoded, change, row, is_retracted, dependency } in &emitted {
             if let Some(dependency) = *dependency {
-                // It rests on what is no more: it waits, as at a node that never had that.
+                // The change depends on a retracted one. It becomes pending, as on a node that never received that one.
                 let (entry, index, id) = (decoded.clone(), row.change_index, decoded.change_id(row.change_index));
                 state.add_pending(record, dependency, PendingChange { entry, index, section: section_of(change), id });
             }
@@ -288,7 +292,8 @@ impl Projector {
                 outcome = RetractionOutcome::Unfinished;
                 continue;
             }
-            // Who was told of it is told that it is no more, though what is left may not pass the same filter.
+            // Match the retraction against the original summary, so that it reaches the same subscribers even if the
+            // remaining record no longer passes their filters.
             let emitted = summary_of(row)?;
             let payload = EventPayload { retracted: Some(emitted), ..payload.clone() };
             state.id.latest = round.emit(decoded, row.change_index, record, retraction_of(&emitted), payload);
@@ -316,8 +321,9 @@ impl Projector {
         RetractionOutcome::Unreadable
     }
 
-    /// What readers were told of a record, the record without what lies past the ends of logs, and as what it was told
-    /// last, if that can be read.
+    /// Rebuilds `record` without the changes past the ends of their logs.
+    ///
+    /// Returns the changes that had events, the rebuilt record, and the record kind from its latest stream row, if any.
     fn rebuild_without_revoked(
         &self,
         snapshot: &Snapshot,
@@ -342,7 +348,7 @@ impl Projector {
         Ok((emitted, rebuilt, kind))
     }
 
-    /// The changes of a record that readers were told of, each once, in the order in which they were first told.
+    /// Returns the changes of `record` that had events, without duplicates, in order of their first event.
     fn emitted_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<EmittedChange>> {
         let mut emitted: Vec<EmittedChange> = Vec::new();
         let mut indexes: BTreeMap<ChangeLocation, usize> = BTreeMap::new();
@@ -352,11 +358,11 @@ impl Projector {
             let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
             let location = ChangeLocation::of(&row);
             match indexes.get(&location) {
-                // What was taken back may have got its turn again, and the other way round.
+                // The latest row wins: a change may be retracted and applied again, in either order.
                 Some(known) => (emitted[*known].row, emitted[*known].is_retracted) = (row, is_retracted),
                 None => {
                     let decoded = match self.views.entry(snapshot, row.log, row.seq) {
-                        // What it did is gone without it; only nobody can be told of that.
+                        // The rebuild drops the change anyway, but no retraction event can be emitted for it.
                         Err(error) if !error.is_io() && self.views.is_unreadable_past_end(snapshot, &row)? => {
                             tracing::error!(log = %row.log, seq = row.seq.0, error = format!("{error:#}"),
                                 "unreadable entry past the end of a revoked log; no retraction event emitted");
@@ -382,22 +388,22 @@ pub(super) fn retraction_of(summary: &Summary) -> EventType {
     if summary.record_kind == RecordKind::Contact { EventType::ContactRetracted } else { EventType::AlertRetracted }
 }
 
-/// What came of a record's turn.
+/// The outcome of retracting changes from one record.
 enum RetractionOutcome {
     Done,
-    /// More of it is to be taken back than one commit tells.
+    /// The record has more changes to retract than fit in one commit.
     Unfinished,
     Unreadable,
 }
 
-/// A change that readers were told of.
+/// A change for which an event was emitted.
 struct EmittedChange {
     decoded: std::sync::Arc<DecodedEntry>,
     change: Change,
-    /// Where it was told last.
+    /// The stream row of the change's latest event.
     row: StreamRow,
-    /// It was taken back then.
+    /// Whether that event was a retraction.
     is_retracted: bool,
-    /// What it lacks without what lies past the ends of logs.
+    /// The dependency that is missing once the changes past the ends of revoked logs are removed.
     dependency: Option<MissingDependency>,
 }

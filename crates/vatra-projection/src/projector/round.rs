@@ -1,4 +1,4 @@
-//! One batch under work: what it comes to so far.
+//! Intermediate state of the chunk being projected.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,44 +23,44 @@ use crate::reemit;
 use crate::rows::StateRow;
 use crate::views::{DecodedEntry, Views, all_positions, event_kind};
 
-/// What readers are told of a record with an event.
+/// The record state that an event carries.
 #[derive(Clone)]
 pub(super) struct EventPayload {
-    /// What filters see of it; `None` if it is shown no longer.
+    /// The record's current summary, or `None` if it is no longer visible.
     pub(super) now: Option<Summary>,
-    /// What they saw before, if that was something else.
+    /// The previous summary, if it was different.
     pub(super) before: Option<Summary>,
-    /// What the change was told with that is taken back, if one is.
+    /// For a retraction, the summary with which the retracted change was emitted.
     pub(super) retracted: Option<Summary>,
     pub(super) view: Arc<[u8]>,
 }
 
-/// One batch under work.
+/// The state of one chunk while it is being projected.
 pub(super) struct Round<'b> {
-    /// By this node's clock.
+    /// The local time.
     pub(super) now: WallMs,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Arc<DecodedEntry>>,
     pub(super) records: HashMap<RecordId, RecordState>,
     pub(super) next: Position,
     pub(super) digest: Digest,
-    /// This node.
+    /// This node's key.
     pub(super) me: NodeKey,
     pub(super) out: ProjectedChunk,
     pub(super) batch: &'b Batch,
-    /// Changes that made this program panic.
+    /// Changes that caused a panic in an earlier attempt.
     pub(super) skipped: &'b BTreeSet<ChangeAddress>,
-    /// Bytes of entries and documents, about.
+    /// Approximate size in bytes of the entries and documents so far.
     pub(super) bytes: usize,
-    /// Changes that waited and had their turn.
+    /// Number of pending changes processed.
     pub(super) unblocked: usize,
-    /// Changes that were taken back.
+    /// Number of changes retracted.
     pub(super) retracted: usize,
-    /// Records of entries that are put back.
+    /// Records changed by the entries that this chunk repairs.
     repaired_records: BTreeSet<RecordId>,
-    /// Up to where readers were told what has expired.
+    /// The expiry watermark.
     pub(super) watermark: Expiry,
-    /// Alerts of which parts have changed, each with one of these.
+    /// Alerts whose parts have changed, each mapped to one of those parts.
     pub(super) parts: BTreeMap<RecordId, RecordId>,
 }
 
@@ -114,13 +114,13 @@ impl<'b> Round<'b> {
         }
     }
 
-    /// Whether the commit takes no further entry.
+    /// Returns whether the chunk accepts no further entries.
     pub(super) fn is_full(&self) -> bool {
         let changes = self.out.commit.stream.len() + self.parts.len();
         changes >= CHUNK_CHANGES + self.unblocked + self.retracted || self.bytes >= CHUNK_BYTES
     }
 
-    /// Notes a change, or an entry as a whole, that has no effect.
+    /// Quarantines one change, or the whole entry if `index` is `WHOLE_ENTRY`.
     pub(super) fn quarantine(&mut self, decoded: &DecodedEntry, index: u16, reason: Reason) {
         let header = &decoded.entry.header;
         let (log, seq) = (decoded.stored, header.seq);
@@ -128,20 +128,20 @@ impl<'b> Round<'b> {
         self.out.quarantined.push(QuarantinedChange { log, seq, index, member, node, reason, at: self.now });
     }
 
-    /// Notes a change of a record that cannot be read at present.
+    /// Makes a change pending because its record is currently unreadable.
     pub(super) fn defer(&mut self, record: RecordId, decoded: &DecodedEntry, index: u16) -> Result<()> {
         let header = &decoded.entry.header;
         let location = ChangeLocation { log: decoded.stored, seq: header.seq, index };
         self.out.commit.index.push((pending::key(record, MissingDependency::Create, location), Some(Vec::new())));
         if self.repaired_records.contains(&record) {
-            // What it waits for comes with this very commit.
+            // The record is repaired by this same commit, so schedule the change immediately.
             self.out.backlog.insert((record, MissingDependency::Create), true);
         }
         let state = match self.records.entry(record) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => match self.snapshot.id(record) {
                 Ok(Some(id)) => new.insert(RecordState::new(id, None)),
-                // A damaged id row is made anew from the stream by a repair.
+                // A store repair rebuilds a corrupt ID row from the stream.
                 Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(()),
                 Err(error) => return Err(error.into()),
             },
@@ -152,8 +152,7 @@ impl<'b> Round<'b> {
         Ok(())
     }
 
-    /// An entry that could not be read is there again: its events are told again, and what waited because a record of it
-    /// could not be shown gets its turn.
+    /// Handles a repaired entry: queues its events for re-emission and schedules the changes deferred on its records.
     pub(super) fn restore_entry(&mut self, entry_index: usize) -> Result<()> {
         self.out.has_repairs = true;
         let decoded = self.entries[entry_index].clone();
@@ -163,14 +162,14 @@ impl<'b> Round<'b> {
             self.repaired_records.insert(record);
             let location = ChangeLocation { log: decoded.stored, seq: decoded.entry.header.seq, index };
             let is_same_change = |position: &Position| {
-                // A row that is damaged is made anew with the whole store.
+                // A corrupt stream row is only restored by rebuilding the store.
                 self.snapshot
                     .stream_row(*position)
                     .ok()
                     .flatten()
                     .is_some_and(|row| ChangeLocation::of(&row) == location)
             };
-            // What became of it last: it may have been taken back, or told again before.
+            // Re-emit the change's latest event: it may have been retracted or re-emitted before.
             if let Some(last) = all_positions(&self.snapshot, record)?.into_iter().rev().find(is_same_change) {
                 self.out.commit.index.push((reemit::key(last), Some(Vec::new())));
             }
@@ -183,7 +182,7 @@ impl<'b> Round<'b> {
         Ok(())
     }
 
-    /// Gives a change its position, its stream row and its event. One of a part has no event of its own.
+    /// Assigns a change its stream position, and adds its stream row and event. Changes of parts get no event.
     pub(super) fn emit(
         &mut self,
         decoded: &DecodedEntry,
@@ -220,7 +219,7 @@ impl<'b> Round<'b> {
         position
     }
 
-    /// Keeps the index of when records cease to count.
+    /// Updates the expiry index for a record whose expiry changes from `before` to `now`.
     pub(super) fn update_expiry(&mut self, before: Option<Expiry>, now: Option<Expiry>) {
         if before == now {
             return;
@@ -231,7 +230,8 @@ impl<'b> Round<'b> {
         self.out.next_expiry = self.out.next_expiry.into_iter().chain(now.filter(is_ahead)).min();
     }
 
-    /// The record of a create that came earlier in this batch.
+    /// Loads the CRDT state of `record` from the store or, if `fresh` is set, from a `Create` change that is not yet
+    /// committed. `fresh` holds the entry index and change index of that change.
     pub(super) fn materialize(&self, views: &Views, fresh: Option<(usize, u16)>, record: RecordId) -> Result<Record> {
         let Some((entry_index, index)) = fresh else {
             return Ok(views.record(&self.snapshot, record)?.unwrap_or_else(|| Record::new(record)));
@@ -244,7 +244,7 @@ impl<'b> Round<'b> {
     }
 }
 
-/// The record that a change is about, if any.
+/// Returns the record that `change` belongs to, if any.
 pub(super) fn record_of(change: &Change, decoded: &DecodedEntry) -> Option<RecordId> {
     match change {
         Change::Create(create) => Some(record_id(decoded.origin.member, create)),
@@ -285,7 +285,7 @@ pub(super) fn edited_type(change: &Change, view: &View) -> EventType {
     }
 }
 
-/// A record is shown no longer.
+/// Decrements the count of visible records of `kind`.
 pub(super) fn decrement_count(state: &mut StateRow, kind: RecordKind) {
     let counter = match kind {
         RecordKind::Alert => &mut state.alerts,

@@ -1,4 +1,4 @@
-//! The rows that a worked-out batch comes to.
+//! Conversion of a finished round into the rows of its commit.
 
 use std::sync::Arc;
 
@@ -18,12 +18,13 @@ use crate::sealed::seal_document;
 use crate::strays::fork_row;
 use crate::views::{DocumentRow, FLAG_EDITED, FLAG_PENDING};
 
-/// A log's row is written again when the log has grown by so many entries; where it ends meanwhile is found by
-/// its entries at start. So most commits touch one table less.
+/// Number of entries by which a log must grow before its row is rewritten.
+///
+/// At startup, the true height is recovered from the entries. Most commits therefore write one table fewer.
 const LOG_ROW_INTERVAL: u64 = 256;
 
 impl Projector {
-    /// Completes the commit of a round.
+    /// Adds the record, index, log and meta rows to the round's commit.
     pub(super) fn finish(&self, mut round: Round<'_>) -> Result<ProjectedChunk> {
         let mut document_bytes = 0;
         for (record, mut state) in std::mem::take(&mut round.records) {
@@ -61,8 +62,8 @@ impl Projector {
         out.commit.index.extend(backlog);
         out.state.digest = round.digest.0;
         if out.next_entry < round.batch.entries.len() {
-            // How far a log goes is told with the last part. Until then its entries are found as ones beyond a
-            // gap, for which the log must be known.
+            // Log heights are written with the last chunk. Until then, the entries look like entries beyond a gap,
+            // which can only be found if their log has a row.
             for (log, row) in &round.batch.logs {
                 if round.snapshot.log_row(*log)?.is_none() {
                     let row = LogRow { descriptor: row.descriptor.clone(), head: Head::EMPTY };
@@ -84,7 +85,7 @@ impl Projector {
             }
             out.commit.index.extend(round.batch.forks.iter().map(fork_row));
         }
-        // With the first part, as entries are judged by it.
+        // Write the charter with the first chunk, because the entries were validated against it.
         if let Some(charter) = &round.batch.charter {
             out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
         }
@@ -102,7 +103,7 @@ impl Projector {
             incarnations::append(&mut out.commit, incarnations::read(&self.views.reader)?, info);
         }
         out.commit.meta.push((STATE, codec::encode(&out.state)));
-        // What is told as expired from the start counts as told.
+        // A record that is already expired when emitted needs no later notice, so persist the watermark.
         if out.list_updates.iter().any(|(_, _, summary)| summary.is_expired) {
             expiry::save_watermark(&mut out.commit, round.watermark);
         }
@@ -110,7 +111,9 @@ impl Projector {
         Ok(round.out)
     }
 
-    /// The key of the sealed change at a position, unless a replaced key opens it: the record may hold newer changes.
+    /// Returns the log key of the sealed change at `position`.
+    ///
+    /// Returns `None` if a replaced sealing key can decrypt that log, because the record may contain newer changes.
     fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<SealedLog>> {
         let fresh = &round.out.commit.stream;
         let stored = match fresh.binary_search_by_key(&position, |row| row.position) {
@@ -124,7 +127,7 @@ impl Projector {
     }
 }
 
-/// How far a stored row tells that its log goes.
+/// Returns the log height recorded in a stored log row.
 fn written_height(row: &[u8]) -> Result<u64> {
     Ok(codec::decode::<LogRow>(row, "a log row")?.head.height)
 }

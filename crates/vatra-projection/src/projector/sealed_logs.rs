@@ -1,6 +1,8 @@
-//! Entries of sealed logs whose key this node has not found: entry 0 or a sealing key may still come, or the log is for
-//! others. A small row names each such entry. Keys are looked for between batches, one log at a time, and once a log is open
-//! its entries have their turn as if they had just come.
+//! Deferred decryption of sealed logs.
+//!
+//! A log is closed while this node has no key for it: entry 0 or a sealing key may still arrive, or the log may be for
+//! other members. Each entry of a closed log has a small index row. Keys are tried between batches, one log at a time.
+//! Once a log is open, its entries are applied as if they had just arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,29 +17,29 @@ use crate::quarantine::{Reason, WHOLE_ENTRY};
 use crate::sealed::wrap_key;
 use crate::views::DecodedEntry;
 
-/// What the keys of these rows begin with; log, place and the name under which the entry is stored follow.
+/// Key prefix of the rows of closed entries. The log ID, sequence number and storage ID follow.
 const PREFIX: &[u8] = b"closed/";
-/// Entries that have their turn in one commit.
+/// Maximum number of closed entries that one commit processes.
 const ENTRIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The key of the last row of a log that had its turn; `None` before the first.
+/// The key of the last processed row of a log, or `None` before the first.
 type ResumeKey = Option<Vec<u8>>;
 
-/// Sealing keys, and the work that is left with them.
+/// The node's sealing keys and the decryption work that remains.
 #[derive(Default)]
 pub(super) struct UnsealState {
     keys: SealingKeys,
-    /// The public keys that members have not replaced.
+    /// The members' current public sealing keys.
     pub(super) current_keys: BTreeSet<[u8; 32]>,
-    /// Logs to look at.
+    /// Logs that have closed entries to process.
     due: BTreeMap<LogId, ResumeKey>,
-    /// The log that had the last turn; the next one has the next, so that a long one holds up no other.
+    /// The log processed last. Logs are served round-robin, so that a long log does not delay the others.
     last: Option<LogId>,
-    /// Logs whose wrap is in the store.
+    /// Logs whose wrapped key is in the store.
     saved: BTreeSet<LogId>,
 }
 
-/// What one commit changes of that.
+/// The changes that one commit makes to `UnsealState`.
 #[derive(Default)]
 pub(super) struct UnsealUpdate {
     done: Option<LogId>,
@@ -61,10 +63,10 @@ impl UnsealState {
 }
 
 impl Projector {
-    /// Reads sealed logs with these keys from now on. Says whether records that were stored earlier can be read again.
+    /// Sets the sealing keys used to decrypt sealed logs. Returns whether previously stored records became readable.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn set_keys(&mut self, keys: SealingKeys) -> Result<bool> {
         if keys == self.sealed_logs.keys {
             return Ok(false);
@@ -84,22 +86,22 @@ impl Projector {
         Ok(!reopened.is_empty())
     }
 
-    /// The sealing keys in use.
+    /// Returns the sealing keys in use.
     #[must_use]
     pub fn keys(&self) -> &SealingKeys {
         &self.sealed_logs.keys
     }
 
-    /// Whether a log may have entries here that were not opened.
+    /// Returns whether `log` may have stored entries that have not been decrypted.
     #[must_use]
     pub fn has_closed_entries(&self, log: &LogId) -> bool {
         self.sealed_logs.due.contains_key(log) || self.views.origins.get(log).is_some_and(|origin| origin.is_closed())
     }
 
-    /// Notes a sealed entry that cannot have its turn now, and says whether it is one.
+    /// Indexes a sealed entry for later if it cannot be applied now. Returns whether the entry was deferred.
     pub(super) fn defer_if_closed(&self, round: &mut Round<'_>, entry: &DecodedEntry, is_repair: bool) -> Result<bool> {
         let (log, seq) = (entry.entry.header.log, entry.entry.header.seq);
-        // Its author waits for the answer.
+        // Open this node's own log immediately, because a client is waiting for the write to complete.
         if seq == Seq(0) && entry.origin.node == round.me {
             self.try_unwrap_key(round, entry);
         }
@@ -120,7 +122,7 @@ impl Projector {
         Ok(true)
     }
 
-    /// Looks for the key of the next log that is due, or gives entries of it their turn.
+    /// Tries to open the next due log, and applies its closed entries if that succeeds.
     pub(super) fn unseal_next(&mut self, round: &mut Round<'_>) -> Result<()> {
         let UnsealState { due, last, .. } = &self.sealed_logs;
         let Some((&log, after)) = due.iter().find(|(log, _)| Some(**log) > *last).or(due.first_key_value()) else {
@@ -144,14 +146,14 @@ impl Projector {
             let entry = match self.views.entry(&round.snapshot, stored, seq) {
                 Ok(entry) => entry,
                 Err(error) if error.is_io() => return Err(error),
-                // Its log is due again when it is put back.
+                // The log becomes due again when the entry is repaired.
                 Err(_) => continue,
             };
             if self.try_unwrap_key(round, &entry) != Some(UnwrapError::NoMatchingKey) {
                 round.out.commit.index.push((key, None));
             }
             if is_closed(self) {
-                // A log that is forked at its beginning has another entry 0, which is tried in its next turn.
+                // A log that forks at its start has another entry 0, which is tried in the next step.
                 has_more = true;
                 break;
             }
@@ -166,7 +168,7 @@ impl Projector {
         Ok(())
     }
 
-    /// Opens a closed log by its entry 0; says why it stays closed.
+    /// Tries to unwrap the key of a closed log from its entry 0. Returns the error if the log stays closed.
     fn try_unwrap_key(&self, round: &mut Round<'_>, entry: &DecodedEntry) -> Option<UnwrapError> {
         let (origin, log) = (&entry.origin, entry.entry.header.log);
         if !origin.is_closed() {
@@ -187,7 +189,7 @@ impl Projector {
         error
     }
 
-    /// The commit that has the first rows of a log has its wrap too.
+    /// Stores the wrapped log key in the same commit as the first rows derived from the log.
     fn save_key(&self, round: &mut Round<'_>, entry: &DecodedEntry) {
         let log = entry.entry.header.log;
         if entry.stored != log {
@@ -196,7 +198,7 @@ impl Projector {
         if !self.sealed_logs.saved.contains(&log) && round.out.unsealed.saved.insert(log) {
             let saved = entry.origin.key().and_then(|key| key.save(&self.sealed_logs.keys));
             round.out.commit.index.extend(saved.map(|saved| (wrap_key(log), Some(saved))));
-            // Entries may have come before entry 0.
+            // Other entries may have arrived before entry 0.
             round.out.unsealed.due.insert(log, None);
         }
     }
@@ -206,13 +208,13 @@ fn prefix(log: LogId) -> Vec<u8> {
     [PREFIX, &log.0].concat()
 }
 
-/// The place of a row's entry, and the name under which that is stored.
+/// Parses the sequence number and storage ID from the key of a closed entry's row.
 fn parse(key: &[u8]) -> Option<(Seq, LogId)> {
     let (rest, stored) = key.split_last_chunk()?;
     Some((Seq(u64::from_be_bytes(*rest.last_chunk()?)), LogId(*stored)))
 }
 
-/// The key of the row of an entry that has not had its turn.
+/// Returns the index key of a closed entry.
 pub(super) fn closed_key(log: LogId, seq: Seq, stored: LogId) -> Vec<u8> {
     [&prefix(log)[..], &seq.0.to_be_bytes(), &stored.0].concat()
 }

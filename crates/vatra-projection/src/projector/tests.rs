@@ -14,7 +14,7 @@ mod notices;
 mod parts;
 mod retraction;
 
-/// Lets a test see what a panic does.
+/// Panics if `change` contains the trigger text.
 pub(super) fn inject_panic(change: &Change) {
     let (Change::Create(Create { ops, .. }) | Change::Edit(Edit { ops, .. })) = change else { return };
     let is_trigger =
@@ -62,7 +62,7 @@ fn pending_changes_beyond_record_limit_are_applied() {
     assert_eq!(fixture.ingest(vec![first.clone()]).0.len(), count + 1);
     assert_eq!((fixture.history_len(record), fixture.pending_count(record)), (count + 1, 0));
 
-    // Another node, which got the same in the other order, shows the same.
+    // A node that receives the same entries in the opposite order converges on the same state.
     let mut other = ProjectorFixture { heads: fixture.heads.clone(), ..ProjectorFixture::new() };
     other.ingest([first].into_iter().chain(early).collect());
     assert_eq!(other.alert(record), fixture.alert(record));
@@ -149,7 +149,7 @@ fn unreadable_record_does_not_block_log() {
     assert_eq!(events, [(EventType::AlertCreated, record_id(member(UA), &create(2)))]);
     assert_eq!(fixture.pending_count(record), 1);
 
-    // The entry is fetched again: it is told to nobody a second time, and what waited for it has its turn.
+    // Restore the entry. It emits no duplicate event, and the deferred change is applied.
     let (emitted, _) = fixture.ingest_with_repairs(vec![entry.clone()], BTreeSet::from([entry.hash()]));
     assert_eq!(emitted, []);
     assert_eq!(fixture.process_backlog(), 1);
@@ -167,7 +167,7 @@ fn different_entry_replacing_corrupt_one_is_applied() {
     fixture.ingest(vec![entry]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
-    // Its writer contradicts itself, and nobody holds the first any more.
+    // The writer equivocates, and no node has the first entry any more.
     let other = ProjectorFixture::new().entry(UA, &[Change::Create(create(8))]);
     let (emitted, _) = fixture.ingest(vec![other]);
     assert_eq!(emitted, [(EventType::AlertCreated, record_id(member(UA), &create(8)))]);
@@ -200,7 +200,7 @@ fn restored_corrupt_entry_emits_no_duplicate_events() {
     fixture.ingest(vec![entry.clone()]);
     let key = [&log_of(UA).0[..], &0_u64.to_be_bytes()].concat();
     assert!(disk.flip_bit(vatra_store::Space::Entries, &key, 77));
-    // It was past the height that the log's row tells, so that the core takes it for one that is missing.
+    // The entry is above the height in the log row, so the replica treats it as missing rather than corrupt.
     let (emitted, _) = fixture.ingest(vec![entry]);
     assert_eq!(emitted, []);
     let reader = fixture.store.reader();

@@ -1,4 +1,4 @@
-//! Edited records: their document rows, and how they are made anew from their changes where a row does not help.
+//! Document rows of edited records, and rebuilding a record from its changes when its row is unusable.
 
 use std::collections::BTreeSet;
 
@@ -13,24 +13,23 @@ use crate::error::Context;
 use crate::pending::{self, ChangeLocation};
 use crate::{ProjectionError, Result};
 
-/// What the keys of index rows begin with that name a record which a revocation makes to be made anew; the record
-/// follows.
+/// Key prefix of the index rows that queue a record for rebuilding after a revocation. The record ID follows.
 pub const RETRACT_PREFIX: &[u8] = b"retract/";
 
-/// What the digest counts no more of a record, while not all readers were told of it.
+/// The log ends that a record's digest item already reflects, while some retraction events are still to be emitted.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedRetraction(Vec<(LogId, LogEnd)>);
 
 impl AppliedRetraction {
-    /// The row of a record without what lies past these ends.
+    /// Encodes the queue row of a record that was rebuilt without the changes past the ends in `ended`.
     pub fn row(ended: Vec<(LogId, LogEnd)>) -> Vec<u8> {
         codec::encode(&ended)
     }
 
-    /// As a record's row tells.
+    /// Reads the queue row of `record`. A missing, empty or corrupt row covers no changes.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn of(snapshot: &Snapshot, record: RecordId) -> Result<AppliedRetraction, ReadError> {
         match snapshot.index(&[RETRACT_PREFIX, &record.0].concat()) {
             Ok(Some(row)) if !row.is_empty() => {
@@ -41,7 +40,7 @@ impl AppliedRetraction {
         }
     }
 
-    /// Whether it covers an entry's changes.
+    /// Returns whether the changes of `decoded` are already excluded from the digest.
     pub fn covers(&self, decoded: &DecodedEntry) -> bool {
         let header = &decoded.entry.header;
         let is_past = |(log, end): &(LogId, LogEnd)| *log == header.log && !end.covers(header.seq, decoded.hash);
@@ -50,8 +49,10 @@ impl AppliedRetraction {
 }
 
 impl Views {
-    /// An edited record and what it adds to the digest. One whose document row is of another version, left out or
-    /// damaged is made anew from its changes.
+    /// Loads an edited record and its digest item.
+    ///
+    /// The record is rebuilt from its changes if its document row is from another version, omits the record or is
+    /// corrupt.
     pub fn load_edited(&self, snapshot: &Snapshot, record: RecordId) -> Result<(Option<[u8; 32]>, Record)> {
         let problem = match snapshot.document(record) {
             Ok(Some(row)) => match DocumentRow::decode(&self.origins.open_document(&row)?.context(NO_KEY)?) {
@@ -79,13 +80,13 @@ impl Views {
         Ok((counted.map(|view| view.digest_item()), rebuilt))
     }
 
-    /// Changes of a record that lie past the ends of their logs and are not taken back yet: the digest counts them.
+    /// Returns the changes of `record` that are revoked but not yet retracted, which the digest still includes.
     fn unretracted_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<BTreeSet<ChangeLocation>> {
         let mut unretracted = BTreeSet::new();
         if !self.origins.has_revocations() {
             return Ok(unretracted);
         }
-        // Those of which only the telling is left are counted no more.
+        // Changes that only await their retraction event are already excluded from the digest.
         let applied = AppliedRetraction::of(snapshot, record)?;
         for position in all_positions(snapshot, record)? {
             let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
@@ -99,7 +100,7 @@ impl Views {
         Ok(unretracted)
     }
 
-    /// The record from all its changes that have an effect: those in the stream and those that wait.
+    /// Rebuilds `record` from all its changes that are not revoked, including pending changes.
     fn rebuild(&self, snapshot: &Snapshot, record: RecordId) -> Result<Record> {
         self.rebuild_with(snapshot, record, |_, decoded| !self.is_past_end(decoded))
     }
@@ -131,34 +132,34 @@ impl Views {
     }
 }
 
-/// A record's document row: what it adds to the digest, then the record.
+/// A decoded document row: the record's digest item followed by its saved CRDT state.
 pub struct DocumentRow {
-    /// What it adds to the digest; `None` if it is not shown.
+    /// The record's contribution to the digest, or `None` if it is not visible.
     pub digest_item: Option<[u8; 32]>,
-    /// The record, unless it is of another version or left out.
+    /// The record, or an error if the state is from another version or was omitted.
     pub record: Result<Record, LoadError>,
 }
 
-/// Whether the record is shown, and what it adds to the digest.
+/// Size of the row header: a visibility byte and the digest item.
 const DOCUMENT_HEAD_BYTES: usize = 33;
 
 impl DocumentRow {
-    /// The bytes of a row.
+    /// Encodes a document row.
     pub fn encode(item: Option<[u8; 32]>, record: &Record) -> Vec<u8> {
         [&DocumentRow::without_record(item)[..], &record.save()].concat()
     }
 
-    /// A row that leaves the record to be made anew from its changes.
+    /// Encodes a row without the CRDT state. Readers then rebuild the record from its changes.
     pub fn without_record(item: Option<[u8; 32]>) -> Vec<u8> {
         [&[u8::from(item.is_some())][..], &item.unwrap_or_default()].concat()
     }
 
-    /// Whether the row leaves out the record.
+    /// Returns whether the encoded row omits the CRDT state.
     pub fn is_without_record(bytes: &[u8]) -> bool {
         bytes.len() == DOCUMENT_HEAD_BYTES
     }
 
-    /// A row from its bytes.
+    /// Decodes a document row.
     pub fn decode(bytes: &[u8]) -> Result<DocumentRow> {
         let (head, saved) = bytes.split_first_chunk::<DOCUMENT_HEAD_BYTES>().context("document row is truncated")?;
         let [visible, item @ ..] = *head;

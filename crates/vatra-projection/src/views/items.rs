@@ -1,4 +1,6 @@
-//! Records as lists show them, kept until they change: every desk reads the same thousand alerts again and again.
+//! Cache of list items.
+//!
+//! Clients repeatedly list the same alerts, so each rendered item is cached until its record changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,59 +15,61 @@ use super::{Views, all_positions, event_type, lock};
 use crate::Result;
 use crate::expiry::{self, Expiry};
 
-/// Bytes of views kept.
+/// Maximum size of the cache in bytes.
 const BYTES_MAX: usize = 32 << 20;
 
-/// A record as lists show it, but for what depends on the time.
+/// A record as it appears in lists, without the state that depends on the current time.
 pub struct ListItem {
-    /// The record.
+    /// The record ID.
     pub record: RecordId,
     summary: Summary,
     expires: Option<Expiry>,
     json: Arc<[u8]>,
-    /// What tells this state of the record's core from others.
+    /// A tag that identifies this version of the record's core section.
     pub version: String,
-    /// Who may read it; `None` for the federation.
+    /// The members that may read the record, or `None` for the whole federation.
     pub audience: Option<Audience>,
-    /// The answers to an alert.
+    /// The response status of each member, if the record is an alert.
     pub responses: BTreeMap<MemberCode, ResponseStatus>,
-    /// The entries that it is made of, answers left out.
+    /// The entries that make up the record, excluding responses.
     pub sources: Vec<SourceEntry>,
 }
 
-/// What of a member's answer tells how far an alert has come there.
+/// The fields of a member's response that determine the alert's reach.
 pub struct ResponseStatus {
-    /// Somebody there has seen the alert.
+    /// Whether the member has seen the alert.
     pub is_seen: bool,
-    /// Somebody there has acknowledged it.
+    /// Whether the member has acknowledged the alert.
     pub is_acknowledged: bool,
-    /// The alert has become graver since.
+    /// Whether the alert's severity was raised after the acknowledgement.
     pub is_outdated: bool,
-    /// How the member is affected.
+    /// The member's assessment of how it is affected.
     pub assessment: Option<Assessment>,
-    /// When it last changed.
+    /// The time of the response's last change.
     pub at: WallMs,
 }
 
-/// An entry that says something of a record.
+/// An entry that contains a change of a record.
 pub struct SourceEntry {
-    /// The member that wrote it.
+    /// The member that wrote the entry.
     pub member: MemberCode,
-    /// Its log.
+    /// The entry's log.
     pub log: LogId,
-    /// Its place there.
+    /// The entry's sequence number.
     pub seq: Seq,
 }
 
-/// Items with the position of their record's last change. What makes room is drawn at random: if the oldest went first, a
-/// reader that goes through a list longer than there is room for would find none of its items kept.
+/// Cached items, each with the position of its record's latest change.
+///
+/// Eviction is random. With oldest-first eviction, repeated scans of a list larger than the cache would never hit.
 #[derive(Default)]
 pub(super) struct ItemCache {
     items: HashMap<RecordId, (Position, Arc<ListItem>)>,
     records: Vec<RecordId>,
     bytes: usize,
     rng_state: u64,
-    /// Where logs were forked when the items were made: a fork marks records that did not change.
+    /// The forks known when the items were cached. A new fork invalidates the cache, because it flags unchanged
+    /// records.
     forks: Arc<BTreeMap<LogId, u64>>,
 }
 
@@ -89,7 +93,7 @@ impl ItemCache {
             None => self.records.push(item.record),
         }
         while self.bytes > BYTES_MAX && !self.records.is_empty() {
-            // Any sequence that wanders over all places does.
+            // A linear congruential generator is sufficient: it only has to spread over all slots.
             self.rng_state =
                 self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let slot = usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.records.len();
@@ -100,14 +104,14 @@ impl ItemCache {
 }
 
 impl ListItem {
-    /// What it takes, about.
+    /// Returns the item's approximate size in bytes.
     fn bytes(&self) -> usize {
         self.json.len()
             + self.sources.len() * size_of::<SourceEntry>()
             + self.responses.len() * size_of::<ResponseStatus>()
     }
 
-    /// Its summary and its JSON as they are at a moment.
+    /// Returns the item's summary and JSON, with the expiry evaluated at `now`.
     #[must_use]
     pub fn at(&self, now: WallMs) -> (Summary, Arc<[u8]>) {
         let summary = expiry::apply_watermark(self.summary, self.expires, Expiry::last_at(now));
@@ -133,8 +137,9 @@ impl From<&ResponseView> for ResponseStatus {
 }
 
 impl Views {
-    /// A record as lists show it; `None` if it is not shown. `latest` is where it was last changed, as was known before the
-    /// snapshot was taken.
+    /// Returns the list item of `record`, from the cache if possible, or `None` if the record is not visible.
+    ///
+    /// `latest` is the position of the record's latest change, and must have been read before `snapshot` was taken.
     pub fn list_item(&self, snapshot: &Snapshot, record: RecordId, latest: Position) -> Result<Option<Arc<ListItem>>> {
         let forks = self.origins.forks();
         if let Some(item) = lock(&self.items).find(&forks, &record, latest) {
@@ -145,12 +150,12 @@ impl Views {
         Ok(Some(item))
     }
 
-    /// Records have changed without a place in the stream: lists make all items anew.
+    /// Clears the item cache. Required after records have changed without a new stream position.
     pub fn clear_item_cache(&self) {
         *lock(&self.items) = ItemCache::default();
     }
 
-    /// A record as it is given at this moment; `None` if it is not shown.
+    /// Builds the current list item of `record` without using the cache, or returns `None` if it is not visible.
     pub fn current_item(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<ListItem>> {
         let Some(view) = self.user_view(snapshot, record)? else { return Ok(None) };
         let mut json = view.canonical_bytes();
@@ -174,7 +179,9 @@ impl Views {
         }))
     }
 
-    /// What a record is made of. Answers to it are left out: who lacks another's answer still knows what the alert warns of.
+    /// Returns the entries that make up `record`.
+    ///
+    /// Responses are excluded: a member that is missing another member's response still has the alert's content.
     pub fn source_entries(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<SourceEntry>> {
         let mut entries = Vec::new();
         for position in all_positions(snapshot, record)? {
@@ -185,7 +192,7 @@ impl Views {
             }
             entries.push(match self.origins.get(&row.log) {
                 Some(origin) => SourceEntry { member: origin.member, log: row.log, seq: row.seq },
-                // A stray is stored under a name of its own.
+                // A stray is stored under its own ID, so read its log ID from the header.
                 None => {
                     let decoded = self.entry(snapshot, row.log, row.seq)?;
                     SourceEntry { member: decoded.origin.member, log: decoded.entry.header.log, seq: row.seq }
@@ -196,12 +203,12 @@ impl Views {
     }
 }
 
-/// Answers to an alert, as far as they tell how far it has come.
+/// Extracts the status of each member's response to an alert.
 pub fn response_statuses(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, ResponseStatus> {
     responses.iter().map(|(member, response)| (*member, response.into())).collect()
 }
 
-/// When this node stored a record, by its own clock.
+/// Returns the local time at which this node first stored `record`.
 pub fn received_at(snapshot: &Snapshot, record: RecordId) -> Result<Option<WallMs>> {
     let Some(id) = snapshot.id(record)? else { return Ok(None) };
     Ok(snapshot.stream_row(id.created)?.map(|row| row.received))

@@ -1,4 +1,4 @@
-//! What the source of a record has said of it so far.
+//! History of the updates that a record received from its external source (ADR 0043).
 
 use vatra_model::change::{Edit, Op, RecordKind, Value};
 use vatra_model::schema::alert_elements::{SourceState, read_element};
@@ -9,10 +9,10 @@ use vatra_stream::EventType;
 use super::{Views, all_positions, event_type};
 use crate::Result;
 
-/// The set in which an alert keeps the states that its source gave it.
+/// Name of the set field in which an alert stores the states reported by its source.
 pub const SOURCE_STATES: &str = "source_states";
 
-/// The state that ops say the source has.
+/// Returns the source state that `ops` record, if any.
 #[must_use]
 pub fn source_state(ops: &[Op]) -> Option<SourceState> {
     ops.iter().find_map(|op| match op {
@@ -22,7 +22,7 @@ pub fn source_state(ops: &[Op]) -> Option<SourceState> {
 }
 
 impl Views {
-    /// The ops of all changes by which records followed their source, oldest first.
+    /// Returns the operations of all changes that were imported into `records` from their source, oldest first.
     pub fn source_ops(&self, snapshot: &Snapshot, records: impl IntoIterator<Item = RecordId>) -> Result<Vec<Op>> {
         let mut changes: Vec<(Hlc, Vec<Op>)> = Vec::new();
         let mut positions = Vec::new();
@@ -36,7 +36,7 @@ impl Views {
             }
             let decoded = self.entry(snapshot, row.log, row.seq)?;
             let ops = match decoded.change(row.change_index)? {
-                // A part may have been made for what people here added.
+                // A part without a source state may hold content that local users added.
                 Change::Create(create) if create.kind == RecordKind::Part && source_state(&create.ops).is_none() => {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Damage among what lies past the ends of logs: it keeps nothing else there from being taken back.
+//! Corrupt entries past the end of a revoked log must not prevent the retraction of other changes.
 
 use vatra_model::fork::stray_log;
 
@@ -25,7 +25,7 @@ fn corrupt_stray_does_not_block_retraction() {
     assert_eq!(emitted.len(), 1, "the unreadable entry must not emit a retraction");
     assert_eq!(fixture.visible_state(), before);
     assert_eq!(fixture.alert(record).title, "t");
-    // With the fork known, what is shown looks at what lies past it.
+    // Once the fork is known, views inspect the entries past it, including the corrupt stray.
     let views = &fixture.projector.views;
     let header = |entry: &CheckedEntry| vatra_model::SignedHeader::of(entry.entry());
     let log = log_row(LT, Head::EMPTY).descriptor;
@@ -76,9 +76,9 @@ fn record_with_only_corrupt_stray_is_not_listed_after_reload() {
     assert_eq!(after.2.len(), 2, "other records must remain");
 }
 
-/// Of a record whose changes are taken back in several commits, the digest counts none of them after the first.
+/// If a record's changes are retracted over several commits, the digest excludes all of them after the first.
 #[test]
-fn document_lost_during_retraction_is_counted_once() {
+fn each_change_is_retracted_once_despite_corrupt_document() {
     let corrupt_after = |chunks: usize| {
         let mut fixture = ProjectorFixture::new();
         let created = fixture.entry(UA, &[Change::Create(create(1))]);

@@ -1,4 +1,4 @@
-//! What no honest member does: it delays nobody else, and every node finds the same.
+//! Hostile input must not delay other members, and every node must reach the same verdict on it.
 
 use proptest::prelude::*;
 use vatra_model::limits::PENDING_CHANGES_MAX;
@@ -7,12 +7,12 @@ use vatra_record::RejectReason;
 use super::*;
 use crate::crash_marker::simulate_abort;
 
-/// The id of the only change of an entry.
+/// Returns the ID of the entry's first change.
 fn id_of(entry: &CheckedEntry) -> ChangeId {
     ChangeId::derive(&entry.hash(), 0)
 }
 
-/// A store with the alert of UA, and its id.
+/// Returns a fixture with one alert from UA, the record ID and the ID of the create.
 fn fixture_with_alert() -> (ProjectorFixture, RecordId, ChangeId) {
     let mut fixture = ProjectorFixture::new();
     let alert = create(1);
@@ -30,7 +30,7 @@ fn title_edit(record: RecordId, deps: Vec<ChangeId>, title: &str) -> Change {
 #[test]
 fn pending_flood_does_not_block_other_members() {
     let (mut fixture, record, created) = fixture_with_alert();
-    // More than is ever read at once, all resting on what will never come.
+    // More changes than are read at once, all with a dependency that never arrives.
     let floods: Vec<_> = (0..20_u16)
         .map(|block| {
             let never = ChangeId([0xee; 16]);
@@ -111,7 +111,7 @@ fn poison_entry_is_stored_but_not_applied() {
             .is_some()
     );
 
-    // A node that starts again knows of it, and tries it no more until there is another version.
+    // The quarantine survives a restart, and the entry is not retried until the version changes.
     fixture.projector = projector(&fixture.store, fixture.projector.state);
     assert_eq!(fixture.quarantined(), [(WHOLE_ENTRY, Reason::Crashed)]);
     assert!(fixture.projector.quarantine.take_retries().is_empty());
@@ -144,7 +144,7 @@ fn origin_with_repeated_crashes_is_quarantined() {
     assert_eq!(fixture.quarantined()[0], (WHOLE_ENTRY, Reason::OriginBlocked));
 }
 
-/// Entries of two members, good ones and bad ones, that rest on each other.
+/// Returns interdependent valid and invalid entries from two members.
 fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
     let alert = create(1);
     let record = record_id(member(UA), &alert);

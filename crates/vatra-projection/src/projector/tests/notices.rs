@@ -1,11 +1,11 @@
-//! What readers hear when records cease to count, whatever the clock does.
+//! Expiry notices across restarts and clock steps.
 
 use vatra_model::draft::AlertDraft;
 use vatra_stream::StoredEvent;
 
 use super::*;
 
-/// An alert that expires at a moment.
+/// Returns the create of an alert that expires at `at`.
 fn expiring_alert(number: u32, at: u64) -> Create {
     let mut create = create(number);
     create.ops.push(expires(at));
@@ -29,7 +29,7 @@ fn id(number: u32) -> RecordId {
 }
 
 impl ProjectorFixture {
-    /// Tells all that is due at a moment, as a driver does.
+    /// Commits all notices that are due at `now`, as the node's driver does.
     fn emit_notices(&mut self, now: u64) -> Vec<StoredEvent> {
         let mut events = Vec::new();
         for _ in 0..100 {
@@ -78,7 +78,7 @@ fn expiry_is_emitted_once_across_restarts() {
     fixture.restart_with_watermark();
     assert_eq!(fixture.emit_notices(9_001), []);
     assert_eq!(fixture.history_len(id(1)), 1, "an expiry must not appear in the history");
-    // Who reads from the start is told the same, and that the third was expired when it came.
+    // A replay contains the same notices. The third alert was already expired when it arrived.
     let all = fixture.projector.views.events(Position(0), PAGE_ROWS_MAX).expect("store should be readable").0;
     let expired = all.iter().filter(|event| event.event_type == EventType::AlertExpired).map(|event| event.record);
     assert_eq!(expired.collect::<Vec<_>>(), [id(1), id(2)]);
@@ -111,7 +111,7 @@ fn clock_step_back_reverts_expiries() {
         fixture.publish(UA, Change::Create(expiring_alert(number, DAY + u64::from(number / 4))));
     }
     assert_eq!(fixture.emit_notices(400 * DAY).len(), 10);
-    // An alert that comes meanwhile counts as expired from the start.
+    // An alert that arrives in the meantime is expired from the start.
     fixture.publish(UA, Change::Create(expiring_alert(10, 2 * DAY)));
     assert_eq!(fixture.emit_notices(400 * DAY - 1_000), [], "a one-second step must be ignored");
     let back = fixture.emit_notices(DAY / 2);

@@ -1,10 +1,10 @@
-//! Readers hear of alerts, never of their parts, and hear again of an alert when a part of it comes or goes.
+//! Subscribers receive events for alerts, never for parts. Adding or removing a part emits an alert update.
 
 use vatra_model::draft::{AlertCreates, AlertDraft};
 
 use super::*;
 
-/// A large alert of UA, and its id.
+/// Returns the creates and the ID of an alert from UA that is large enough to have two parts.
 fn large_alert() -> (AlertCreates, RecordId) {
     let json = br#"{"kind":"threat","title":"t","severity":"minor","sectors":["energy"],"tlp":"green"}"#;
     let mut draft = AlertDraft::from_json(json).expect("draft should be valid");
@@ -17,7 +17,7 @@ fn large_alert() -> (AlertCreates, RecordId) {
     (creates, id)
 }
 
-/// What a reader hears that comes later and reads the store.
+/// Returns the events that a subscriber receives when it replays the stream.
 fn replayed(fixture: &ProjectorFixture) -> Vec<(EventType, RecordId)> {
     let (events, _) = fixture.projector.views.events(Position(0), PAGE_ROWS_MAX).expect("store should be readable");
     events.iter().map(|event| (event.event_type, event.record)).collect()
@@ -45,13 +45,13 @@ fn part_emits_update_once_its_alert_exists() {
     assert_eq!(replayed(&fixture), [(EventType::AlertCreated, id), (EventType::AlertUpdated, id)]);
     assert_eq!(fixture.history_len(id), 1, "a notice must not appear in the history");
 
-    // What the alert does not name is none of its parts, whoever says so.
+    // A part that the alert does not reference is ignored, regardless of its author.
     let mut stray = second.clone();
     stray.id_source = vatra_model::part::PartName { alert: id, number: 9 }.id_source();
     assert_eq!(fixture.publish(UA, Change::Create(stray.clone())), []);
     assert_eq!(fixture.publish(LT, Change::Create(Create { writers: vec![member(LT)], ..stray })), []);
 
-    // Another node that got the same in another order shows the same.
+    // A node that receives the same changes in a different order converges on the same state.
     let mut other = ProjectorFixture::new();
     for create in [second, first, creates.alert] {
         other.publish(UA, Change::Create(create));

@@ -1,5 +1,6 @@
-//! Revocations: what came before the charter that ends its log loses its effect, and a node that got everything in any
-//! order shows what one shows that never had it.
+//! Revocations retract changes that arrived before the charter that ends their log.
+//!
+//! Whatever the order of arrival, a node must end in the same state as a node that never received those changes.
 
 use vatra_model::charter::Charter;
 
@@ -7,7 +8,7 @@ use super::*;
 use crate::listing::Listing;
 use crate::projector::retraction::RETRACTED_MAX;
 
-/// What comes to a node.
+/// An input to a node.
 #[derive(Clone)]
 enum Arrival {
     Entry(Arc<CheckedEntry>),
@@ -15,7 +16,7 @@ enum Arrival {
 }
 
 impl ProjectorFixture {
-    /// Takes so many entries of LT's, each of which changes a record as often as one commit takes back.
+    /// Ingests `entries` entries from LT, each with as many changes to `record` as one commit can retract.
     pub(super) fn ingest_forged_responses(&mut self, record: RecordId, entries: usize) {
         for number in 0..entries {
             let forged: Vec<_> =
@@ -33,7 +34,7 @@ impl ProjectorFixture {
         self.finish();
     }
 
-    /// Digest, counts, and the records that a list shows.
+    /// Returns the digest, the alert count and the listed records.
     pub(super) fn visible_state(&self) -> ([u8; 32], u64, BTreeSet<RecordId>) {
         let listing = Listing::load(&self.projector.views).expect("store should be readable");
         let records = listing.oldest_first(None).map(|row| row.record).collect();
@@ -81,7 +82,7 @@ fn record_created_past_end_is_hidden_and_retracted() {
     assert_eq!(data, serde_json::json!({"id": record.to_string(), "kind": "alert", "shown": false}));
     assert_eq!(fixture.view(record), None);
     assert_eq!(fixture.visible_state(), before);
-    // Whoever reads the stream from its beginning sees nothing of the record but that it was taken back.
+    // A replay from the start contains only the retractions of this record.
     let about: Vec<_> = fixture.stream().into_iter().filter(|event| event.record == record).collect();
     assert_eq!(kinds(&about), [(EventType::AlertRetracted, record); 2]);
     assert_eq!(
@@ -120,7 +121,7 @@ fn edit_past_end_is_retracted() {
     );
 }
 
-/// An edit of somebody honest that rests on a revoked one waits, as at a node that never had that one.
+/// An honest edit that depends on a revoked one becomes pending, as on a node that never received the revoked one.
 #[test]
 fn edit_depending_on_revoked_change_becomes_pending() {
     let shared = Create { writers: vec![member(LT), member(UA)], ..create(1) };
@@ -139,7 +140,7 @@ fn edit_depending_on_revoked_change_becomes_pending() {
     assert_eq!(other.alert(record).title, "t");
     assert_eq!(fixture.visible_state(), other.visible_state());
     assert_eq!((fixture.pending_count(record), other.pending_count(record)), (1, 1));
-    // Its author writes it again, on what is valid.
+    // The author repeats the edit on top of a valid change.
     let again = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "again")]);
     fixture.ingest(vec![again]);
     assert_eq!(fixture.alert(record).title, "again");
@@ -181,7 +182,7 @@ fn retraction_is_independent_of_arrival_order() {
     }
 }
 
-/// The charter of before.
+/// Returns the same charter without the revocation.
 fn charter_without_revocations() -> Charter {
     let mut epoch = revoking_charter(LT, None).current().clone();
     epoch.revocations.clear();
@@ -232,7 +233,7 @@ fn lower_end_retracts_more_changes() {
     assert_eq!(fixture.visible_state(), ProjectorFixture::new().visible_state());
 }
 
-/// A record that is made twice, by two logs of one member, stays if one of them is valid.
+/// A record that is created in two logs of one member exists as long as one of the creates is valid.
 #[test]
 fn valid_create_in_another_log_restores_record() {
     let mut fixture = ProjectorFixture::new();
@@ -249,7 +250,7 @@ fn valid_create_in_another_log_restores_record() {
     assert!(fixture.view(record).is_some());
 }
 
-/// More of one record is taken back than a commit tells.
+/// One record has more changes to retract than fit in a commit.
 #[test]
 fn retraction_of_one_record_spans_commits() {
     let mut fixture = ProjectorFixture::new();
@@ -270,7 +271,7 @@ fn retraction_of_one_record_spans_commits() {
     assert_eq!(fixture.projector.metrics.retracted.get(), 3 * RETRACTED_MAX as u64);
 }
 
-/// What cannot be read keeps no other from its turn, and gets its own once it was put back.
+/// An unreadable record does not block other records, and is processed once it is repaired.
 #[test]
 fn unreadable_record_is_retracted_after_repair() {
     let mut fixture = ProjectorFixture::new();
@@ -295,7 +296,7 @@ fn unreadable_record_is_retracted_after_repair() {
     assert_eq!((fixture.visible_state(), fixture.alert(records[0]).title.as_str()), (before, "t"));
 }
 
-/// Whoever was told of a change by a filter is told that it is no more.
+/// A subscriber whose filter matched a change also receives its retraction.
 #[test]
 fn retraction_matches_filters_of_original_event() {
     let mut fixture = ProjectorFixture::new();
@@ -325,7 +326,7 @@ fn retraction_matches_filters_of_original_event() {
     assert_eq!(listed.severity, fixture.alert(record).severity, "the listing must have the current severity");
 }
 
-/// A document that is damaged when the charter comes was counted with what is to be taken back.
+/// The digest still includes the revoked changes of a record whose document is corrupt when the charter arrives.
 #[test]
 fn retraction_updates_digest_when_document_is_corrupt() {
     let mut fixture = ProjectorFixture::new();
@@ -353,7 +354,7 @@ fn response_from_ua(record: RecordId) -> Change {
     edit(record, SectionId::Response(member(UA)), Vec::new(), text("note", "seen"))
 }
 
-/// A charter that is not on disk yet leaves no mark that its work was done.
+/// A charter that is not durable must not leave rows that mark its work as done.
 #[test]
 fn retraction_is_not_recorded_before_charter_is_durable() {
     let mut fixture = ProjectorFixture::new();
@@ -364,7 +365,7 @@ fn retraction_is_not_recorded_before_charter_is_durable() {
     fixture.ingest(vec![past]);
     let charter = revoking_charter(LT, Some(&kept));
     let batch = Batch { charter: Some(charter.encode()), ..Batch::default() };
-    // Its batch fails, and others are written before it is tried again.
+    // The charter's batch is never committed, and another batch is written before the retry.
     drop(
         fixture
             .projector
@@ -379,7 +380,7 @@ fn retraction_is_not_recorded_before_charter_is_durable() {
     assert_eq!(fixture.visible_state(), before);
 }
 
-/// A create past the end is damaged, and an edit of its record waits for its repair: that fails no commit.
+/// A create past the end is corrupt, and an edit of its record is deferred. No commit may fail because of that.
 #[test]
 fn fully_unreadable_record_does_not_block_commits() {
     let mut fixture = ProjectorFixture::new();
