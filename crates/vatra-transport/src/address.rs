@@ -1,4 +1,4 @@
-//! Where peers are dialled: an IP address, or a host name that is looked up again at each dial.
+//! Peer addresses: an IP address, or a host name that is resolved again on every dial.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,26 +6,26 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-/// Longest host name in characters (RFC 1035), and longest part of it between dots.
+/// Maximum length of a host name and of each of its labels, in characters (RFC 1035).
 const NAME_CHARS_MAX: usize = 253;
 const LABEL_CHARS_MAX: usize = 63;
 
-/// A UDP address to dial.
+/// A UDP address at which a peer can be dialled.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum DialAddress {
-    /// An IP address and a port.
+    /// An IP address and port.
     Ip(SocketAddr),
-    /// A host name and a port. Whatever addresses the name has at the time of a dial are tried.
+    /// A host name and port. Each dial tries the addresses to which the name currently resolves.
     Name {
-        /// The name, as the system's resolver takes it.
+        /// Host name, as passed to the system resolver.
         host: String,
         port: u16,
     },
 }
 
 impl DialAddress {
-    /// Its port.
+    /// Returns the port.
     #[must_use]
     pub fn port(&self) -> u16 {
         match self {
@@ -50,26 +50,26 @@ impl fmt::Display for DialAddress {
     }
 }
 
-/// A text is no address that can be dialled.
+/// Error returned when parsing an invalid [`DialAddress`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum ParseAddressError {
-    /// There is no port, or none that can be dialled.
+    /// The port is missing or out of range.
     #[error(
         "expected a host and a port from 1 to 65535, such as node.example.org:4100, 192.0.2.7:4100 or \
              [2001:db8::7]:4100"
     )]
     Port,
-    /// An IPv6 address and its port cannot be told apart.
+    /// An IPv6 address is not enclosed in brackets, so its port is ambiguous.
     #[error("an IPv6 address must be enclosed in brackets, such as [2001:db8::7]:4100")]
     Brackets,
-    /// The address stands for all addresses of a machine.
+    /// The IP address is the wildcard address.
     #[error("{0} is a wildcard address and cannot be dialled")]
     Unspecified(SocketAddr),
-    /// The host is neither an IP address nor a name.
+    /// The host is neither an IP address nor a valid host name.
     #[error("{host:?} is not a valid IP address or host name: {reason}")]
     Host {
-        /// What stands before the port.
+        /// The text before the port.
         host: String,
         reason: &'static str,
     },
@@ -90,7 +90,7 @@ impl FromStr for DialAddress {
         if host.contains(':') && !host.contains('/') {
             return Err(ParseAddressError::Brackets);
         }
-        // A sign is no part of a port, though numbers may have one.
+        // Integer parsing accepts a leading `+`, which is not valid in a port.
         let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = port.and_then(|port| port.parse().ok()).filter(|port| *port != 0).ok_or(ParseAddressError::Port)?;
         match host_name_error(host) {
@@ -100,7 +100,7 @@ impl FromStr for DialAddress {
     }
 }
 
-/// What keeps a text from being a host name.
+/// Returns the reason why `host` is not a valid host name, or `None` if it is valid.
 fn host_name_error(host: &str) -> Option<&'static str> {
     let name = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
@@ -111,7 +111,7 @@ fn host_name_error(host: &str) -> Option<&'static str> {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // Resolvers take a name whose last part is a number for an IP address, in forms that few people know.
+    // Resolvers treat a name whose last label is numeric as an IP address in a legacy notation.
     let last = name.rsplit('.').next().unwrap_or_default();
     let digits = last.strip_prefix("0x").or_else(|| last.strip_prefix("0X"));
     let is_number = digits.map_or(!last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()), |digits| {

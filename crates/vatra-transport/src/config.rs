@@ -1,4 +1,4 @@
-//! What the caller decides: key, address, profile, limits, peers.
+//! Transport configuration: identity, listen address, limits, peers and admission.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,62 +9,64 @@ use vatra_model::{NodeKey, limits};
 use crate::address::DialAddress;
 use crate::identity::Identity;
 
-/// Everything [`crate::start`] needs to know.
+/// Configuration for [`crate::start`].
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
-    /// Who we are.
+    /// This node's key pair.
     pub identity: Identity,
-    /// UDP address to listen on. Port 0 takes a free one, see [`crate::Mesh::local_address`].
+    /// UDP address to listen on. Port 0 selects a free port, which [`crate::Mesh::local_address`] returns.
     pub listen: SocketAddr,
-    /// Bounds on what peers and callers may make us hold.
+    /// Resource limits.
     pub limits: MeshLimits,
 }
 
-/// A peer and one of its addresses. A peer with several addresses appears several times.
+/// One address of a peer. A peer with several addresses has one entry for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// The peer's key; `None` if only the address is known. Whoever answers there then shows its key, and is a peer if
-    /// the caller admits it.
+    /// The peer's key, or `None` if only the address is known. In that case the key is learned in the handshake, and
+    /// the node becomes a peer if it is admitted.
     pub node: Option<NodeKey>,
-    /// UDP address where it listens.
+    /// UDP address on which the peer listens.
     pub address: DialAddress,
-    /// Whether we dial it. Otherwise we wait until it dials us.
+    /// Whether to dial the peer. If `false`, only incoming connections from it are used.
     pub dial: bool,
 }
 
-/// Who may link with this node.
+/// Admission policy: which keys may link with this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
-    /// Keys that may.
+    /// Keys that may link.
     pub allowed: BTreeSet<NodeKey>,
-    /// Keys that may not, whatever `admits_others` says.
+    /// Keys that may not link, even if `admits_others` is set.
     pub denied: BTreeSet<NodeKey>,
-    /// Whether any other key may link for [`NEWCOMER_WITHIN`]. In that time the caller finds out whose it is, and names
-    /// it among the allowed ones or the refused ones.
+    /// Whether any other key may link provisionally, for up to [`PROVISIONAL_LINK_TIMEOUT`]. During that time the
+    /// application must identify the peer and add it to `allowed` or `denied`.
     pub admits_others: bool,
 }
 
-/// How long a link lasts whose key is not among the allowed ones: long enough for a charter over a thin line.
+/// Maximum lifetime of a link whose key is not yet allowed. Long enough to transfer a charter over a low-bandwidth
+/// link.
 pub const PROVISIONAL_LINK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bounds on what peers and callers may make the mesh hold.
+/// Limits on the connections and memory that peers and the application can consume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MeshLimits {
-    /// Peers linked at once. Too low: members cannot reach us; too high: memory.
+    /// Maximum number of linked peers. If too low, members cannot reach this node. Higher values use more memory.
     pub links_max: usize,
-    /// Frames waiting in one lane of one link. Past it [`crate::SendError::QueueFull`].
+    /// Maximum number of frames queued per lane and link. Beyond it, sending fails with
+    /// [`crate::SendError::QueueFull`].
     pub lane_queue_frames: usize,
-    /// Bytes waiting in one lane of one link. Past it [`crate::SendError::QueueFull`].
+    /// Maximum bytes queued per lane and link. Beyond it, sending fails with [`crate::SendError::QueueFull`].
     pub lane_queue_bytes: usize,
-    /// Payload bytes of one frame. A peer that announces more loses its link.
+    /// Maximum payload of a frame, in bytes. The link of a peer that announces a larger frame is closed.
     pub frame_bytes_max: usize,
-    /// Connections that others are opening to us and that have not proven a key yet.
+    /// Maximum number of incoming connections that have not completed the handshake.
     pub pending_incoming_max: u32,
-    /// Dials of ours under way at once.
+    /// Maximum number of concurrent outgoing connection attempts.
     pub dials_in_flight_max: usize,
-    /// Frames received and not yet taken by the caller, for each of the three frame receivers.
+    /// Maximum number of received frames buffered in each of the three frame receivers.
     pub received_frames_max: usize,
-    /// Bytes received and not yet dropped by the caller, for each of the three frame receivers.
+    /// Maximum bytes of received frames that the application has not dropped, for each of the three frame receivers.
     pub received_bytes_max: usize,
 }
 

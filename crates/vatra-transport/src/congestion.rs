@@ -1,9 +1,10 @@
-//! How much may be under way on a path: what fills the line, and little more.
+//! BBR-style congestion control that keeps bottleneck queues short.
 //!
-//! QUIC's usual control sends more and more until packets are lost. On a thin line that keeps the queue before it full,
-//! seconds long, and an alert waits in it; and each packet that a satellite loses looks to it like a full line. This one goes
-//! by what arrives, as BBR does (Cardwell and others, "BBR: Congestion-Based Congestion Control", 2016): the rate at which
-//! packets are acknowledged, times the shortest round trip, is what the line itself holds. Nothing is configured.
+//! Loss-based congestion control grows its window until packets are dropped. On a low-bandwidth link this fills the
+//! bottleneck queue with seconds of data, which delays alerts (bufferbloat), and it mistakes random satellite loss for
+//! congestion. This controller instead estimates the bandwidth-delay product (BDP) as the delivery rate times the
+//! minimum RTT, and keeps the window slightly above it (Cardwell and others, "BBR: Congestion-Based Congestion
+//! Control", 2016). It needs no configuration.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -14,32 +15,34 @@ use quinn::congestion::{Controller, ControllerFactory};
 use quinn::{Connection, VarInt};
 use quinn_proto::RttEstimator;
 
-/// Packets under way until a rate is known, and always.
+/// Initial and minimum congestion window, in packets.
 const INITIAL_WINDOW_PACKETS: u64 = 10;
 const WINDOW_PACKETS_MIN: u64 = 4;
 
-/// Rounds whose highest rate counts.
+/// Number of rounds over which the maximum delivery rate is taken.
 const RATE_WINDOW_ROUNDS: usize = 8;
 
-/// The start is over once the rate has grown by less than a quarter for so many rounds.
+/// Startup ends after this many rounds in which the rate grew by less than 25%.
 const ROUNDS_WITHOUT_GROWTH: u32 = 3;
 
-/// More than the line holds, as a share of it and as time: so much can wait in the queue before it. Without any, a rate that
-/// has risen would not be found out; and ends that are busy acknowledge late.
+/// Window headroom above the BDP: a fraction of the BDP, plus a duration at the delivery rate. The headroom bounds the
+/// queue at the bottleneck. It is needed to discover an increase in bandwidth, and to tolerate late acknowledgements
+/// from a busy peer.
 const HEADROOM: f64 = 0.25;
 const HEADROOM_TIME: Duration = Duration::from_millis(25);
 
-/// Share of lost bytes at which the queue is taken for shorter than the surplus. Radio links lose less by themselves.
+/// Loss ratio above which the bottleneck queue is assumed to be smaller than the headroom. Random loss on radio links
+/// is lower.
 const LOSS_MAX: f64 = 0.15;
 
-/// A shortest round trip is believed for so long; then less is sent for a moment, so that the queue runs empty and it can be
-/// measured again: paths change.
+/// Lifetime of a minimum RTT sample. Paths change, so the window is then reduced briefly to drain the queue and measure
+/// again.
 const MIN_RTT_TTL: Duration = Duration::from_secs(30);
 
-/// Without a full line for so long, what it carried then says nothing any more.
+/// Time for which the sender may be application-limited before its rate samples are discarded.
 const RATE_TTL: Duration = Duration::from_secs(30);
 
-/// Builds the control of each new path.
+/// Creates a controller for each new path.
 #[derive(Debug)]
 pub(crate) struct Factory;
 
@@ -49,8 +52,10 @@ impl ControllerFactory for Factory {
     }
 }
 
-/// Closes a connection. Its last word must not wait for room on the line: quinn 0.11 takes in no acknowledgement any more
-/// that would make some, and the other end would learn of the end by silence alone.
+/// Closes a connection, exempting the close frame from congestion control.
+///
+/// quinn 0.11 stops processing acknowledgements once a connection is closing, so a full window would block the close
+/// frame and the peer would have to wait for a timeout.
 pub(crate) fn close(connection: &Connection, code: VarInt) {
     if let Ok(controller) = connection.congestion_state().into_any().downcast::<BdpController>() {
         controller.is_closing.store(true, Ordering::Relaxed);
@@ -58,26 +63,26 @@ pub(crate) fn close(connection: &Connection, code: VarInt) {
     connection.close(code, b"");
 }
 
-/// State of one path.
+/// Congestion control state of one path.
 #[derive(Clone, Debug)]
 struct BdpController {
     mtu: u64,
     round: Round,
-    /// Bytes a second of the last rounds, the newest written at `next`.
+    /// Ring buffer of recent delivery rates, in bytes per second. `next` is the slot to write next.
     rates: [f64; RATE_WINDOW_ROUNDS],
     next: usize,
-    /// Highest rate of the start, and rounds since it grew; `None` once the start is over.
+    /// During startup, the highest rate so far and the number of rounds since it grew. `None` after startup.
     startup: Option<(f64, u32)>,
-    /// From 1 down to 0 as packets are lost in numbers.
+    /// Scale of the headroom, from 0 to 1. Halved after each lossy round and restored gradually.
     headroom_scale: f64,
     min_rtt: Option<MinRtt>,
-    /// When there was last more to send than the line took.
+    /// Time of the last round that was not application-limited.
     saturated_at: Instant,
-    /// Shared by all copies.
+    /// Shared with clones, so that `close` can set it through the clone that quinn returns.
     is_closing: Arc<AtomicBool>,
 }
 
-/// From a moment until a packet sent after it is acknowledged: one round trip or a little more.
+/// A measurement round. It ends when a packet sent after its start is acknowledged, which takes at least one RTT.
 #[derive(Clone, Debug)]
 struct Round {
     since: Instant,
@@ -86,13 +91,13 @@ struct Round {
     is_over: bool,
 }
 
-/// The shortest round trip, and how it is kept true.
+/// Minimum RTT estimate.
 #[derive(Clone, Copy, Debug)]
 struct MinRtt {
     time: Duration,
-    /// When it was last seen, nearly.
+    /// Time at which a sample was last within 12.5% of the minimum.
     confirmed_at: Instant,
-    /// While less is sent: until when, and the shortest round trip meanwhile.
+    /// While probing with a reduced window: the end of the probe and its lowest sample so far.
     lowest: Option<(Instant, Duration)>,
 }
 
@@ -127,7 +132,7 @@ impl BdpController {
         self.update_min_rtt(now, now.saturating_duration_since(sent));
     }
 
-    /// Takes in a round trip.
+    /// Updates the minimum RTT with a sample, starting or finishing a probe if the estimate has expired.
     fn update_min_rtt(&mut self, now: Instant, time: Duration) {
         let min_rtt = self.min_rtt.get_or_insert(MinRtt { time, confirmed_at: now, lowest: None });
         if time <= min_rtt.time + min_rtt.time / 8 {
@@ -145,7 +150,8 @@ impl BdpController {
         };
     }
 
-    /// All acknowledgements of a packet are taken in.
+    /// Ends the round, if it is complete, after a batch of acknowledgements, and updates the rate, headroom and startup
+    /// state.
     fn end_acks(&mut self, now: Instant, is_app_limited: bool) {
         let took = now.saturating_duration_since(self.round.since).as_secs_f64();
         if !self.round.is_over || took <= 0.0 {
@@ -156,7 +162,8 @@ impl BdpController {
         if now.saturating_duration_since(self.saturated_at) >= RATE_TTL {
             (self.rates, self.startup, self.saturated_at) = ([0.0; RATE_WINDOW_ROUNDS], Some((0.0, 0)), now);
         }
-        // Who had nothing to send has not seen what the line can do, unless it was more than before.
+        // An application-limited round underestimates the bandwidth, so use its rate only if it exceeds the current
+        // estimate.
         if is_app_limited {
             if rate > self.rate() {
                 self.rates[self.next] = rate;
@@ -176,6 +183,7 @@ impl BdpController {
         };
     }
 
+    /// Returns the congestion window in bytes.
     fn window(&self) -> u64 {
         let Some(min_rtt) = self.min_rtt.filter(|_| self.rate() > 0.0) else {
             return INITIAL_WINDOW_PACKETS * self.mtu;
@@ -185,7 +193,7 @@ impl BdpController {
         let allowed = if min_rtt.lowest.is_some() {
             bdp / 2.0
         } else if self.startup.is_some() {
-            // Twice as much in each round trip, as everywhere.
+            // During startup, double the window every round trip, as in slow start.
             (2.0 * bdp + headroom).max((INITIAL_WINDOW_PACKETS * self.mtu) as f64)
         } else {
             bdp + headroom
@@ -205,7 +213,7 @@ impl Controller for BdpController {
 
     fn on_congestion_event(&mut self, now: Instant, _: Instant, is_persistent_congestion: bool, lost_bytes: u64) {
         if is_persistent_congestion {
-            // Nothing came through for long: the path may be another one.
+            // Persistent congestion suggests that the path has changed, so start again.
             let is_closing = self.is_closing.clone();
             *self =
                 BdpController { is_closing, ..BdpController::new(now, u16::try_from(self.mtu).unwrap_or(u16::MAX)) };
@@ -218,7 +226,7 @@ impl Controller for BdpController {
     }
 
     fn window(&self) -> u64 {
-        // quinn sends while one more packet stays below the window.
+        // quinn sends a packet only if the bytes in flight stay strictly below the window.
         if self.is_closing.load(Ordering::Relaxed) { u64::MAX } else { self.window() + 1 }
     }
 

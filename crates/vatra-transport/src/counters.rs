@@ -1,39 +1,38 @@
-//! Counters of traffic and of what happened, for status, metrics and benchmarks.
+//! Traffic and link counters for status reports, metrics and benchmarks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::lane::Lane;
 
-/// Traffic of one lane. Bytes are as written to the stream, frame headers included; QUIC's own overhead and
-/// repetitions are not in them.
+/// Traffic counters of one lane. Byte counts include frame headers, but exclude QUIC overhead and retransmissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneCounters {
-    /// Frames written.
+    /// Number of frames sent.
     pub sent_frames: u64,
-    /// Bytes written.
+    /// Number of bytes sent.
     pub sent_bytes: u64,
-    /// Frames read.
+    /// Number of frames received.
     pub received_frames: u64,
-    /// Bytes read.
+    /// Number of bytes received.
     pub received_bytes: u64,
-    /// Frames that the caller wanted to send and that found the queue full.
+    /// Number of outgoing frames dropped because the queue was full.
     pub shed: u64,
 }
 
-/// Sums over all links, past and present, since the mesh started.
+/// Cumulative counters over all current and past links since the transport started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeshTotals {
     /// Traffic per lane, in the order of [`Lane::ALL`].
     pub lanes: [LaneCounters; Lane::COUNT],
-    /// Links that came up.
+    /// Number of links established.
     pub links_up: u64,
-    /// Links that went down.
+    /// Number of links that went down.
     pub links_down: u64,
-    /// Dials begun.
+    /// Number of connection attempts started.
     pub dials: u64,
-    /// Dials that brought no connection.
+    /// Number of connection attempts that failed.
     pub dials_failed: u64,
-    /// Connections refused.
+    /// Number of connections rejected.
     pub rejected: u64,
 }
 
@@ -56,7 +55,7 @@ struct AtomicLaneCounters {
     shed: AtomicU64,
 }
 
-/// Adds one.
+/// Increments `counter` by one.
 pub(crate) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

@@ -1,11 +1,12 @@
-//! Decides when which peer is dialled. Sans-IO: the caller tells what happened and asks what is due.
+//! Dial scheduling with backoff and adaptive concurrency. This module does no I/O: the driver reports outcomes and
+//! polls for due attempts.
 //!
-//! A *run* is the series of attempts since a peer was lost or news
-//! gave hope: a few quick overlapping attempts, then a steady rhythm, then a growing gap with jitter.
+//! Each disconnected peer has a backoff schedule: a few quick overlapping attempts, then a steady interval, then
+//! exponential backoff with jitter. The schedule restarts when a link is lost or connectivity appears to return.
 //!
-//! How many attempts run at once follows what comes of them, as TCP's window does: an attempt that connects lets
-//! one more run, one that times out lets one fewer. Otherwise a starting crowd of nodes that share a slow machine
-//! spends all its time on handshakes that time out, and never recovers (tried with 36).
+//! The number of concurrent attempts adapts like a congestion window: a success raises it by one and a timeout lowers
+//! it by one. Without this, many nodes starting together on a slow host spend all their CPU on handshakes that time
+//! out, and never recover (observed with 36 nodes).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,64 +17,65 @@ use vatra_model::NodeKey;
 
 use crate::address::DialAddress;
 
-/// Attempts at the start of a run, overlapping, and the time between them.
+/// Number of overlapping attempts at the start of a schedule, and the interval between them.
 const QUICK_ATTEMPTS: u32 = 3;
 const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Time between attempts until the run is [`STEADY_FOR`] old; then it grows by half up to [`GAP_MAX`].
+/// Interval between attempts during the first [`STEADY_PERIOD`]. It then grows by a factor of 1.5, up to
+/// [`INTERVAL_MAX`].
 const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_PERIOD: Duration = Duration::from_secs(30);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// A run younger than this is not started again by mere hope, see [`Dialer::encourage`].
+/// Minimum age of a schedule before [`Dialer::reset_backoff`] restarts it.
 const BACKOFF_AGE_MIN: Duration = Duration::from_secs(5);
 
-/// Attempts at one peer that may overlap.
+/// Maximum number of concurrent attempts per peer.
 const ATTEMPTS_PER_PEER_MAX: usize = 4;
 
-/// Attempts that may run at once at the start, and however many time out.
+/// Initial and minimum values of the adaptive limit on concurrent attempts.
 const IN_FLIGHT_START: usize = 16;
 const IN_FLIGHT_MIN: usize = 6;
 
-/// Runs of several peers that begin at one moment are spread over this time.
+/// Maximum random delay before the first attempt, so that peers lost together are not dialled together.
 const START_JITTER: Duration = Duration::from_millis(50);
 
-/// Whom an attempt is for.
+/// The target of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Destination {
     /// The node with this key.
     Node(NodeKey),
-    /// Whoever answers at an address whose node nobody has told us.
+    /// Any node at an address for which no key is known.
     Address(DialAddress),
 }
 
-/// An attempt to make.
+/// A connection attempt for the driver to make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) to: Destination,
     pub(crate) addresses: Vec<DialAddress>,
 }
 
-/// What came of an attempt.
+/// Outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Connected,
-    /// No answer in time.
+    /// No response was received in time.
     TimedOut,
-    /// An answer, but no connection.
+    /// The attempt ended without a connection or a timeout, so it gives no information about load.
     Rejected,
 }
 
-/// Whom to dial, and when next.
+/// Decides which peers to dial, and when.
 #[derive(Debug)]
 pub(crate) struct Dialer {
     own: NodeKey,
     in_flight: usize,
-    /// Attempts that may run at once now, and at the very most.
+    /// Current adaptive limit on concurrent attempts. Never exceeds `in_flight_max`.
     in_flight_allowed: usize,
     in_flight_max: usize,
     targets: BTreeMap<Destination, Target>,
-    /// Attempts under way at those that are no target any more.
+    /// Number of attempts still in flight to destinations that are no longer targets.
     orphans: BTreeMap<Destination, usize>,
     rng: SmallRng,
 }
@@ -81,10 +83,10 @@ pub(crate) struct Dialer {
 #[derive(Debug)]
 struct Target {
     addresses: Vec<DialAddress>,
-    /// Connections to the peer, whoever made them. While there is one, we do not dial.
+    /// Number of connections to the peer, in either direction. The peer is dialled only while this is zero.
     connections: usize,
     in_flight: usize,
-    /// The end with the larger key begins half a gap later, so that the attempts of two ends alternate.
+    /// Start delay. The node with the larger key waits half an interval, so that the two nodes' attempts alternate.
     lag: Duration,
     backoff: Backoff,
 }
@@ -111,7 +113,7 @@ impl Dialer {
         }
     }
 
-    /// Replaces the targets. Runs of targets that stay go on; a changed address starts a new one.
+    /// Replaces the set of targets. Existing targets keep their schedule unless their addresses changed.
     pub(crate) fn set_targets(
         &mut self,
         now: Instant,
@@ -148,15 +150,17 @@ impl Dialer {
         }
     }
 
-    /// A connection to the peer exists.
+    /// Records a new connection to the peer.
     pub(crate) fn connected(&mut self, node: NodeKey) {
         if let Some(target) = self.targets.get_mut(&Destination::Node(node)) {
             target.connections += 1;
         }
     }
 
-    /// A connection to the peer ended. `healthy` means that it carried a link, so a new run begins; otherwise
-    /// the peer may be turning us away, and the old run goes on.
+    /// Records the end of a connection to the peer.
+    ///
+    /// If it was `healthy` (it carried a link), the schedule restarts. Otherwise the peer may be rejecting this node,
+    /// so the backoff continues.
     pub(crate) fn disconnected(&mut self, now: Instant, node: NodeKey, healthy: bool) {
         let Some(target) = self.targets.get_mut(&Destination::Node(node)) else { return };
         target.connections = target.connections.saturating_sub(1);
@@ -165,17 +169,17 @@ impl Dialer {
         }
     }
 
-    /// Whether somebody is to be dialled.
+    /// Returns whether `to` is a target.
     pub(crate) fn is_target(&self, to: &Destination) -> bool {
         self.targets.contains_key(to)
     }
 
-    /// Whether somebody is to be dialled and has no connection.
+    /// Returns whether `to` is a target that has no connection.
     pub(crate) fn needs_connection(&self, to: &Destination) -> bool {
         self.targets.get(to).is_some_and(|target| target.connections == 0)
     }
 
-    /// An attempt beside those of [`Dialer::due`] is made, because something that one of them waited for is there.
+    /// Records an attempt that was not scheduled by [`Dialer::due`], such as one that follows a DNS lookup.
     pub(crate) fn attempt_began(&mut self, to: &Destination) {
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight += 1;
@@ -183,7 +187,7 @@ impl Dialer {
         }
     }
 
-    /// An attempt handed out by [`Dialer::due`] ended, one way or the other.
+    /// Records the outcome of an attempt and adapts the concurrency limit.
     pub(crate) fn attempt_ended(&mut self, to: &Destination, outcome: Outcome) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.in_flight_allowed = match outcome {
@@ -201,7 +205,8 @@ impl Dialer {
         }
     }
 
-    /// Another peer was reached or our address changed: the network may be back for everyone.
+    /// Restarts the older schedules of disconnected peers. Called when connectivity may have returned, for example
+    /// after another peer was reached.
     pub(crate) fn reset_backoff(&mut self, now: Instant) {
         for target in self.targets.values_mut() {
             if target.connections == 0 && now.saturating_duration_since(target.backoff.since) >= BACKOFF_AGE_MIN {
@@ -210,7 +215,7 @@ impl Dialer {
         }
     }
 
-    /// Attempts to make now: first at peers without one under way, then the longest due.
+    /// Returns the attempts to start now. Peers with no attempt in flight come first, then the most overdue.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Attempt> {
         let mut due: Vec<(bool, Instant, Destination)> = self
             .targets
@@ -233,7 +238,7 @@ impl Dialer {
         attempts
     }
 
-    /// When [`Dialer::due`] next has something, unless something happens before.
+    /// Returns the next time at which [`Dialer::due`] will return an attempt, if nothing else changes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.targets
             .values()
@@ -242,7 +247,8 @@ impl Dialer {
             .min()
     }
 
-    /// Attempts that overlap another at the same peer are for quiet times.
+    /// Returns whether another attempt may start. An attempt that overlaps another to the same peer may use only half
+    /// of the limit.
     fn has_capacity(&self, overlaps: bool) -> bool {
         let allowed = if overlaps { self.in_flight_allowed / 2 } else { self.in_flight_allowed };
         self.in_flight < allowed
@@ -264,10 +270,10 @@ impl Backoff {
     fn attempted(&mut self, now: Instant, rng: &mut SmallRng) {
         self.attempts += 1;
         self.next = if self.attempts < QUICK_ATTEMPTS {
-            // On a fixed grid, so that a late timer does not shift all that follow.
+            // Use a fixed grid, so that a late timer does not delay the following attempts.
             (self.since + QUICK_INTERVAL * self.attempts).max(now + QUICK_INTERVAL / 2)
         } else if now.saturating_duration_since(self.since) < STEADY_PERIOD {
-            // A quarter off either way, so that nodes that lost the same path do not dial in step.
+            // Add ±25% jitter, so that nodes that lost the same path do not dial in lockstep.
             now + STEADY_INTERVAL.mul_f64(rng.random_range(0.75..1.25))
         } else {
             self.interval = self.interval.mul_f64(1.5).min(INTERVAL_MAX);

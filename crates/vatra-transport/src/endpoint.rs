@@ -1,4 +1,4 @@
-//! Starts the mesh: binds the port, says how QUIC is to behave, spawns the owner's task.
+//! Transport startup: binds the UDP socket, configures QUIC and spawns the driver task.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -21,29 +21,34 @@ mod rejections;
 
 use driver::Driver;
 
-/// Silence after which QUIC itself gives a connection up, without a word to the peer: longer than it takes
-/// [`crate::silence`] on any line.
+/// QUIC idle timeout, after which a connection is dropped without notifying the peer. Longer than the timeout of
+/// [`crate::liveness`] on any path.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a peer may have sent on one lane and not yet been taken by the caller. All lanes together leave a little for the
-/// answers to hellos.
+/// Flow control windows per lane and per connection, in bytes. The connection window has extra space for hello
+/// responses.
 const LANE_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = Lane::COUNT as u32 * LANE_WINDOW_BYTES + (64 << 10);
 
-/// Room for datagrams, which nobody reads: all that counts is that they come. The oldest make room.
+/// Size of the datagram receive buffer, in bytes. Datagrams are only liveness probes and are never read, so the oldest
+/// are overwritten.
 const DATAGRAM_BUFFER_BYTES: usize = 64;
 
-/// Why the mesh did not start. Nothing runs and no port is held.
+/// Error returned when the transport fails to start. No task is left running and no port stays bound.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum StartError {
-    /// The UDP address cannot be bound: it is taken, not ours, or not permitted. The operator must act.
+    /// The UDP address could not be bound, because it is in use, is not local or requires privileges.
     #[error("failed to bind UDP address {address}")]
     Bind { address: SocketAddr, source: io::Error },
 }
 
-/// Binds the port and starts the mesh on the current tokio runtime. Nobody is allowed or dialled until
-/// [`Mesh::set_admission`] and [`Mesh::set_peers`].
+/// Binds the UDP socket and starts the transport on the current tokio runtime.
+///
+/// No peer is admitted or dialled until [`Mesh::set_admission`] and [`Mesh::set_peers`] are called.
+///
+/// # Errors
+/// Returns [`StartError::Bind`] if the listen address cannot be bound.
 pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError> {
     let address = config.listen;
     let failed = |source| StartError::Bind { address, source };
@@ -58,7 +63,7 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
     Ok((Mesh::new(shared, task), receivers))
 }
 
-/// Opens the socket by which peers reach us, and we them.
+/// Binds the endpoint that is used for both incoming and outgoing connections.
 fn listen(address: SocketAddr, identity: &Identity, transport: &Arc<TransportConfig>) -> io::Result<quinn::Endpoint> {
     let mut server = ServerConfig::with_crypto(tls::server_config(identity));
     server.transport_config(transport.clone()).migration(false);
@@ -66,12 +71,13 @@ fn listen(address: SocketAddr, identity: &Identity, transport: &Arc<TransportCon
     quinn::Endpoint::new(EndpointConfig::default(), Some(server), socket, Arc::new(TokioRuntime))
 }
 
-/// Whether a socket that is bound to `local` reaches `remote`: only one bound to all of IPv6 reaches both kinds.
+/// Returns whether a socket bound to `local` can reach `remote`. Only the IPv6 wildcard address reaches both address
+/// families.
 fn can_reach(local: SocketAddr, remote: SocketAddr) -> bool {
     local.is_ipv4() == remote.is_ipv4() || local.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
 }
 
-/// Opens a socket for dialling peers that the listening one does not reach.
+/// Binds a client-only endpoint for a peer whose address family the listening socket cannot reach.
 fn dial_only(remote: SocketAddr) -> io::Result<quinn::Endpoint> {
     let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     quinn::Endpoint::client(SocketAddr::new(any, 0))
@@ -79,7 +85,8 @@ fn dial_only(remote: SocketAddr) -> io::Result<quinn::Endpoint> {
 
 fn transport_config() -> TransportConfig {
     let mut transport = TransportConfig::default();
-    // One stream more than there are lanes: a peer that opens it is told that it breaks the protocol.
+    // Allow one stream more than there are lanes, so that a peer that opens it gets a protocol error instead of
+    // blocking.
     transport
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("the idle timeout fits in a QUIC varint")))
         .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT as u32 + 1))

@@ -1,8 +1,8 @@
-//! What the caller receives: news of links, and frames by urgency.
+//! Receivers for link events and incoming frames.
 //!
-//! Four bounded receivers, so that an urgent frame never waits behind bulk frames that the caller has not taken
-//! yet. A frame surfaces only after its link's [`LinkEvent::Up`] was taken and never once its
-//! [`LinkEvent::Down`] was issued, whichever receivers the caller reads first.
+//! There are four bounded receivers, so that an urgent frame never waits behind unread bulk frames. A frame is
+//! delivered only after the application has received its link's [`LinkEvent::Up`], and never after the link's
+//! [`LinkEvent::Down`] was issued, in whatever order the receivers are read.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,13 +18,14 @@ use crate::config::MeshLimits;
 use crate::lane::Lane;
 use crate::link::Link;
 
-/// Events waiting for the caller in [`LinkEvents`].
+/// Capacity of the [`LinkEvents`] channel.
 const LINK_EVENTS_MAX: usize = 256;
 
-/// Frames of one receiver that [`MeshEvents::recv`] hands out in a row while a less urgent one waits.
+/// Maximum number of consecutive frames that [`MeshEvents::recv`] returns while a less urgent receiver has frames
+/// waiting.
 const CONSECUTIVE_FRAMES_MAX: u32 = 64;
 
-/// Names one link for as long as this process runs. A peer that comes back gets a new one.
+/// Identifies a link, uniquely within the lifetime of the transport. A peer that reconnects gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
@@ -34,121 +35,123 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// News of links. The mesh itself logs it at debug level only: whoever takes it tells the operator.
+/// A change in the state of a link. The transport logs these only at debug level, so the application should report them
+/// to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum LinkEvent {
-    /// A link is usable on all lanes.
+    /// A link is established and all of its lanes are usable.
     Up {
         node: NodeKey,
         link: LinkId,
-        /// Where the peer's packets come from.
+        /// Source address of the peer's packets.
         remote: SocketAddr,
-        /// Who opened the connection.
+        /// Whether this node initiated the connection.
         dialed_by_us: bool,
-        /// The shortest round trip so far.
+        /// Minimum round-trip time measured so far.
         rtt: Duration,
     },
-    /// A link that was up is no more. Frames it had queued in either direction are lost.
+    /// A link has gone down. Frames queued on it in either direction are lost.
     Down { node: NodeKey, link: LinkId, reason: DownReason },
-    /// Connections of a key were refused. At most one such event per key in ten seconds.
+    /// Connections with a key were rejected. Emitted at most once per key every ten seconds.
     Rejected {
-        /// The key that was proven in the handshake.
+        /// The key that the peer proved in the handshake.
         node: NodeKey,
-        /// Where it came from, or where we found it.
+        /// Address from which the peer connected, or at which it was dialled.
         remote: SocketAddr,
         reason: RejectReason,
-        /// Refusals of this key since the last event about it.
+        /// Number of rejections of this key since the previous event.
         count: u64,
     },
-    /// Two processes have one key and take links from each other. Told once, until it is over.
+    /// Two processes are using the same key and displacing each other's links. Emitted once per episode.
     KeyShared {
-        /// The key: a peer's, or our own.
+        /// The shared key, which is either a peer's or this node's.
         node: NodeKey,
-        /// Where the two are, as they are seen from the other end of their links.
+        /// Addresses of the two processes, as observed by the node that they both link to.
         holders: [SocketAddr; 2],
-        /// The peer that says so, if it is our own key.
+        /// The peer that reported the conflict, if the key is this node's.
         reported_by: Option<NodeKey>,
     },
 }
 
-/// Why a link ended.
+/// Reason why a link went down.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum DownReason {
-    /// Nothing came, not even an acknowledgement. The dialer tries again.
+    /// No packets were received, not even acknowledgements. The dialer will retry.
     #[error("no packets received from the peer for {} ms", .silence.as_millis())]
     Silent { silence: Duration },
-    /// The peer closed the connection or the path failed. The dialer tries again.
+    /// The peer closed the connection or the network path failed. The dialer will retry.
     #[error("connection closed: {detail}")]
     Lost { detail: String },
-    /// The peer's key is no longer allowed.
+    /// The peer's key was removed from the allowed set.
     #[error("the peer's key is no longer allowed")]
     Revoked,
-    /// The peer's key did not become an allowed one in time.
+    /// The link was provisional, and expired or was evicted before its key was allowed.
     #[error("the peer's key was not admitted in time")]
     NotAdmitted,
-    /// A drill cuts us off from the peer.
+    /// A drill cut the link.
     #[error("the link was cut by a drill")]
     Cut,
-    /// The peer came back on a new connection; a new link follows.
+    /// The peer reconnected. A new link replaces this one.
     #[error("the peer reconnected on a new connection")]
     Replaced,
-    /// The peer announced a frame over the limit.
+    /// The peer announced a frame larger than the limit.
     #[error("the peer announced a frame of {length_bytes} bytes on lane {lane}, exceeding the limit of {bytes_max}")]
     FrameTooLarge { lane: Lane, length_bytes: usize, bytes_max: usize },
-    /// The peer does not keep to the protocol of lanes, or speaks another version of it.
+    /// The peer violated the lane protocol or uses a different version of it.
     #[error("link protocol violation by the peer: {detail}")]
     Protocol { detail: String },
-    /// This node shuts down.
+    /// This node is shutting down.
     #[error("this node is shutting down")]
     Shutdown,
 }
 
 impl DownReason {
-    /// Whether the peer is to blame, so that a new link at once would only fail again.
+    /// Returns whether the peer is at fault, in which case an immediate reconnect would fail again.
     pub(crate) fn is_misbehaviour(&self) -> bool {
         matches!(self, DownReason::FrameTooLarge { .. } | DownReason::Protocol { .. } | DownReason::NotAdmitted)
     }
 }
 
-/// Why a connection was refused.
+/// Reason why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RejectReason {
-    /// The key is not among the allowed ones.
+    /// The key is not in the allowed set.
     #[error("the key is not allowed")]
     NotAllowed,
-    /// A drill cuts us off from the peer.
+    /// A drill has cut the link to the peer.
     #[error("the link was cut by a drill")]
     Cut,
-    /// The address of a peer that we dialled is held by this other key.
+    /// The node at a dialled address has a different key than expected.
     #[error("the address of node {expected} is used by a node with a different key")]
     WrongKey {
-        /// Whom we dialled.
+        /// Key of the node that was dialled.
         expected: NodeKey,
     },
-    /// Too many connections.
+    /// A connection limit has been reached.
     #[error("too many connections")]
     Limit,
 }
 
-/// A frame of a peer. It counts against [`MeshLimits::received_bytes_max`] until it is dropped or
-/// taken apart by [`Frame::into_bytes`].
+/// A frame received from a peer.
+///
+/// It counts against [`MeshLimits::received_bytes_max`] until it is dropped or consumed by [`Frame::into_bytes`].
 pub struct Frame {
-    /// The peer that sent it.
+    /// Key of the sending peer.
     pub node: NodeKey,
-    /// The link it came over.
+    /// Link on which the frame was received.
     pub link: LinkId,
-    /// The lane it came over.
+    /// Lane on which the frame was received.
     pub lane: Lane,
-    /// The payload.
+    /// Frame payload.
     pub bytes: Bytes,
     pub(crate) source: Arc<Link>,
     pub(crate) _budget: [OwnedSemaphorePermit; 2],
 }
 
 impl Frame {
-    /// The payload alone; room for another frame is made at once.
+    /// Returns the payload and releases the frame's share of the receive budget.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.bytes
@@ -161,33 +164,36 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// What [`MeshEvents::recv`] yields.
+/// An item returned by [`MeshEvents::recv`].
 #[derive(Debug)]
 pub enum MeshEvent {
-    /// News of a link.
+    /// A change in the state of a link.
     Link(LinkEvent),
-    /// A frame.
+    /// A received frame.
     Frame(Frame),
 }
 
-/// Everything that comes from the mesh. Read it as a whole by [`MeshEvents::recv`], or take its parts and
-/// read each in a place of its own.
+/// All receivers of the transport.
+///
+/// Use [`MeshEvents::recv`] to read them together in priority order, or read each field separately.
 #[derive(Debug)]
 pub struct MeshEvents {
-    /// News of links.
+    /// Link state changes.
     pub links: LinkEvents,
-    /// Frames of lane `control`.
+    /// Frames of the `control` lane.
     pub control: Frames,
-    /// Frames of lanes `flash` and `priority`.
+    /// Frames of the `flash` and `priority` lanes.
     pub urgent: Frames,
-    /// Frames of lanes `routine` and `bulk`.
+    /// Frames of the `routine` and `bulk` lanes.
     pub bulk: Frames,
     consecutive_frames: u32,
 }
 
 impl MeshEvents {
-    /// The next event: links before control before urgent before bulk frames, except that a less urgent
-    /// receiver gets a turn after every 64 frames of the others. `None` once the mesh has stopped.
+    /// Receives the next event, or `None` once the transport has stopped.
+    ///
+    /// The priority order is link events, then control, urgent and bulk frames. To prevent starvation, a less urgent
+    /// receiver is served after every 64 frames from the others.
     pub async fn recv(&mut self) -> Option<MeshEvent> {
         if self.consecutive_frames >= CONSECUTIVE_FRAMES_MAX {
             self.consecutive_frames = 0;
@@ -215,37 +221,37 @@ impl MeshEvents {
     }
 }
 
-/// Receiver of link news.
+/// Receiver of link events.
 #[derive(Debug)]
 pub struct LinkEvents {
     receiver: mpsc::Receiver<PendingEvent>,
 }
 
 impl LinkEvents {
-    /// The next event; `None` once the mesh has stopped. Safe to cancel.
+    /// Receives the next event, or `None` once the transport has stopped. This method is cancel safe.
     pub async fn recv(&mut self) -> Option<LinkEvent> {
         self.receiver.recv().await.map(PendingEvent::deliver)
     }
 
-    /// The next event if one is there.
+    /// Returns the next event if one is ready, without waiting.
     pub fn try_recv(&mut self) -> Option<LinkEvent> {
         self.receiver.try_recv().ok().map(PendingEvent::deliver)
     }
 
-    /// The next event, waiting on a thread that runs no async code.
+    /// Blocks until the next event arrives. Must not be called from asynchronous code.
     pub fn blocking_recv(&mut self) -> Option<LinkEvent> {
         self.receiver.blocking_recv().map(PendingEvent::deliver)
     }
 }
 
-/// Receiver of frames.
+/// Receiver of frames. Frames of links that have gone down are skipped.
 #[derive(Debug)]
 pub struct Frames {
     receiver: mpsc::Receiver<Frame>,
 }
 
 impl Frames {
-    /// The next frame; `None` once the mesh has stopped. Safe to cancel.
+    /// Receives the next frame, or `None` once the transport has stopped. This method is cancel safe.
     pub async fn recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.recv().await?;
@@ -255,7 +261,7 @@ impl Frames {
         }
     }
 
-    /// The next frame if one is there.
+    /// Returns the next frame if one is ready, without waiting.
     pub fn try_recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.try_recv().ok()?;
@@ -265,7 +271,7 @@ impl Frames {
         }
     }
 
-    /// The next frame, waiting on a thread that runs no async code.
+    /// Blocks until the next frame arrives. Must not be called from asynchronous code.
     pub fn blocking_recv(&mut self) -> Option<Frame> {
         loop {
             let frame = self.receiver.blocking_recv()?;
@@ -276,10 +282,10 @@ impl Frames {
     }
 }
 
-/// A link event on its way to the caller.
+/// A link event that the application has not received yet.
 pub(crate) struct PendingEvent {
     pub(crate) event: LinkEvent,
-    /// The link that may deliver frames once the caller has taken its `Up`.
+    /// For an `Up` event, the link that may start delivering frames once the event is received.
     pub(crate) starts: Option<Arc<Link>>,
 }
 
@@ -292,13 +298,13 @@ impl PendingEvent {
     }
 }
 
-/// The other ends of [`MeshEvents`].
+/// Sending halves of the [`MeshEvents`] channels.
 pub(crate) struct EventSenders {
     pub(crate) links: mpsc::Sender<PendingEvent>,
     inlets: [FrameSender; 3],
 }
 
-/// Where the readers of some lanes put frames: room in the queue and a budget of bytes.
+/// Sending half of a frame receiver, with its byte budget.
 #[derive(Clone)]
 pub(crate) struct FrameSender {
     pub(crate) frames: mpsc::Sender<Frame>,
@@ -316,9 +322,9 @@ impl EventSenders {
     }
 }
 
-/// Both ends of everything that comes from the mesh.
+/// Creates the event and frame channels.
 pub(crate) fn channels(limits: &MeshLimits) -> (EventSenders, MeshEvents) {
-    // A frame of the greatest size must fit, or its lane would wait for ever.
+    // The budget must fit a maximum-size frame, or that frame's lane would block forever.
     let budget = limits.received_bytes_max.max(limits.frame_bytes_max).min(Semaphore::MAX_PERMITS);
     let inlet = || {
         let (frames, receiver) = mpsc::channel(limits.received_frames_max.max(1));

@@ -1,6 +1,6 @@
-//! Frames: `u32 LE length || payload`, and the hello with which every stream begins.
+//! Length-prefixed framing (`u32 LE length || payload`) and the hello handshake that starts every stream.
 //!
-//! Generic over the byte stream; knows neither QUIC nor what a payload means.
+//! The codec is generic over the byte stream and treats payloads as opaque.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -12,22 +12,22 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::lane::Lane;
 use crate::takeovers::Holders;
 
-/// Bytes of the length before each payload.
+/// Size of the length prefix, in bytes.
 pub(crate) const FRAME_HEADER_BYTES: usize = 4;
 
-/// Bytes asked of a stream at once.
+/// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// Small frames are gathered into one write of about this size; a larger frame is written by itself.
+/// Small frames are coalesced into writes of about this many bytes. A larger frame is written directly.
 const COALESCE_BYTES: usize = 32 << 10;
 
-/// Bytes that a hello or its answer may have. Later versions may append to the four of this one.
+/// Maximum size of a hello or its response, in bytes. This version uses four, and later versions may append more.
 const HELLO_BYTES_MAX: usize = 64;
 
-/// Version of framing and hello.
+/// Version of the framing and hello protocol.
 pub(crate) const MESH_VERSION: u16 = 1;
 
-/// Why a stream cannot be read or written any further. The link is closed; the dialer makes a new one.
+/// A fatal stream error. The link is closed and the dialer reconnects.
 #[derive(Debug, Error)]
 pub(crate) enum FrameError {
     #[error("frame of {length_bytes} bytes exceeds the limit of {bytes_max}")]
@@ -38,7 +38,7 @@ pub(crate) enum FrameError {
     Io(#[from] io::Error),
 }
 
-/// Reads frames from a stream, holding at most one frame and one read's worth of bytes.
+/// Reads frames from a stream, buffering at most one frame plus one read.
 pub(crate) struct FrameReader<S> {
     stream: S,
     bytes_max: usize,
@@ -51,13 +51,13 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         FrameReader { stream, bytes_max, buffer: vec![0; READ_BYTES].into_boxed_slice(), filled: 0..0 }
     }
 
-    /// The next frame's payload; `None` when the stream ended between frames.
+    /// Reads the next frame's payload. Returns `None` if the stream ended at a frame boundary.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(length_bytes) = self.length().await? else { return Ok(None) };
         if length_bytes > self.bytes_max {
             return Err(FrameError::TooLarge { length_bytes, bytes_max: self.bytes_max });
         }
-        // Grows with what arrives, not with what was announced.
+        // Allocate as data arrives, because the announced length is untrusted.
         let mut payload = Vec::with_capacity(length_bytes.min(READ_BYTES));
         while payload.len() < length_bytes {
             if self.filled.is_empty() && self.fill().await? == 0 {
@@ -93,14 +93,14 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 }
 
 impl<S: AsyncWrite + Unpin> FrameReader<S> {
-    /// Answers on the stream that is being read.
+    /// Writes one frame in the reverse direction of the stream.
     pub(crate) async fn reply(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let mut scratch = Vec::new();
         write_frames(&mut self.stream, &mut scratch, &[Bytes::copy_from_slice(payload)]).await
     }
 }
 
-/// Writes frames and flushes. `gathered` is scratch space that is reused from call to call.
+/// Writes `payloads` as frames and flushes. `scratch` is a buffer that the caller reuses between calls.
 pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
     stream: &mut S,
     scratch: &mut Vec<u8>,
@@ -130,13 +130,13 @@ pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// First frame of a stream: `version u16 LE | lane u8 | 0 u8`.
+/// Encodes the first frame of a stream: `version u16 LE | lane u8 | 0 u8`.
 pub(crate) fn encode_hello(lane: Lane) -> [u8; 4] {
     let [low, high] = MESH_VERSION.to_le_bytes();
     [low, high, lane as u8, 0]
 }
 
-/// Why the first frame of a stream was not understood.
+/// Error in the hello handshake of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum HelloError {
     #[error("hello must be 4 to {HELLO_BYTES_MAX} bytes, got {0}")]
@@ -149,7 +149,7 @@ pub(crate) enum HelloError {
     Rejected(Lane),
 }
 
-/// Parses a hello.
+/// Parses a hello and returns its lane.
 pub(crate) fn decode_hello(bytes: &[u8]) -> Result<Lane, HelloError> {
     match *bytes {
         [low, high, lane, _, ..] if bytes.len() <= HELLO_BYTES_MAX => {
@@ -163,17 +163,17 @@ pub(crate) fn decode_hello(bytes: &[u8]) -> Result<Lane, HelloError> {
     }
 }
 
-/// What the peer tells in answer to the hello of lane `control`.
+/// Addresses that the peer reports in its response to the hello of the `control` lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HelloResponse {
-    /// Where our packets come from, as the peer sees it.
+    /// The initiating node's address, as observed by the responding node.
     pub(crate) seen_at: SocketAddr,
-    /// Where two processes are that have our key.
+    /// Addresses of two processes that use the initiating node's key, if detected.
     pub(crate) holders: Option<Holders>,
 }
 
-/// Answer to a hello: the hello itself, with the last byte 1 for "accepted". That of lane `control` goes on with addresses:
-/// where the peer is seen and, if two processes have its key, where they are.
+/// Encodes the response to a hello: the hello itself with its last byte set to 1 (accepted), followed by the addresses
+/// in `response`. Only the `control` lane sends addresses.
 pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<u8> {
     let mut bytes = encode_hello(lane).to_vec();
     bytes[3] = 1;
@@ -185,7 +185,7 @@ pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<
     bytes
 }
 
-/// Checks the answer to our hello.
+/// Checks that the response accepts the hello for `lane`, and returns the addresses in it, if any.
 pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloResponse>, HelloError> {
     let accepted_lane = decode_hello(bytes)?;
     if accepted_lane != lane || bytes[3] != 1 {
@@ -197,7 +197,7 @@ pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloRespo
     Ok(Some(HelloResponse { seen_at, holders }))
 }
 
-/// Bytes of an address: `ip 16 bytes, IPv4 as mapped || port u16 LE`.
+/// Size of an encoded address: `ip (16 bytes, IPv4 as IPv4-mapped) || port u16 LE`.
 const ADDRESS_BYTES: usize = 18;
 
 fn encode_address(address: SocketAddr, bytes: &mut Vec<u8>) {

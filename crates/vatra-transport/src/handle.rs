@@ -1,4 +1,4 @@
-//! The caller's handle on a running mesh.
+//! The application's handle to a running transport, and the state that it shares with the driver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,11 +19,13 @@ use crate::lane::Lane;
 use crate::link::{Link, LinkInfo, QueueDepth, SendError};
 use crate::takeovers::{Holders, TAKEOVER_TTL};
 
-/// Longest that [`Mesh::shutdown`] takes.
+/// Maximum duration of [`Mesh::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running mesh. Clones are handles on the same one; when the last is dropped, the mesh stops at once and what is queued
-/// is lost. [`Mesh::shutdown`] is the polite way.
+/// Handle to a running transport. Clones refer to the same transport.
+///
+/// Dropping the last handle stops the transport immediately and discards queued frames. Use [`Mesh::shutdown`] to stop
+/// gracefully.
 #[derive(Clone)]
 pub struct Mesh {
     inner: Arc<Inner>,
@@ -40,12 +42,12 @@ impl Drop for Inner {
     }
 }
 
-/// Whom a drill cuts off or heals.
+/// The peers that a drill cuts off or restores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerSet {
-    /// Every peer, also those that become allowed meanwhile.
+    /// All peers, including those that are allowed later.
     All,
-    /// These peers.
+    /// The listed peers.
     Nodes(BTreeSet<NodeKey>),
 }
 
@@ -54,122 +56,131 @@ impl Mesh {
         Mesh { inner: Arc::new(Inner { shared, task }) }
     }
 
-    /// Our own key.
+    /// Returns this node's key.
     #[must_use]
     pub fn node(&self) -> NodeKey {
         self.inner.shared.node
     }
 
-    /// The UDP address that the mesh listens on, with the port that it got.
+    /// Returns the bound UDP address, including the assigned port.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.inner.shared.local_address()
     }
 
-    /// Replaces who may link. Links of keys that are no longer allowed close at once, and connections of those that may not
-    /// link are refused before any protocol runs. Until first called, nobody may.
+    /// Replaces the admission policy. Until the first call, no peer may link.
+    ///
+    /// Links of keys that are no longer allowed are closed immediately. Connections from keys that may not link are
+    /// rejected before any stream is accepted.
     pub fn set_admission(&self, admission: Admission) {
         self.inner.shared.change(|desired| desired.admission = admission);
     }
 
-    /// The same for these keys alone.
+    /// Allows exactly these keys. Shorthand for [`Mesh::set_admission`].
     pub fn set_allowed(&self, allowed: BTreeSet<NodeKey>) {
         self.set_admission(Admission { allowed, ..Admission::default() });
     }
 
-    /// Replaces the dial plan. Peers that may not link are not dialled.
+    /// Replaces the list of peer addresses. Peers that may not link are not dialled.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         self.inner.shared.change(|desired| desired.peers = peers);
     }
 
-    /// Cuts peers off, for a drill: closes their links and refuses new ones in both directions until healed.
+    /// Cuts peers off for a drill: closes their links and rejects new connections in both directions until they are
+    /// healed.
     pub fn cut(&self, affected: PeerSet) {
         self.inner.shared.change(|desired| desired.cut.cut(affected));
     }
 
-    /// Undoes [`Mesh::cut`] and dials the healed peers at once.
+    /// Reverses [`Mesh::cut`] and dials the restored peers immediately.
     pub fn heal(&self, affected: PeerSet) {
         self.inner.shared.change(|desired| desired.cut.heal(affected));
     }
 
-    /// Replaces all that was cut or healed before in one step, so that a peer that stays cut off never gets in
-    /// between; `None` cuts nobody off.
+    /// Atomically replaces the set of cut peers, so that a peer in both the old and new sets cannot connect in between.
+    /// `None` ends all cuts.
     pub fn set_cut(&self, affected: Option<PeerSet>) {
         self.inner.shared.change(|desired| desired.cut = Cut::new(affected));
     }
 
-    /// Whether a drill cuts this peer off.
+    /// Returns whether a drill has cut this peer off.
     #[must_use]
     pub fn is_cut(&self, node: NodeKey) -> bool {
         self.inner.shared.desired().cut.contains(node)
     }
 
-    /// Queues a frame. Never blocks; what finds no room is refused, counted, and the caller's to repair.
+    /// Queues a frame for a peer without blocking.
+    ///
+    /// # Errors
+    /// Fails if there is no link, the lane's queue is full or the frame is too large. The frame is dropped, and
+    /// recovery is up to the caller.
     pub fn send(&self, node: NodeKey, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let link = self.inner.shared.link(node).ok_or(SendError::NoLink)?;
         link.send(lane, frame)
     }
 
-    /// What waits in a lane to a peer, for callers that pace themselves; `None` without a link.
+    /// Returns the queue depth of a lane to a peer, for senders that pace themselves. Returns `None` if there is no
+    /// link.
     #[must_use]
     pub fn queued(&self, node: NodeKey, lane: Lane) -> Option<QueueDepth> {
         Some(self.inner.shared.link(node)?.queued(lane))
     }
 
-    /// The links that are up.
+    /// Returns the links that are up.
     #[must_use]
     pub fn links(&self) -> Vec<LinkInfo> {
         self.inner.shared.links().values().map(|link| link.info()).collect()
     }
 
-    /// Why the last dial of a peer brought no connection, for people; `None` if there is one or none was tried.
+    /// Returns a human-readable reason why the last dial of a peer failed, or `None` if it is connected or has not been
+    /// dialled.
     #[must_use]
     pub fn failed_dial(&self, node: NodeKey) -> Option<String> {
         self.inner.shared.failed_dials().get(&Destination::Node(node)).cloned()
     }
 
-    /// The same of an address whose node is not known.
+    /// Like [`Mesh::failed_dial`], for an address whose key is unknown.
     #[must_use]
     pub fn failed_dial_to(&self, address: &DialAddress) -> Option<String> {
         self.inner.shared.failed_dials().get(&Destination::Address(address.clone())).cloned()
     }
 
-    /// Keys that two processes use at once: those of peers, and our own if peers say so.
+    /// Returns the keys that two processes are using concurrently. Includes this node's key if a peer has reported it.
     #[must_use]
     pub fn shared_keys(&self) -> Vec<SharedKey> {
         self.inner.shared.shared_keys().clone()
     }
 
-    /// Sums over all links since the start.
+    /// Returns the cumulative counters since the transport started.
     #[must_use]
     pub fn totals(&self) -> MeshTotals {
         self.inner.shared.totals.totals()
     }
 
-    /// Sends what is queued, closes all links so that peers know at once, and stops. Takes at most a second.
+    /// Sends the queued frames, closes all links with a notification to each peer, and stops. Takes at most one second.
     pub async fn shutdown(&self) {
         let mut stopped = self.inner.shared.stopped.subscribe();
         self.inner.shared.change(|desired| desired.shutdown = true);
-        // The orderly end bounds itself; this bound only matters if its task has died.
+        // The driver bounds its own shutdown, so this timeout matters only if the driver task has died.
         let _ = timeout(SHUTDOWN_TIMEOUT, stopped.wait_for(|stopped| *stopped)).await;
     }
 }
 
-/// A key that two processes use at once.
+/// A key that two processes are using concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedKey {
-    /// The key: a peer's, or our own.
+    /// The shared key, which is either a peer's or this node's.
     pub node: NodeKey,
-    /// Where the two are, as they are seen from the other end of their links.
+    /// Addresses of the two processes, as observed by the node that they both link to.
     pub holders: [SocketAddr; 2],
-    /// The peer that says so, if it is our own key.
+    /// The peer that reported the conflict, if the key is this node's.
     pub reported_by: Option<NodeKey>,
-    /// Since when it is known.
+    /// Time at which the conflict was first detected.
     pub since: SystemTime,
     last_seen: Instant,
 }
 
-/// What handles and the owner of all links share.
+/// State shared between the handles and the driver.
 pub(crate) struct MeshState {
     node: NodeKey,
     local_address: SocketAddr,
@@ -182,7 +193,8 @@ pub(crate) struct MeshState {
     pub(crate) stopped: watch::Sender<bool>,
 }
 
-/// What the caller wants. The last word counts, so nothing queues.
+/// The state that the application has requested. Each update overwrites the previous value, so no command queue is
+/// needed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredState {
     pub(crate) admission: Admission,
@@ -192,19 +204,19 @@ pub(crate) struct DesiredState {
 }
 
 impl MeshState {
-    /// Why peers that are dialled cannot be reached; of those alone, so that there are no more of them than peers.
+    /// Locks the latest dial error of each destination. Only current dial targets have an entry, which bounds the map.
     pub(crate) fn failed_dials(&self) -> MutexGuard<'_, BTreeMap<Destination, String>> {
         self.failed_dials.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those that were noted lately.
+    /// Locks the list of shared keys, after removing expired entries.
     fn shared_keys(&self) -> MutexGuard<'_, Vec<SharedKey>> {
         let mut keys = self.shared_keys.lock().unwrap_or_else(PoisonError::into_inner);
         keys.retain(|key| key.last_seen.elapsed() < TAKEOVER_TTL);
         keys
     }
 
-    /// Notes that two processes have a key; `true` if that is news.
+    /// Records that two processes share a key. Returns `true` if this was not already known.
     pub(crate) fn record_shared_key(&self, node: NodeKey, holders: Holders, reported_by: Option<NodeKey>) -> bool {
         let mut keys = self.shared_keys();
         let previous = keys.iter().position(|key| key.node == node).map(|index| keys.swap_remove(index));
@@ -240,7 +252,7 @@ impl MeshState {
         self.changed.notify_one();
     }
 
-    /// A poisoned lock is taken as it is: what the caller wants is replaced whole.
+    /// Locks the desired state. Poisoning is ignored, because each value is replaced as a whole.
     pub(crate) fn desired(&self) -> MutexGuard<'_, DesiredState> {
         self.desired.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -261,7 +273,7 @@ impl MeshState {
         self.links.write().unwrap_or_else(PoisonError::into_inner).insert(link.node, link);
     }
 
-    /// Removes the link unless a newer one has taken its place.
+    /// Removes the link, unless a newer link to the same peer has replaced it.
     pub(crate) fn remove_link(&self, link: &Link) {
         let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
         if links.get(&link.node).is_some_and(|current| current.id == link.id) {
@@ -274,11 +286,11 @@ impl MeshState {
     }
 }
 
-/// The peers that drills cut off: some, or all except some.
+/// The set of peers that drills have cut off: either the listed peers, or all except the listed peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cut {
     all: bool,
-    /// Those cut off or, when `all`, those spared.
+    /// The peers that are cut off or, if `all` is set, the exceptions.
     nodes: BTreeSet<NodeKey>,
 }
 
@@ -287,7 +299,7 @@ impl Cut {
         self.all != self.nodes.contains(&node)
     }
 
-    /// Whether it holds those that are not named.
+    /// Returns whether unlisted peers are cut off.
     pub(crate) fn contains_unlisted(&self) -> bool {
         self.all
     }
@@ -338,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_and_heals_accumulate() {
+    fn cut_peer_set_tracks_successive_link_cuts_and_heals() {
         let mut cut = Cut::default();
         let cut_keys = |cut: &Cut| (1..=4).filter(|&n| cut.contains(key(n))).collect::<Vec<u8>>();
         cut.cut(nodes(&[1, 2]));

@@ -1,4 +1,4 @@
-//! A node's key as links need it: as the raw public key of a TLS handshake (RFC 7250).
+//! Node identity as a TLS raw public key (RFC 7250).
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use vatra_model::NodeKey;
 use vatra_model::keys::{Public, Secret};
 use zeroize::{Zeroize as _, Zeroizing};
 
-/// What comes before an Ed25519 seed in PKCS #8 (RFC 8410, section 7).
+/// DER prefix of an Ed25519 seed in PKCS #8 (RFC 8410, section 7).
 const SEED_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// What comes before an Ed25519 public key in a `SubjectPublicKeyInfo` (RFC 8410, section 4).
+/// DER prefix of an Ed25519 public key in a `SubjectPublicKeyInfo` (RFC 8410, section 4).
 const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// The node's key pair. It proves who we are on every link; the secret half never leaves it.
+/// A node's Ed25519 key pair, which authenticates it on every link. The secret key is never exposed.
 #[derive(Clone)]
 pub struct Identity {
     node: NodeKey,
@@ -25,7 +25,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity that an Ed25519 seed stands for. The seed's bytes are overwritten with zeros.
+    /// Creates an identity from an Ed25519 seed, and zeroises `seed`.
     #[must_use]
     pub fn from_seed(seed: &mut [u8; 32]) -> Identity {
         let node = Secret::from_seed(seed).node_key();
@@ -36,7 +36,7 @@ impl Identity {
         Identity { node, key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)) }
     }
 
-    /// The public key, by which everyone names this node.
+    /// Returns the public key, which identifies the node.
     #[must_use]
     pub fn node(&self) -> NodeKey {
         self.node
@@ -53,12 +53,13 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// A node key as TLS shows it; what takes the place of a certificate.
+/// Encodes a node key as the `SubjectPublicKeyInfo` that TLS sends instead of a certificate.
 fn encode_raw_key(node: NodeKey) -> CertificateDer<'static> {
     [&KEY_PREFIX[..], node.as_bytes()].concat().into()
 }
 
-/// The node key that a peer showed; `None` if it is no Ed25519 key, or one that verifies too much.
+/// Decodes a peer's raw public key. Returns `None` if it is not Ed25519, or is a weak key that would verify forged
+/// signatures.
 pub(crate) fn decode_raw_key(presented: &CertificateDer<'_>) -> Option<NodeKey> {
     let key: [u8; 32] = presented.strip_prefix(&KEY_PREFIX)?.try_into().ok()?;
     Public::new(&key).is_ok().then_some(NodeKey(key))

@@ -1,33 +1,34 @@
-//! Lanes: the streams of a link, one for each urgency.
+//! Lanes: the prioritised streams of a link.
 
 use std::fmt;
 
 use vatra_model::Class;
 
-/// A stream of a link. Each lane is its own QUIC stream, so a full one never delays another.
+/// A prioritised channel within a link. Each lane uses its own QUIC streams, so a blocked lane causes no head-of-line
+/// blocking in another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Lane {
-    /// Hellos, frontiers, beacons, digests of what is held and wanted.
+    /// Control messages: hellos, frontiers, beacons, and digests of stored and wanted entries.
     Control = 0,
-    /// Entries of class `flash`.
+    /// Entries of the `flash` class.
     Flash = 1,
-    /// Entries of class `priority`.
+    /// Entries of the `priority` class.
     Priority = 2,
-    /// Entries of class `routine`.
+    /// Entries of the `routine` class.
     Routine = 3,
-    /// Entries of class `bulk`, and catch-up.
+    /// Entries of the `bulk` class, and catch-up (anti-entropy) traffic.
     Bulk = 4,
 }
 
 impl Lane {
-    /// Number of lanes of a link.
+    /// Number of lanes per link.
     pub const COUNT: usize = 5;
 
-    /// All lanes, in the order of their numbers.
+    /// All lanes in numerical order, from most to least urgent.
     pub const ALL: [Lane; Lane::COUNT] = [Lane::Control, Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk];
 
-    /// Place of the lane in [`Lane::ALL`].
+    /// Returns the lane's index in [`Lane::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         self as usize
@@ -37,12 +38,12 @@ impl Lane {
         Lane::ALL.get(usize::from(number)).copied()
     }
 
-    /// What QUIC sends first when there is more than the line takes: higher numbers.
+    /// Returns the QUIC stream priority. Streams with higher values are sent first.
     pub(crate) fn priority(self) -> i32 {
         -i32::from(self as u8)
     }
 
-    /// The lane as people write it.
+    /// Returns the lane's lower-case name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

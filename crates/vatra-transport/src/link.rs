@@ -1,4 +1,4 @@
-//! One link as its tasks, the handle and the event receivers share it: queues, counters, state.
+//! Per-link send queues, counters and state, shared by the link's tasks, the handle and the receivers.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,58 +19,59 @@ use crate::takeovers::Holders;
 
 pub(crate) mod tasks;
 
-/// Why a frame was not queued. Nothing was sent; catch-up repairs what a peer missed.
+/// Error returned when a frame cannot be queued. The frame is not sent, and catch-up later repairs what the peer
+/// missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum SendError {
-    /// There is no link to the peer.
+    /// No link to the peer is up.
     #[error("no link to the peer")]
     NoLink,
-    /// The lane's queue is full by frames or bytes; the frame was counted as shed.
+    /// The lane's queue has reached its frame or byte limit. The frame is counted as shed.
     #[error("send queue of lane {lane} is full")]
     QueueFull { lane: Lane },
-    /// The frame is larger than the limit; the peer would close the link.
+    /// The frame exceeds the size limit, so the peer would close the link.
     #[error("frame of {length_bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
-        /// Bytes of the frame.
+        /// Size of the frame's payload, in bytes.
         length_bytes: usize,
         bytes_max: usize,
     },
 }
 
-/// What waits in one lane of one link, or is being written.
+/// Amount of data that is queued or being written on one lane of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueDepth {
-    /// Frames.
+    /// Number of frames.
     pub frames: usize,
-    /// Bytes, frame headers included.
+    /// Number of bytes, including frame headers.
     pub bytes: usize,
 }
 
-/// A link that is up, as [`crate::Mesh::links`] shows it.
+/// Snapshot of a live link, returned by [`crate::Mesh::links`].
 #[derive(Clone, Debug)]
 pub struct LinkInfo {
-    /// The peer.
+    /// Key of the peer.
     pub node: NodeKey,
-    /// The link.
+    /// Link id.
     pub link: LinkId,
-    /// Where the peer's packets come from.
+    /// Source address of the peer's packets.
     pub remote: SocketAddr,
-    /// Where our packets come from, as the peer sees it.
+    /// This node's address, as observed by the peer.
     pub seen_at: Option<SocketAddr>,
-    /// Who opened the connection.
+    /// Whether this node initiated the connection.
     pub dialed_by_us: bool,
-    /// When it came up.
+    /// Time at which the link came up.
     pub since: SystemTime,
-    /// Smoothed round trip.
+    /// Smoothed round-trip time.
     pub rtt: Duration,
     /// Traffic per lane, in the order of [`Lane::ALL`].
     pub lanes: [LaneCounters; Lane::COUNT],
-    /// What waits to be written, in the order of [`Lane::ALL`].
+    /// Queue depth per lane, in the order of [`Lane::ALL`].
     pub queued: [QueueDepth; Lane::COUNT],
 }
 
-/// MeshState state of one link.
+/// Shared state of one link.
 pub(crate) struct Link {
     pub(crate) id: LinkId,
     pub(crate) node: NodeKey,
@@ -81,25 +82,25 @@ pub(crate) struct Link {
     queues: [LaneQueue; Lane::COUNT],
     counters: Counters,
     totals: Arc<Counters>,
-    /// In microseconds.
+    /// Smoothed round-trip time, in microseconds.
     rtt_us: AtomicU64,
     up_since: Mutex<Option<SystemTime>>,
     started: watch::Sender<bool>,
     ended: AtomicBool,
-    /// Where two processes are that have the peer's key, to be told to the peer.
+    /// Addresses of two processes that share the peer's key, reported to the peer in the hello response.
     pub(crate) key_holders: Option<Holders>,
 }
 
 struct LaneQueue {
     frames: mpsc::Sender<Bytes>,
-    /// Bytes of all frames that are queued or being written.
+    /// Total size of the frames that are queued or being written, in bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// Frames that are queued or being written.
+    /// Number of frames that are queued or being written.
     count: AtomicUsize,
 }
 
-/// Receiving ends of a link's lane queues, one for each writer.
+/// Receiving halves of a link's lane queues. Each is taken by its lane's writer task.
 pub(crate) type LaneReceivers = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
 
 impl Link {
@@ -134,7 +135,7 @@ impl Link {
         (link, receivers)
     }
 
-    /// Queues a frame. Never blocks.
+    /// Queues a frame without blocking.
     pub(crate) fn send(&self, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let length_bytes = frame.len();
         if length_bytes > self.frame_bytes_max {
@@ -142,6 +143,7 @@ impl Link {
         }
         let queue = &self.queues[lane.index()];
         let cost = length_bytes + FRAME_HEADER_BYTES;
+        // Reserve the bytes first and roll back on failure. An empty queue always accepts one frame, however large.
         let fits = queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
         let send_error = if fits {
             queue.count.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +167,7 @@ impl Link {
         Err(SendError::QueueFull { lane })
     }
 
-    /// Frames left the lane's queue and were written.
+    /// Releases the queue space of frames that have been written, and counts them as sent.
     fn written(&self, lane: Lane, frames: &[Bytes]) {
         let bytes: usize = frames.iter().map(|frame| frame.len() + FRAME_HEADER_BYTES).sum();
         let queue = &self.queues[lane.index()];
@@ -186,12 +188,12 @@ impl Link {
         }
     }
 
-    /// The round trip is this long now.
+    /// Updates the smoothed round-trip time.
     pub(crate) fn set_rtt(&self, rtt: Duration) {
         self.rtt_us.store(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The peer told us where it sees us.
+    /// Records this node's address as observed by the peer. Only the first report is kept.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
         self.seen_at.get_or_init(|| address);
     }
@@ -200,22 +202,22 @@ impl Link {
         self.up_since.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// The link came up.
+    /// Records the time at which the link came up.
     pub(crate) fn mark_up(&self, at: SystemTime) {
         *self.up_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
     }
 
-    /// The caller knows of the link: frames may surface.
+    /// Enables frame delivery. Called when the application receives the link's `Up` event.
     pub(crate) fn start(&self) {
         self.started.send_replace(true);
     }
 
     async fn until_started(&self) {
-        // The sender lives as long as `self`, so waiting cannot fail.
+        // `self` owns the sender, so waiting cannot fail.
         let _ = self.started.subscribe().wait_for(|started| *started).await;
     }
 
-    /// No frame may surface any more.
+    /// Stops frame delivery, including frames that are already queued for the application.
     pub(crate) fn mark_ended(&self) {
         self.ended.store(true, Ordering::Release);
     }
@@ -224,7 +226,7 @@ impl Link {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Whether every queued frame was handed to the transport.
+    /// Returns whether every queued frame has been handed to QUIC.
     pub(crate) fn is_drained(&self) -> bool {
         self.queues.iter().all(|queue| queue.count.load(Ordering::Relaxed) == 0)
     }

@@ -1,43 +1,46 @@
-//! Notices a peer of which nothing is heard any more. Sans-IO.
+//! Failure detection by keep-alive probes. This module does no I/O.
 //!
-//! Whatever the peer sends counts. Once none has come for a while, a datagram asks for one: QUIC acknowledges it, and
-//! asks again by itself if it was lost. So one question and its answer show both ends that the link works, and a busy link
-//! carries none. QUIC's own idle time would take twice as long where one direction fails, because it ends without a word.
+//! Any packet from the peer proves liveness, so a busy link needs no probes. After a period of silence, one node sends
+//! a datagram, which QUIC acknowledges (and follows up by itself if it is lost). A single probe and its acknowledgement
+//! therefore show both nodes that the link works. QUIC's idle timeout closes silently, so it would take twice as long
+//! when only one direction fails.
 
 use std::time::Duration;
 
-/// Time between two looks at a link.
+/// Interval between liveness checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Silence after which the end that dialled asks for a sign. The other one waits half as long again, so that one of them does.
+/// Silence after which the dialling node sends a probe. The other node waits 1.5 times as long, so that normally only
+/// one probes.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
-/// The same on a thin line, where each packet counts.
+/// Silence before a probe on a low-bandwidth link, where every packet is costly.
 const PROBE_AFTER_LOW_BANDWIDTH: Duration = Duration::from_millis(2_200);
 
-/// Round trips from which on a line is taken for thin: that of a satellite in a high orbit takes half a second.
+/// Minimum RTT at or above which a link is treated as low-bandwidth. A geostationary satellite link has an RTT of about
+/// 500 ms.
 pub const LOW_BANDWIDTH_RTT: Duration = Duration::from_millis(400);
 
-/// Silence at which a link ends at the earliest, and what it must have beyond a question and four round trips: time for
-/// two more questions.
+/// Minimum liveness timeout, and the margin added to the probe delay and four RTTs. The margin allows for two more
+/// probes.
 const TIMEOUT_MIN: Duration = Duration::from_millis(2_200);
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(400);
 
-/// What a look comes to.
+/// Result of a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LivenessAction {
-    /// There is nothing to do.
+    /// No action is needed.
     Wait,
-    /// A datagram is to be sent.
+    /// Send a probe datagram.
     Probe,
-    /// The peer has been silent for so long: the link is to end.
+    /// Close the link, because the peer has been silent for the given time.
     TimedOut(Duration),
 }
 
-/// How long one peer has been silent.
+/// Tracks how long one peer has been silent.
 #[derive(Debug)]
 pub(crate) struct LivenessMonitor {
     dialed_by_us: bool,
-    /// What had come at the last look.
+    /// Packet count at the previous check.
     packets: u64,
     silence: Duration,
     has_probed: bool,
@@ -57,13 +60,15 @@ impl LivenessMonitor {
         }
     }
 
-    /// Whether the peer was heard so lately that it cannot have given the link up.
+    /// Returns whether the peer was seen so recently that it cannot have timed the link out.
     pub(crate) fn is_recently_seen(&self) -> bool {
         self.silence * 3 < self.timeout * 2
     }
 
-    /// Whether the peer is asked early, because another is asked now. So all links of a node come to ask at one moment, and
-    /// it wakes up once for all of them. A thin line keeps to its own time.
+    /// Returns whether to probe this peer early, along with another peer's probe, and records the probe if so.
+    ///
+    /// This aligns a node's probes, so that it wakes up once for all of its links. Low-bandwidth links keep their own
+    /// schedule.
     pub(crate) fn probe_early(&mut self) -> bool {
         let should_probe =
             self.dialed_by_us && !self.is_low_bandwidth && !self.has_probed && self.silence >= PROBE_AFTER / 2;
@@ -71,8 +76,9 @@ impl LivenessMonitor {
         should_probe
     }
 
-    /// Looks at how much has come so far, after some time. The shortest round trip tells what kind of line it is,
-    /// the present one how long an answer may take.
+    /// Checks the link, given the time since the previous check and the cumulative count of received packets.
+    ///
+    /// `min_rtt` classifies the link, and the current `rtt` determines how long an acknowledgement may take.
     pub(crate) fn check(
         &mut self,
         elapsed: Duration,
@@ -87,7 +93,7 @@ impl LivenessMonitor {
             (self.packets, self.silence, self.has_probed) = (packets, Duration::ZERO, false);
             return LivenessAction::Wait;
         }
-        // A process that was itself suspended or starved for seconds must not blame its peers.
+        // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for peer silence.
         self.silence += elapsed.min(CHECK_INTERVAL * 2);
         if self.silence >= self.timeout {
             return LivenessAction::TimedOut(self.silence);
@@ -107,7 +113,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// What is asked and when it ends, in milliseconds from the last packet on.
+    /// Simulates a dead link. Returns the probe times and the timeout, in milliseconds since the last packet.
     fn simulate_dead_link(dialed_by_us: bool, rtt_ms: u32) -> (Vec<u128>, u128) {
         let mut silence = LivenessMonitor::new(dialed_by_us);
         let (mut at, mut probes) = (Duration::ZERO, Vec::new());

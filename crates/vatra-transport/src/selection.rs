@@ -1,9 +1,10 @@
-//! Which of several connections between two nodes is the link. Sans-IO.
+//! Connection selection: resolves simultaneous connections between two nodes into a single link. This module does no
+//! I/O.
 //!
-//! Both ends dial, so two nodes may find themselves with several connections. The end with the smaller key
-//! *chooses*: it opens its lanes on one connection and closes the others. The other end *follows*: it opens its
-//! lanes where the chooser's arrive. One decider means that the two can never choose differently, and a link
-//! that works is not disturbed by a dial that arrives late.
+//! Both nodes dial, so a pair may have several connections. The node with the smaller key is the *selector*: it opens
+//! its lanes on one connection and closes the others. The other node opens its lanes on the connection on which the
+//! selector's streams arrive. Because only one node decides, the two cannot disagree, and a late dial does not disrupt
+//! a working link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,46 +13,46 @@ use vatra_model::NodeKey;
 
 use crate::events::{DownReason, LinkId};
 
-/// A connection that a peer makes while its link has been up for longer than this cannot be a late dial of the
-/// same race: the peer has lost the link, for instance by a restart.
+/// Maximum duration of a simultaneous-dial race. If a peer connects when its link has been up for longer, the peer has
+/// lost that link, for example by restarting.
 const DIAL_RACE_MAX: Duration = Duration::from_secs(4);
 
-/// What to do, in this order.
+/// An action for the driver to perform. Actions must be performed in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Open our lanes on the connection.
+    /// Open the local lanes on the connection.
     Open(LinkId),
-    /// Tell the caller that the link is up.
+    /// Report that the link is up.
     Up(LinkId),
-    /// Tell the caller that the link is down.
+    /// Report that the link is down.
     Down(LinkId, DownReason),
     /// Close the connection.
     Close(LinkId, CloseReason),
 }
 
-/// Why a connection is closed.
+/// Reason for closing a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CloseReason {
-    /// Another connection to the peer is the link.
+    /// Another connection to the peer was selected.
     Duplicate,
-    /// It did not become a link in time.
+    /// The connection did not become a link in time.
     SetupTimeout,
-    /// There are as many links as allowed.
+    /// The link limit has been reached.
     TooManyLinks,
-    /// As the caller was told, if the link was up.
+    /// The link ended for this reason, which is also reported to the application if the link was up.
     Down(DownReason),
 }
 
-/// All connections, and which of them are links.
+/// Tracks all connections and selects at most one per peer as its link.
 #[derive(Debug)]
 pub(crate) struct ConnectionSelector {
     own: NodeKey,
     setup_timeout: Duration,
     links_max: usize,
     connections: BTreeMap<LinkId, Connection>,
-    /// For each peer the connection that is its link or is to become it.
+    /// The selected connection of each peer, whose link may still be in setup.
     selected: BTreeMap<NodeKey, LinkId>,
-    /// Peers that an operator configured: others leave room for them.
+    /// Peers configured by the operator, for which link slots are reserved.
     configured: BTreeSet<NodeKey>,
 }
 
@@ -74,8 +75,8 @@ impl ConnectionSelector {
         }
     }
 
-    /// Peers that an operator configured. Others, however many nodes their members certify, take no link that one of
-    /// these may need.
+    /// Reserves a link slot for each configured peer, so that other peers cannot crowd them out, however many nodes a
+    /// member certifies.
     pub(crate) fn reserve_for(&mut self, configured: BTreeSet<NodeKey>) {
         self.configured = configured;
     }
@@ -88,7 +89,8 @@ impl ConnectionSelector {
         self.selected.len() + reserved >= self.links_max
     }
 
-    /// A connection was made. `is_protected` means that a live link to the node must not give way to it.
+    /// Handles a newly established connection. If `is_protected`, the connection must not replace a live link to the
+    /// node.
     pub(crate) fn established(
         &mut self,
         now: Instant,
@@ -114,7 +116,9 @@ impl ConnectionSelector {
         }
     }
 
-    /// A stream of the peer arrived. `false` means that it must be dropped. `is_protected` as for a connection.
+    /// Handles a stream opened by the peer. Returns whether to accept the stream, and the actions to perform.
+    ///
+    /// If `is_protected`, the connection must not replace a live link to the node.
     pub(crate) fn stream_arrived(&mut self, link: LinkId, is_protected: bool) -> (bool, Vec<Action>) {
         let Some(connection) = self.connections.get(&link) else {
             return (false, Vec::new());
@@ -139,7 +143,7 @@ impl ConnectionSelector {
         (true, actions)
     }
 
-    /// All streams of the connection, ours and the peer's, are acknowledged.
+    /// Handles the completion of the lane handshakes in both directions, which brings the link up.
     pub(crate) fn ready(&mut self, now: Instant, link: LinkId) -> Vec<Action> {
         let Some(connection) = self.connections.get_mut(&link) else { return Vec::new() };
         if connection.up_since.is_some() || self.selected.get(&connection.node) != Some(&link) {
@@ -149,26 +153,26 @@ impl ConnectionSelector {
         vec![Action::Up(link)]
     }
 
-    /// The connection has to go.
+    /// Closes a connection.
     pub(crate) fn end(&mut self, link: LinkId, reason: DownReason) -> Vec<Action> {
         self.close(link, CloseReason::Down(reason))
     }
 
-    /// All connections to the node have to go.
+    /// Closes all connections to `node`.
     pub(crate) fn end_node(&mut self, node: NodeKey, reason: &DownReason) -> Vec<Action> {
         let links: Vec<LinkId> =
             self.connections.iter().filter(|(_, connection)| connection.node == node).map(|(&link, _)| link).collect();
         links.into_iter().flat_map(|link| self.end(link, reason.clone())).collect()
     }
 
-    /// The connection is gone, by whosever doing.
+    /// Handles a connection that either side has already closed.
     pub(crate) fn closed(&mut self, link: LinkId, detail: &str) -> Vec<Action> {
         let mut actions = self.close(link, CloseReason::Down(DownReason::Lost { detail: detail.to_owned() }));
         actions.retain(|action| !matches!(action, Action::Close(..)));
         actions
     }
 
-    /// Closes connections that did not become links in time.
+    /// Closes the connections that did not become links within the setup timeout.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Action> {
         let late: Vec<LinkId> = self
             .connections
@@ -179,7 +183,7 @@ impl ConnectionSelector {
         late.into_iter().flat_map(|link| self.close(link, CloseReason::SetupTimeout)).collect()
     }
 
-    /// When [`Choice::expire`] next has something to do.
+    /// Returns the next time at which [`ConnectionSelector::expire`] must be called.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.connections
             .values()
@@ -188,7 +192,7 @@ impl ConnectionSelector {
             .min()
     }
 
-    /// Number of connections per peer.
+    /// Returns the number of connections to each peer.
     pub(crate) fn connected(&self) -> BTreeMap<NodeKey, usize> {
         let mut counts = BTreeMap::new();
         for connection in self.connections.values() {
@@ -197,7 +201,7 @@ impl ConnectionSelector {
         counts
     }
 
-    /// The connection that is the node's link or is to become it.
+    /// Returns the selected connection to `node`, whose link may still be in setup.
     pub(crate) fn selected(&self, node: &NodeKey) -> Option<LinkId> {
         self.selected.get(node).copied()
     }

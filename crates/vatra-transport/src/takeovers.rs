@@ -1,9 +1,10 @@
-//! Two processes with one key, such as a machine and its running copy, take the link from each other: how long each may
-//! keep it, and when that is told. Sans-IO.
+//! Detection and damping of link takeovers between two processes that share a key, such as a host and its running
+//! clone. This module does no I/O.
 //!
-//! Without a pause the two would do nothing else, and everybody with them. Each peer favours one of the two, half of the
-//! peers the one and half the other, so that both have links most of the time. The other one is let in now and then all
-//! the same: it may have no other peer, and may be the one that people work with.
+//! Without damping, the two processes would displace each other's links continuously and keep all of their peers busy.
+//! After each takeover the link is therefore protected for an exponentially growing time. Half of the peers favour one
+//! process and half the other, so both have links most of the time. The unfavoured process is still admitted
+//! periodically, because it may have no other peer and may be the one that is in use.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,22 +12,23 @@ use std::time::{Duration, Instant};
 
 use vatra_model::NodeKey;
 
-/// How long a link is safe after the first takeover; twice as long after each further one, up to the most.
+/// Protection period after the first takeover, and its maximum. The period doubles with each further takeover.
 const PROTECTION_MIN: Duration = Duration::from_secs(1);
 const PROTECTION_MAX: Duration = Duration::from_secs(30);
-/// The most for the process that this peer does not favour: enough to exchange what is new.
+/// Maximum protection period for the unfavoured process. Long enough to exchange new entries.
 const UNFAVOURED_PROTECTION_MAX: Duration = Duration::from_secs(3);
 
-/// Takeovers that cannot be chance, even if no address is seen twice.
+/// Number of takeovers at which a key is reported as shared, even if no address has recurred.
 const REPORT_THRESHOLD: u32 = 3;
 
-/// A key whose link was not taken over for so long has one holder again.
+/// Time without a takeover after which a key is no longer considered shared.
 pub(crate) const TAKEOVER_TTL: Duration = Duration::from_secs(600);
 
-/// Where two processes with one key are.
+/// Addresses of two processes that use the same key.
 pub(crate) type Holders = [SocketAddr; 2];
 
-/// Takeovers by key. Only admitted keys get here, so there are no more of them than nodes in the federation.
+/// Takeover history by key. Only admitted keys are recorded, so its size is bounded by the number of nodes in the
+/// federation.
 #[derive(Debug, Default)]
 pub(crate) struct Takeovers {
     keys: BTreeMap<NodeKey, Takeover>,
@@ -37,20 +39,20 @@ struct Takeover {
     count: u32,
     last: Instant,
     protection: Duration,
-    /// Who lost the link last, and who has it.
+    /// Addresses of the previous and current holders of the link.
     holders: Holders,
-    /// Somebody got back what it had lost.
+    /// Whether an address has regained a link that it had lost.
     has_returned: bool,
 }
 
 impl Takeovers {
-    /// Whether a connection from an address must leave the live link alone that another address has.
+    /// Returns whether the node's live link is currently protected against a takeover from another address.
     pub(crate) fn protects(&self, now: Instant, node: &NodeKey) -> bool {
         self.keys.get(node).is_some_and(|takeover| now < takeover.last + takeover.protection)
     }
 
-    /// A live link from the first address gave way to a connection from the second. `favours_lower` says which of the
-    /// two addresses this peer favours.
+    /// Records that a connection from `holders[1]` replaced a live link from `holders[0]`. `favours_lower` selects
+    /// which of the two addresses this node favours.
     pub(crate) fn record(&mut self, now: Instant, node: NodeKey, holders: Holders, favours_lower: bool) {
         self.keys.retain(|_, takeover| now < takeover.last + TAKEOVER_TTL);
         let before = self.keys.get(&node);
@@ -62,7 +64,8 @@ impl Takeovers {
         self.keys.insert(node, Takeover { count, last: now, protection, holders, has_returned });
     }
 
-    /// Where the two processes with a key are, once it is certain that there are two.
+    /// Returns the addresses of the two processes that share a key, once the takeovers rule out a simple address
+    /// change.
     pub(crate) fn holders(&self, now: Instant, node: &NodeKey) -> Option<Holders> {
         let takeover = self.keys.get(node).filter(|takeover| now < takeover.last + TAKEOVER_TTL)?;
         (takeover.has_returned || takeover.count >= REPORT_THRESHOLD).then_some(takeover.holders)

@@ -1,5 +1,6 @@
-//! TLS 1.3 between nodes: both ends show their node keys as raw public keys (RFC 7250). There are no certificates, so
-//! there are no dates, names or authorities to check.
+//! Mutual TLS 1.3 authentication with node keys as raw public keys (RFC 7250).
+//!
+//! No certificates are used, so there are no validity periods, names or certificate authorities to verify.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,11 +20,11 @@ use vatra_model::NodeKey;
 
 use crate::identity::{Identity, decode_raw_key};
 
-/// What both ends say that they speak (RFC 7301). Versions are told in the hello of each stream, so that an end of another
-/// one can be told so.
+/// ALPN protocol id (RFC 7301). It has no version: versions are exchanged in each stream's hello, so that a mismatch
+/// can be reported.
 const ALPN: &[u8] = b"vatra";
 
-/// What a dial expects to find, and found.
+/// The key that a dial expects, and the key that the peer actually proved.
 #[derive(Debug)]
 pub(crate) struct KeyExpectation {
     own: NodeKey,
@@ -36,13 +37,14 @@ impl KeyExpectation {
         Arc::new(KeyExpectation { own, node, proven_key: OnceLock::new() })
     }
 
-    /// The key that the other end has proven, expected or not.
+    /// Returns the key that the peer proved, whether or not it was the expected one.
     pub(crate) fn proven_key(&self) -> Option<NodeKey> {
         self.proven_key.get().copied()
     }
 }
 
-/// The TLS side of those who connect to us. Any sound key gets through the handshake, and no further unless it may link.
+/// Builds the TLS configuration for incoming connections. Any valid key completes the handshake, and admission is
+/// checked afterwards.
 pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider.clone())
@@ -51,13 +53,14 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
         .with_client_cert_verifier(Arc::new(AnyKeyVerifier(provider.signature_verification_algorithms)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity.key())));
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // Each connection proves its key anew.
+    // Disable session resumption, so that every connection proves its key.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
 }
 
-/// The TLS side of one dial. The handshake fails before the other end takes us in, unless it shows what is expected.
+/// Builds the TLS configuration for one dial. If the peer's key is not the expected one, the handshake fails before the
+/// peer accepts the connection.
 pub(crate) fn client_config(
     identity: &Identity,
     provider: &Arc<CryptoProvider>,
@@ -76,7 +79,7 @@ pub(crate) fn client_config(
     Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
 }
 
-/// The node at the other end of a connection, as the handshake has proven it.
+/// Returns the node key that the peer proved in the handshake.
 pub(crate) fn peer_key(connection: &quinn::Connection) -> Option<NodeKey> {
     let presented = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     decode_raw_key(presented.first()?)
@@ -95,7 +98,7 @@ fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic))
 }
 
-/// Lets any sound node key through.
+/// Client verifier that accepts any valid node key.
 #[derive(Debug)]
 struct AnyKeyVerifier(WebPkiSupportedAlgorithms);
 
@@ -141,7 +144,7 @@ impl ClientCertVerifier for AnyKeyVerifier {
     }
 }
 
-/// Lets the expected node through.
+/// Server verifier that accepts only the expected key (or any key if none is expected), and never this node's own key.
 #[derive(Debug)]
 struct ExpectedKeyVerifier {
     expected: Arc<KeyExpectation>,
@@ -179,6 +182,7 @@ impl ServerCertVerifier for ExpectedKeyVerifier {
         let proven = verify(message, key, signature, &self.algorithms)?;
         let node = decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
         let KeyExpectation { own, node: expected, proven_key } = &*self.expected;
+        // Record the key only after the signature has been verified, so that a reported key is always authentic.
         proven_key.get_or_init(|| node);
         if node == *own || expected.is_some_and(|expected| expected != node) {
             return Err(CertificateError::ApplicationVerificationFailure.into());

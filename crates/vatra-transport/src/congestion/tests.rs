@@ -1,4 +1,4 @@
-//! Senders with endless data on a line of a given rate, round trip, queue and loss.
+//! Simulation of greedy senders on a bottleneck with a given bandwidth, RTT, queue size and loss rate.
 
 use std::collections::BinaryHeap;
 
@@ -10,27 +10,27 @@ struct Bottleneck {
     bytes_per_second: f64,
     round_trip: Duration,
     queue_bytes: f64,
-    /// One packet in so many is lost by chance; 0 for none.
+    /// One in this many packets is lost at random. 0 disables random loss.
     lost_one_in: u64,
 }
 
-/// What came of a run, its first half aside.
+/// Measurements from the second half of a simulation.
 #[derive(Debug)]
 struct Outcome {
-    /// Share of the line in bytes that arrived.
+    /// Delivered bytes as a fraction of the bottleneck's capacity.
     utilisation: f64,
     queued_max: Duration,
-    /// Share of each sender.
+    /// Each sender's fraction of the delivered bytes.
     shares: Vec<f64>,
 }
 
-/// Sends for a while; `change` may alter the line on the way.
+/// Simulates `senders` for `seconds`. `change` may modify the bottleneck as time passes.
 fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn(u64, &mut Bottleneck)) -> Outcome {
     let start = Instant::now();
     let end = start + Duration::from_secs(seconds);
     let mut controllers = vec![BdpController::new(start, MTU as u16); senders];
     let mut in_flight = vec![0; senders];
-    // Newest first in a heap, so times are turned round: (nanoseconds to the end, sender, sent, arrived).
+    // The heap pops the largest item, so order by time remaining: (time until the end, sender, sent, arrived).
     let mut events = BinaryHeap::new();
     let (mut now, mut free_at, mut count) = (start, start, 0_u64);
     let (mut arrived, mut queued_max) = (vec![0_u64; senders], Duration::ZERO);
@@ -50,7 +50,7 @@ fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn
                         queued_max = queued_max.max(queue_delay);
                     }
                 }
-                // A loss is noticed a little after what was sent next is acknowledged.
+                // A loss is detected shortly after the following packet is acknowledged.
                 let feedback_at = free_at.max(now)
                     + bottleneck.round_trip
                     + if is_lost { bottleneck.round_trip / 8 } else { Duration::ZERO };

@@ -1,4 +1,4 @@
-//! The dialer against a clock that jumps.
+//! Tests of the dialer with a simulated clock.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn address(port: u16) -> DialAddress {
     std::net::SocketAddr::from(([127, 0, 0, 1], port)).into()
 }
 
-/// The dialer of node 0 with its own time. Attempts end after `attempt_lasts` with `outcome`.
+/// The dialer of node 0 with a simulated clock. Every attempt ends with `outcome` after `attempt_duration`.
 struct World {
     start: Instant,
     now: Instant,
@@ -41,7 +41,7 @@ impl World {
         }
     }
 
-    /// Moves the clock on in small steps; returns when which peer was dialled, from the world's start.
+    /// Advances the clock in small steps. Returns the time since the start and the peer of each attempt.
     fn advance(&mut self, time: Duration) -> Vec<(Duration, NodeKey)> {
         let until = self.now + time;
         let mut dialled = Vec::new();
@@ -116,7 +116,7 @@ fn reset_backoff_affects_only_old_schedules() {
     assert_eq!(world.advance(1_100 * MS).len(), 1, "a schedule that is one second old must not restart");
 }
 
-/// Most attempts under way at once while `time` passes.
+/// Advances the clock by `time` and returns the peak number of attempts in flight.
 fn peak_in_flight(world: &mut World, time: Duration) -> usize {
     let until = world.now + time;
     let mut peak = 0;

@@ -1,4 +1,7 @@
-//! The one loop that owns all connections: takes in what happened, asks the sans-IO parts, does what they say.
+//! The driver task, which owns all connections.
+//!
+//! Its event loop feeds I/O events to the sans-I/O state machines (connection selection, dialer, liveness and
+//! takeovers) and performs the actions that they return.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -37,19 +40,19 @@ use close::CloseCode;
 use dials::{AuthenticatedConnection, Dials, accept_incoming};
 use lookups::Lookups;
 
-/// Events for the caller that wait for room. At this number nothing more is taken in.
+/// Number of undelivered link events at which the driver stops processing reports and new connections.
 const PENDING_EVENTS_MAX: usize = 64;
 
-/// Reports of link tasks that wait to be taken.
+/// Capacity of the channel for reports from link tasks.
 const REPORTS_MAX: usize = 256;
 
-/// A dial, or a connection of others that has not proven a key, that takes longer has failed.
+/// Timeout for the QUIC handshake of incoming and outgoing connections.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Time from a connection to a usable link.
+/// Timeout for turning an established connection into a usable link.
 const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long a wait lasts when nothing is due.
+/// Sleep duration when no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct Driver {
@@ -57,16 +60,16 @@ pub(crate) struct Driver {
     shared: Arc<MeshState>,
     limits: MeshLimits,
     senders: EventSenders,
-    /// What was last put into effect.
+    /// The most recently applied desired state.
     desired: DesiredState,
-    /// Peers that may connect: allowed and not cut off.
+    /// Peers that are allowed and not cut off by a drill.
     admitted: BTreeSet<NodeKey>,
     selector: ConnectionSelector,
     dialer: Dialer,
     dials: Dials,
-    /// Connections of others that have not proven a key yet.
+    /// Handshakes of incoming connections.
     handshakes: JoinSet<Option<AuthenticatedConnection>>,
-    /// Who answered at addresses whose node the caller does not know.
+    /// Keys learned by dialling addresses that were configured without a key.
     learned: BTreeMap<DialAddress, NodeKey>,
     lookups: Lookups,
     takeovers: Takeovers,
@@ -76,25 +79,25 @@ pub(crate) struct Driver {
     pending_events: VecDeque<PendingEvent>,
     report_sender: ReportSender,
     reports: mpsc::Receiver<Report>,
-    /// When all connections were last looked at.
+    /// Time of the last liveness check.
     liveness_checked_at: Instant,
 }
 
-/// A connection and what hangs on it.
+/// A connection with its link, queues and tasks.
 struct ConnectionState {
     connection: Connection,
     since: Instant,
     link: Arc<Link>,
     outlets: LaneReceivers,
-    /// Ends all tasks of the link when dropped.
+    /// The link's tasks, which are aborted on drop.
     tasks: JoinSet<()>,
-    /// Streams that the peer has opened.
+    /// Number of streams that the peer has opened.
     streams: usize,
-    /// Lanes whose streams are acknowledged, ours and the peer's, by number.
+    /// Whether each lane's outbound and inbound handshake has completed, indexed by lane.
     outbound_ready: [bool; Lane::COUNT],
     inbound_ready: [bool; Lane::COUNT],
     liveness: LivenessMonitor,
-    /// Whether the caller was told of it and the peer behaved.
+    /// Whether the link came up and did not end because of misbehaviour by the peer.
     healthy: bool,
 }
 
@@ -155,7 +158,7 @@ impl Driver {
                         self.on_authenticated(peer, false);
                     }
                 }
-                // It ends only with the endpoint, which we hold.
+                // `accept` returns `None` only after the endpoint is closed.
                 Some(incoming) = self.listening.accept() => self.on_incoming(incoming),
                 () = tokio::time::sleep_until(deadline.into()) => {}
                 () = links.closed() => break,
@@ -192,7 +195,8 @@ impl Driver {
         }
     }
 
-    /// Keys that nobody knows yet keep no peer out: the one that came first gives way.
+    /// Evicts the oldest provisional link if an admitted peer connects at the link limit, so that unknown keys cannot
+    /// lock peers out.
     fn evict_provisional_for(&mut self, node: NodeKey) {
         if self.admitted.contains(&node) && self.state.len() >= self.limits.links_max {
             let first = self.provisional_links().min_by_key(|(_, until)| *until);
@@ -202,12 +206,12 @@ impl Driver {
         }
     }
 
-    /// Looks whether the peers are still heard.
+    /// Checks the liveness of every connection, sending probes and closing the links of silent peers.
     fn check_liveness(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
         let (mut silent, mut has_probed) = (Vec::new(), false);
         for (id, state) in &mut self.state {
-            // Packets themselves are counted before it is known whose they are.
+            // Count frames rather than UDP datagrams, which are counted before they are authenticated.
             let (frames, rtt) = (state.connection.stats().frame_rx, state.connection.rtt());
             let packets = frames.acks + frames.stream + frames.datagram + frames.ping;
             state.link.set_rtt(rtt);
@@ -230,35 +234,37 @@ impl Driver {
         }
     }
 
-    /// Links whose keys the caller has not allowed yet, and how long they may last.
+    /// Returns the provisional links, whose keys are not yet allowed, with their expiry times.
     fn provisional_links(&self) -> impl Iterator<Item = (LinkId, Instant)> {
         let is_provisional =
             |state: &&ConnectionState| !state.link.has_ended() && !self.admitted.contains(&state.link.node);
         self.state.values().filter(is_provisional).map(|state| (state.link.id, state.since + PROVISIONAL_LINK_TIMEOUT))
     }
 
-    /// Somebody opens a connection to us. Beyond the most that may do so at once we stay silent, so that they try again;
-    /// beyond half of it they must first show that they are where they say.
+    /// Handles an incoming connection.
+    ///
+    /// At the handshake limit the connection is ignored, so that the peer retransmits. From half of the limit, the peer
+    /// must first validate its address with a QUIC Retry.
     fn on_incoming(&mut self, incoming: Incoming) {
         let pending_max = self.limits.pending_incoming_max as usize;
         if self.handshakes.len() >= pending_max {
             incoming.ignore();
         } else if self.handshakes.len() * 2 >= pending_max && incoming.may_retry() {
-            // It fails only where `may_retry` is false.
+            // `retry` fails only if `may_retry` is false.
             drop(incoming.retry());
         } else {
             self.handshakes.spawn(accept_incoming(incoming, HANDSHAKE_TIMEOUT));
         }
     }
 
-    /// A connection is there whose other end has proven its key.
+    /// Handles a connection whose peer has proven its key: checks admission, then starts connection selection.
     fn on_authenticated(
         &mut self,
         AuthenticatedConnection { connection, node }: AuthenticatedConnection,
         dialed_by_us: bool,
     ) {
         let remote = connection.remote_address();
-        // An IPv4 address as it is written, also where one socket serves both kinds.
+        // Convert IPv4-mapped addresses from a dual-stack socket back to IPv4.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         if let Some(reason) = self.reject_reason(node) {
             congestion::close(&connection, CloseCode::from(reason).into());
@@ -316,7 +322,7 @@ impl Driver {
         }
     }
 
-    /// The peer opened a stream.
+    /// Handles a stream opened by the peer.
     fn on_stream(&mut self, id: LinkId, stream: PeerStream) {
         let Some(state) = self.state.get_mut(&id) else { return };
         state.streams += 1;
@@ -336,7 +342,7 @@ impl Driver {
         state.tasks.spawn(run_inbound(state.link.clone(), inlet_of, stream, bytes_max, LINK_SETUP_TIMEOUT, reports));
     }
 
-    /// A stream or the connection failed. If the connection did, it knows best why.
+    /// Handles a failed stream or connection. If the connection has closed, its close reason replaces `detail`.
     fn on_lost(&mut self, id: LinkId, detail: String) {
         let Some(state) = self.state.get(&id) else { return };
         let ended = state.connection.close_reason();
@@ -404,7 +410,7 @@ impl Driver {
         self.pending_events.push_back(PendingEvent { event: LinkEvent::Down { node, link: id, reason }, starts: None });
     }
 
-    /// Ends a connection and all that hangs on it.
+    /// Closes and removes a connection. Dropping the returned state aborts its tasks.
     fn remove_connection(&mut self, id: LinkId, code: CloseCode) -> Option<ConnectionState> {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
@@ -414,7 +420,8 @@ impl Driver {
     }
 }
 
-/// Sends a datagram, which the peer acknowledges. Where it finds no room, something else is on its way.
+/// Sends a one-byte datagram to elicit an acknowledgement. If the send buffer is full, other traffic is already in
+/// flight.
 fn send_probe(connection: &Connection) {
     drop(connection.send_datagram(Bytes::from_static(&[0])));
 }

@@ -1,24 +1,24 @@
-//! Turns refused connections into few events, however often a stranger knocks.
+//! Per-key rate limiting of events about rejected connections.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use vatra_model::NodeKey;
 
-/// Time between two events about one key.
+/// Minimum interval between events about the same key.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keys remembered. Beyond it, new keys are only counted until others have been quiet for long enough.
+/// Maximum number of tracked keys. At the limit, new keys produce no events until older entries expire.
 const KEYS_MAX: usize = 1_024;
 
-/// When each refused key was last told about, and its refusals since.
+/// For each rejected key, the time of its last event and the number of rejections since.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionLimiter {
     keys: BTreeMap<NodeKey, (Instant, u64)>,
 }
 
 impl RejectionLimiter {
-    /// Notes a refusal; the number of refusals to tell if it is time for an event.
+    /// Records a rejection. If an event is due, returns the number of rejections that it covers.
     pub(crate) fn record(&mut self, now: Instant, node: NodeKey) -> Option<u64> {
         if let Some((reported_at, count)) = self.keys.get_mut(&node) {
             *count += 1;

@@ -1,7 +1,7 @@
-//! The tasks of a link: for every lane one that writes our stream and one that reads the peer's.
+//! Per-link tasks: for each lane, one task writes the outbound stream and another reads the inbound stream.
 //!
-//! Generic over the byte stream, so that a link may run over another transport. A task ends by reporting why,
-//! or by being aborted when the link is closed.
+//! The lane logic is generic over the byte stream, so it does not depend on QUIC. A task either ends by reporting the
+//! reason to the driver, or is aborted when the link closes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,22 +21,23 @@ use crate::frame::{
 use crate::lane::Lane;
 use crate::takeovers::Holders;
 
-/// Frames written before a flush.
+/// Maximum number of frames written per flush.
 const BATCH_FRAMES: usize = 64;
 
-/// Bytes of one lane of one link that are received and not yet dropped by the caller, or one frame.
+/// Maximum bytes per lane and link that have been received but not dropped by the application. Raised to the frame size
+/// limit if that is larger.
 const LANE_RECEIVED_BYTES_MAX: usize = 1 << 20;
 
-/// What a received frame counts for at least: small ones take memory beyond their bytes.
+/// Minimum cost of a received frame against the byte budgets, to account for per-frame memory overhead.
 const FRAME_COST_MIN: usize = 1 << 10;
 
-/// Bytes that the answer to a hello may have.
+/// Maximum size of a hello response, in bytes.
 const HELLO_RESPONSE_BYTES_MAX: usize = 256;
 
-/// A stream that the peer opened: it writes, we answer once.
+/// A stream opened by the peer. This node writes only the hello response to it.
 pub(crate) type PeerStream = Join<RecvStream, SendStream>;
 
-/// What a task tells the owner of all links.
+/// A message from a link task to the driver.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) link: LinkId,
@@ -47,20 +48,20 @@ pub(crate) struct Report {
 pub(crate) enum TaskEvent {
     /// The peer opened a stream.
     Opened(PeerStream),
-    /// The peer accepted our stream.
+    /// The peer accepted this lane's outbound stream.
     OutboundReady(Lane),
-    /// We accepted the peer's stream.
+    /// This node accepted this lane's inbound stream.
     InboundReady(Lane),
-    /// The peer says where two processes are that have our key.
+    /// The peer reported the addresses of two processes that use this node's key.
     KeyShared(Holders),
-    /// The link cannot go on.
+    /// The link has failed.
     Failed(DownReason),
 }
 
-/// Where tasks report. Bounded: a task waits until its report is taken.
+/// Bounded channel for task reports. A task waits if it is full.
 pub(crate) type ReportSender = mpsc::Sender<Report>;
 
-/// Hands over the streams that the peer opens, until the connection ends.
+/// Forwards the streams that the peer opens to the driver, until the connection ends.
 pub(crate) async fn accept_streams(connection: Connection, link: LinkId, reports: ReportSender) {
     let error = loop {
         match connection.accept_bi().await {
@@ -71,7 +72,7 @@ pub(crate) async fn accept_streams(connection: Connection, link: LinkId, reports
     report(&reports, link, TaskEvent::Failed(lost(&error.to_string()))).await;
 }
 
-/// Opens one of our streams and runs it.
+/// Opens the outbound stream of a lane and runs it.
 pub(crate) async fn open_stream(
     connection: Connection,
     link: Arc<Link>,
@@ -82,7 +83,7 @@ pub(crate) async fn open_stream(
 ) {
     match connection.open_bi().await {
         Ok((send, receive)) => {
-            // It fails only for a stream that has ended, which the first write then tells.
+            // This fails only if the stream has ended, which the first write will report.
             let _ = send.set_priority(lane.priority());
             run_outbound(link, lane, queue, join(receive, send), hello_timeout, reports).await;
         }
@@ -90,7 +91,7 @@ pub(crate) async fn open_stream(
     }
 }
 
-/// Runs a stream that we opened.
+/// Performs the hello handshake on an outbound stream, then writes the lane's queued frames.
 async fn run_outbound<S: AsyncRead + AsyncWrite + Unpin>(
     link: Arc<Link>,
     lane: Lane,
@@ -115,7 +116,8 @@ async fn run_outbound<S: AsyncRead + AsyncWrite + Unpin>(
     report(&reports, link.id, TaskEvent::Failed(failure)).await;
 }
 
-/// Runs a stream that the peer opened. `inlet_of` gives the way to the caller for a lane.
+/// Performs the hello handshake on an inbound stream, then reads frames. `sender_for` returns the application channel
+/// for a lane.
 pub(crate) async fn run_inbound<S: AsyncRead + AsyncWrite + Unpin>(
     link: Arc<Link>,
     sender_for: impl FnOnce(Lane) -> FrameSender + Send,
@@ -136,7 +138,7 @@ pub(crate) async fn run_inbound<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 async fn report(reports: &ReportSender, link: LinkId, event: TaskEvent) {
-    // Nobody listens any more only when the mesh has stopped, and then nobody needs to know.
+    // Sending fails only if the driver has stopped, in which case the report is not needed.
     let _ = reports.send(Report { link, event }).await;
 }
 
@@ -159,7 +161,7 @@ fn hello_failure(error: &HelloError) -> DownReason {
     protocol(error.to_string())
 }
 
-/// Sends our hello and waits until it is accepted.
+/// Sends the hello and waits for the peer to accept it.
 async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
     link: &Link,
     lane: Lane,
@@ -196,7 +198,7 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
             Ok(lane) => lane,
             Err(error) => return Ok(Err(error)),
         };
-        // Once is enough.
+        // Report the addresses on the control lane only.
         let response = Some(response).filter(|_| lane == Lane::Control);
         reader.reply(&encode_accept(lane, response)).await?;
         Ok(Ok(lane))
@@ -210,7 +212,7 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Writes what is queued, as soon as it is, up to [`BATCH_FRAMES`] at a time.
+/// Writes frames as soon as they are queued, in batches of up to [`BATCH_FRAMES`].
 async fn write_lane<S: AsyncWrite + Unpin>(
     link: &Link,
     lane: Lane,
@@ -229,7 +231,8 @@ async fn write_lane<S: AsyncWrite + Unpin>(
     lost("the link was dropped by this node")
 }
 
-/// Hands frames to the caller, who holds us back by not taking them; QUIC then holds back the peer.
+/// Reads frames and forwards them to the application. If the application stops receiving, QUIC flow control applies
+/// backpressure to the peer.
 async fn read_lane<S: AsyncRead + Unpin>(
     link: &Arc<Link>,
     lane: Lane,
@@ -248,7 +251,7 @@ async fn read_lane<S: AsyncRead + Unpin>(
         link.count_received(lane, bytes.len());
         let cost = bytes.len().max(FRAME_COST_MIN.min(frame_bytes_max));
         let cost = u32::try_from(cost).expect("frame lengths are u32 on the wire");
-        // Its own room first, so that one peer never takes that of all.
+        // Acquire the lane's own budget first, so that one peer cannot exhaust the shared budget.
         let Ok(per_lane) = per_lane.clone().acquire_many_owned(cost).await else {
             return DownReason::Shutdown;
         };

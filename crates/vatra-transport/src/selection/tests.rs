@@ -1,4 +1,4 @@
-//! Two ends that choose over a simulated pair of nodes, with every order of events that a seed can produce.
+//! Tests of connection selection, including a property test of two nodes under arbitrary event orders.
 
 use proptest::prelude::*;
 
@@ -45,7 +45,7 @@ fn larger_key_selects_connection_with_incoming_streams() {
     assert_eq!(larger.ready(now, LinkId(2)), [Action::Up(LinkId(2))]);
     assert_eq!(larger.closed(LinkId(1), "closed by peer"), []);
 
-    // The chooser restarts: its streams on a new connection end the old link at once.
+    // The selector restarts. Its streams on a new connection replace the old link immediately.
     assert_eq!(larger.established(now, LinkId(3), key(2), false, false), []);
     let replaced = DownReason::Replaced;
     let expected = vec![
@@ -127,7 +127,7 @@ fn link_down_is_reported_once() {
     assert_eq!(selector.end(LinkId(7), lost()), []);
 }
 
-/// A member may certify many nodes, and all of them may dial.
+/// A member can certify many nodes, all of which may dial.
 #[test]
 fn link_slots_are_reserved_for_configured_peers() {
     let now = Instant::now();
@@ -147,7 +147,7 @@ fn link_slots_are_reserved_for_configured_peers() {
     }
 }
 
-/// One connection as both ends see it.
+/// State of one connection at each of its two ends.
 #[derive(Clone, Copy, Default)]
 struct Wire {
     seen: [bool; 2],
@@ -156,8 +156,7 @@ struct Wire {
 }
 
 proptest! {
-    /// Whatever the order in which connections, streams and closings arrive at the two ends, the ends agree
-    /// on one connection in the end, if any connection is left that both have seen.
+    /// Both nodes eventually select the same connection, in whatever order connections, streams and closes arrive.
     #[test]
     fn both_nodes_select_same_connection(
         dialers in proptest::collection::vec(any::<bool>(), 1..5),

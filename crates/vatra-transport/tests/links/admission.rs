@@ -1,4 +1,4 @@
-//! Who gets in: allowed keys, revocation, drills, one link per pair, ports.
+//! Tests of admission: allowed keys, revocation, drills, simultaneous dials and bind errors.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ async fn simultaneous_dials_result_in_one_link() {
         a.dial(b_key, b.mesh.local_address());
         b.dial(a_key, a.mesh.local_address());
         tokio::join!(a.up(b_key), b.up(a_key));
-        // Long enough for every overlapping attempt to arrive and be turned down.
+        // Run long enough for every overlapping attempt to arrive and be closed.
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(900) {
             a.send(b_key, Lane::Priority, "there").expect("linked");
@@ -56,7 +56,7 @@ async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
     assert_eq!(received, 0);
     assert_eq!(unknown.send(server_key, Lane::Flash, "let me in"), Err(SendError::NoLink));
 
-    // Once it is admitted, it gets in without anyone's restart.
+    // Once allowed, the peer links without a restart of either node.
     server.allow(&[unknown_key]);
     tokio::join!(server.up(unknown_key), unknown.up(server_key));
 }
@@ -81,7 +81,7 @@ async fn dial_failure_is_reported_until_peer_connects() {
     let (mut a, mut b) = (Node::new(45).await, Node::new(46).await);
     let (a_key, b_key) = (a.key(), b.key());
     a.allow(&[b_key]);
-    // A socket that nobody reads: packets vanish as on a line that is cut.
+    // A socket that is never read drops packets like a partitioned network.
     let black_hole = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let address = black_hole.local_addr().expect("bound");
     a.dial(b_key, address);
@@ -134,7 +134,7 @@ async fn drill_cuts_both_directions_until_healed() {
         assert_eq!(ours, "the link was cut by a drill");
         assert!(noticed < Duration::from_secs(1), "{noticed:?}: {theirs}");
 
-        // b knocks and is turned away; a does not dial.
+        // Node b keeps dialling and is rejected. Node a does not dial.
         match a.link_event().await {
             LinkEvent::Rejected { node, reason: RejectReason::Cut, .. } => assert_eq!(node, b_key),
             other => panic!("{other:?}"),
@@ -177,7 +177,7 @@ async fn unknown_key_links_provisionally_until_allowed_or_denied() {
     a.mesh.set_admission(open.clone());
     b.mesh.set_admission(open.clone());
     let peer = |node: &Node| PeerAddress { node: None, address: node.mesh.local_address().into(), dial: true };
-    // Its own address stands among those of a federation.
+    // A federation's address list includes the node's own address.
     a.mesh.set_peers(vec![peer(&a), peer(&b)]);
     tokio::join!(a.up(b_key), b.up(a_key));
     eventually("each node learns its observed address", || {
@@ -191,7 +191,7 @@ async fn unknown_key_links_provisionally_until_allowed_or_denied() {
     eventually("reconnects are rejected", || b.mesh.totals().rejected >= 2).await;
     b.mesh.set_admission(Admission { allowed: BTreeSet::from([a_key]), ..Admission::default() });
     for node in [&mut a, &mut b] {
-        // What was refused before is told first.
+        // Skip the events about earlier rejections.
         while !matches!(node.link_event().await, LinkEvent::Up { .. }) {}
     }
 }

@@ -1,4 +1,4 @@
-//! Frames on lanes: order, back-pressure, limits, an orderly end.
+//! Tests of frame delivery: ordering, backpressure, limits and graceful shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
     }
     let link = &a.mesh.links()[0];
     assert_eq!((link.node, link.remote, link.dialed_by_us), (b.key(), b.mesh.local_address(), true));
-    // Four bytes of header, three frames of 16 bytes and the hello of 4.
+    // Three 16-byte frames and the 4-byte hello, each with a 4-byte header.
     assert_eq!((link.lanes[0].sent_frames, link.lanes[0].sent_bytes), (4, 3 * (4 + 16) + 8));
     assert_eq!(link.lanes[0].received_frames, 3);
     assert!((1..1_000_000).contains(&a.mesh.links()[0].rtt.as_micros()), "{:?}", a.mesh.links()[0].rtt);
@@ -67,7 +67,7 @@ async fn stalled_bulk_lane_neither_blocks_flash_nor_fails_liveness() {
     let (mut a, mut b) = pair(5, 6).await;
     let full = Err(SendError::QueueFull { lane: Lane::Bulk });
     let frame = Bytes::from(vec![7; 700]);
-    // Nobody reads at b: its receiver, the stream's window and a's queue fill up, one after the other.
+    // Node b does not read, so its receiver, the stream window and a's queue fill up in turn.
     let mut shed = 0;
     while shed < 200 {
         if a.mesh.send(b.key(), Lane::Bulk, frame.clone()) == full {
@@ -88,7 +88,7 @@ async fn stalled_bulk_lane_neither_blocks_flash_nor_fails_liveness() {
     eventually("the liveness timeout has passed", || sent.elapsed() > Duration::from_secs(4)).await;
     assert_eq!(a.events.links.try_recv(), None);
 
-    // Once b reads, the backlog flows again.
+    // The backlog flows again once b reads.
     let mut got = 0;
     while got < 2_000 {
         b.events.bulk.recv().await.expect("transport should be running");
@@ -178,14 +178,14 @@ async fn frames_are_delivered_only_between_up_and_down_events() {
         a.send(b_key, Lane::Control, &format!("{n}")).expect("linked");
     }
     let sent = Instant::now();
-    // They arrive at once, and wait, because b's caller has not taken the event.
+    // The frames arrive immediately, but are not read until b has received the `Up` event.
     eventually("the frames have had time to arrive", || sent.elapsed() > Duration::from_millis(500)).await;
     assert_eq!(b.mesh.totals().lanes[Lane::Control.index()].received_frames, 0);
     assert!(b.events.control.try_recv().is_none());
     b.up(a_key).await;
     assert_eq!(text_from(&mut b.events.control).await.1, "0");
 
-    // The rest has been read from the stream and waits for the caller when the link ends.
+    // The remaining frames are queued for the application when the link goes down.
     eventually("all frames have been read", || b.mesh.totals().lanes[Lane::Control.index()].received_frames == 10)
         .await;
     b.allow(&[]);

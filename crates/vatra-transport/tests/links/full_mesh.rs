@@ -1,4 +1,4 @@
-//! A full mesh of a dozen nodes in one process.
+//! Test of a full mesh of twelve nodes in one process.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
     eventually("every pair of nodes is linked", || nodes.iter().all(|node| node.mesh.links().len() == others)).await;
     println!("{NODES} nodes fully linked after {:?}", begun.elapsed());
 
-    // On a machine that starves us a link may be lost and made again, so frames are repeated until all are heard.
+    // On an overloaded host a link may drop and reconnect, so resend until every node has received from every other.
     let mut senders = vec![BTreeSet::new(); nodes.len()];
     while senders.iter().any(|from| from.len() < others) {
         assert!(begun.elapsed() < TEST_TIMEOUT * 2, "some nodes did not receive frames from all peers: {senders:?}");

@@ -1,4 +1,4 @@
-//! Nodes on the loopback interface, and a relay between them that can lose packets.
+//! Test harness: nodes on the loopback interface, and a UDP relay that can drop packets.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,21 +17,21 @@ use vatra_transport::{
     SendError, start,
 };
 
-/// Longest wait for anything that must happen. Generous, because tests share a small machine.
+/// Timeout for any expected event. Generous, because tests run in parallel and compete for CPU.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node under test.
+/// A running transport and its receivers.
 pub(crate) struct Node {
     pub(crate) mesh: Mesh,
     pub(crate) events: MeshEvents,
 }
 
-/// The identity made of one repeated byte.
+/// Returns the identity whose seed is `seed` repeated.
 pub(crate) fn identity(seed: u8) -> Identity {
     Identity::from_seed(&mut [seed; 32])
 }
 
-/// Two seeds: that of the smaller key first.
+/// Sorts two seeds by their keys, smaller key first.
 pub(crate) fn ordered(one: u8, other: u8) -> (u8, u8) {
     if identity(one).node() < identity(other).node() { (one, other) } else { (other, one) }
 }
@@ -54,7 +54,7 @@ impl Node {
         Node { mesh, events }
     }
 
-    /// A node that starts again. Its port may stay taken for the moment that the old endpoint needs to go.
+    /// Restarts a node on the same address, retrying until the old endpoint has released the port.
     pub(crate) async fn restart(seed: u8, address: SocketAddr) -> Node {
         loop {
             match start(config(seed, address)).await {
@@ -83,7 +83,7 @@ impl Node {
             .expect("transport should be running")
     }
 
-    /// Waits for a link to the peer; anything else is a failure.
+    /// Waits for the link to `peer` to come up. Panics on any other event.
     pub(crate) async fn up(&mut self, peer: NodeKey) {
         match self.link_event().await {
             LinkEvent::Up { node, .. } if node == peer => {}
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Waits for the end of the link to the peer, skipping refusals, and returns its reason as text.
+    /// Waits for the link to `peer` to go down, skipping rejections, and returns the reason as text.
     pub(crate) async fn down(&mut self, peer: NodeKey) -> String {
         loop {
             match self.link_event().await {
@@ -107,7 +107,7 @@ impl Node {
     }
 }
 
-/// Waits for a frame and returns its lane and text.
+/// Waits for a frame and returns its lane and its payload as text.
 pub(crate) async fn text_from(frames: &mut Frames) -> (Lane, String) {
     let frame: Frame = timeout(TEST_TIMEOUT, frames.recv())
         .await
@@ -116,7 +116,7 @@ pub(crate) async fn text_from(frames: &mut Frames) -> (Lane, String) {
     (frame.lane, String::from_utf8(frame.into_bytes().to_vec()).expect("payload should be UTF-8"))
 }
 
-/// Checks something again and again until it holds.
+/// Polls `condition` until it is true. Panics with `description` after `TEST_TIMEOUT`.
 pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
         while !condition() {
@@ -126,7 +126,7 @@ pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() ->
     timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
-/// Two nodes that allow each other; the first dials the second.
+/// Returns two linked nodes. The first dials the second.
 pub(crate) async fn pair(one: u8, other: u8) -> (Node, Node) {
     let (mut a, mut b) = (Node::new(one).await, Node::new(other).await);
     a.allow(&[b.key()]);
@@ -137,14 +137,14 @@ pub(crate) async fn pair(one: u8, other: u8) -> (Node, Node) {
     (a, b)
 }
 
-/// Forwards UDP between whoever sends to it and one target, and loses what it is told to lose.
+/// UDP relay between any client and one target, with configurable packet loss.
 pub(crate) struct Relay {
     pub(crate) address: SocketAddr,
     lose: Arc<[Loss; 2]>,
     _tasks: JoinSet<()>,
 }
 
-/// Which packets of one direction are lost: one in `one_in`, counted, so that a run can be repeated; 0 for none.
+/// Deterministic packet loss in one direction: every `one_in`-th packet is dropped. 0 disables loss.
 #[derive(Default)]
 struct Loss {
     one_in: AtomicU64,
@@ -188,12 +188,12 @@ impl Relay {
         Relay { address, lose, _tasks: tasks }
     }
 
-    /// Whether packets to the target, and packets from it, are lost.
+    /// Sets whether all packets to the target, and all packets from it, are dropped.
     pub(crate) fn lose(&self, to_target: bool, from_target: bool) {
         self.lose_one_in(u64::from(to_target), u64::from(from_target));
     }
 
-    /// Loses one packet in so many, none for 0.
+    /// Drops one in every `to_target` and `from_target` packets in the respective direction. 0 disables loss.
     pub(crate) fn lose_one_in(&self, to_target: u64, from_target: u64) {
         self.lose[0].one_in.store(to_target, Ordering::Relaxed);
         self.lose[1].one_in.store(from_target, Ordering::Relaxed);
@@ -203,7 +203,7 @@ impl Relay {
 async fn forward_responses(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr, lose: Arc<[Loss; 2]>) {
     let mut buffer = vec![0; 65_536];
     loop {
-        // An error here reports that the target's port was closed for a moment.
+        // A receive error only means that the target's port was briefly closed.
         if let Ok((length, _)) = back.recv_from(&mut buffer).await
             && !lose[1].should_drop()
         {

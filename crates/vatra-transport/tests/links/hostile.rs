@@ -1,4 +1,4 @@
-//! An allowed peer that does not keep to the protocol: it loses its connection, and nobody else notices.
+//! Tests that an allowed peer that violates the protocol is disconnected without affecting other links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::harness::{Node, TEST_TIMEOUT, ephemeral_address, identity, ordered, p
 
 type Stream = (SendStream, RecvStream);
 
-/// A QUIC peer with a valid key and streams of its own making, written from docs/protocol.md alone.
+/// A QUIC peer with a valid key that writes arbitrary streams. Implemented only from docs/reference/protocol.md.
 struct Hostile {
     connection: Connection,
     _endpoint: Endpoint,
@@ -64,7 +64,7 @@ fn hex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(digits).collect()
 }
 
-/// Takes any server for who it is.
+/// Verifier that accepts any server.
 #[derive(Debug)]
 struct AcceptAnyServer;
 
@@ -111,7 +111,8 @@ fn hello(version: u16, lane: u8) -> Vec<u8> {
     [&4_u32.to_le_bytes()[..], &version.to_le_bytes(), &[lane, 0]].concat()
 }
 
-/// Lets a hostile peer loose on a node that has an honest link, in both roles of the choice of connections.
+/// Runs `misbehave` against a node that also has an honest link, with the node in each connection selection role.
+/// Asserts that only the hostile connection is closed.
 async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
     let (smaller, larger) = ordered(seed, seed + 1);
     for (own, hostile_seed) in [(smaller, larger), (larger, smaller)] {
@@ -158,7 +159,7 @@ async fn excess_streams_close_connection() {
     check(149, async |hostile| {
         let mut streams = Vec::new();
         for lane in 0..7 {
-            // The last one finds the connection closed at times.
+            // The connection may already be closed when the last stream is opened.
             streams.extend(hostile.open(&hello(1, lane % 6)).await);
         }
         streams
@@ -181,7 +182,7 @@ async fn frames_before_link_is_up_are_not_delivered() {
     check(158, async |hostile| {
         let frame = [&hello(1, 1)[..], &3_u32.to_le_bytes(), b"bad"].concat();
         let mut streams: Vec<Stream> = hostile.open(&frame).await.into_iter().collect();
-        // Only one stream of six is ever opened, so the link never comes up.
+        // Only one lane is opened, so the link never comes up.
         if let Some((_, receive)) = streams.first_mut() {
             let mut response = [0; 8];
             let _ = timeout(Duration::from_secs(1), receive.read_exact(&mut response)).await;

@@ -1,4 +1,4 @@
-//! Peers and paths that fail: how soon it is noticed, and how soon the link is back.
+//! Tests of failure detection and recovery times for failed peers and paths.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use vatra_transport::Lane;
 
 use crate::harness::{Node, Relay, eventually, ordered, pair, text_from};
 
-/// Two nodes of which only the first dials, through a relay.
+/// Links two nodes through a relay. Only the first node dials.
 async fn pair_over_relay(dialer: u8, other: u8) -> (Node, Node, Relay) {
     let (mut a, mut b) = (Node::new(dialer).await, Node::new(other).await);
     let relay = Relay::to(b.mesh.local_address()).await;
@@ -74,7 +74,7 @@ async fn killed_peer_is_detected_and_relinks_after_restart() {
 async fn restarted_peer_replaces_its_stale_link() {
     let (smaller, larger) = ordered(64, 65);
     for (stayer, victim) in [(smaller, larger), (larger, smaller)] {
-        // The victim dials through a relay that swallows its last word.
+        // The victim dials through a relay that will drop its close frame.
         let (mut b, mut a, relay) = pair_over_relay(victim, stayer).await;
         let (a_key, b_key) = (a.key(), b.key());
         eventually("the dial race is over", || {
@@ -114,7 +114,7 @@ async fn link_survives_ten_percent_packet_loss() {
     }
 }
 
-/// What waits to be sent must not keep the last word back.
+/// Queued data must not delay the close frame.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_is_signalled_immediately_on_congested_link() {
     let (mut a, mut b, relay) = pair_over_relay(68, 69).await;
@@ -122,7 +122,7 @@ async fn cut_is_signalled_immediately_on_congested_link() {
     let frame = bytes::Bytes::from(vec![7; 60_000]);
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_millis(800) {
-        // At the end nothing comes back, so that soon nothing more may be sent.
+        // Drop the acknowledgements towards the end, so that the congestion window fills.
         relay.lose(false, begun.elapsed() > Duration::from_millis(500));
         let _ = a.mesh.send(b_key, Lane::Bulk, frame.clone());
         while b.events.bulk.try_recv().is_some() {}

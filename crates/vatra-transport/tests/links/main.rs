@@ -1,4 +1,4 @@
-//! Real links over QUIC on the loopback interface.
+//! Integration tests of real QUIC links on the loopback interface.
 
 mod admission;
 mod flow;

@@ -1,4 +1,4 @@
-//! Peers that are dialled by host name.
+//! Tests of dialling by host name and over IPv6.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -17,7 +17,7 @@ async fn host_name_is_resolved_on_each_dial() {
     a.allow(&[b_key]);
     b.allow(&[a_key]);
     let address = b.mesh.local_address();
-    // `localhost` may have an IPv6 address as well, where nobody listens.
+    // `localhost` may also resolve to an IPv6 address, on which no node listens.
     a.dial(b_key, name("localhost", address.port()));
     tokio::join!(a.up(b_key), b.up(a_key));
     drop(b);
@@ -34,7 +34,7 @@ async fn unresolvable_name_is_reported_without_blocking_other_peers() {
     a.allow(&[b_key, lost]);
     b.allow(&[a_key]);
     let peer = |node, address| PeerAddress { node: Some(node), address, dial: true };
-    // RFC 2606 keeps this name free for ever.
+    // RFC 2606 reserves `.invalid`, so this name never resolves.
     a.mesh.set_peers(vec![peer(lost, name("node.invalid", 4100)), peer(b_key, b.mesh.local_address().into())]);
     tokio::join!(a.up(b_key), b.up(a_key));
     let is_reported =

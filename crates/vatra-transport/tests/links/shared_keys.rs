@@ -1,4 +1,4 @@
-//! Two processes with one key, as a machine and its running copy.
+//! Tests of two processes that share a key, such as a host and its running clone.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use vatra_transport::LinkEvent;
 
 use crate::harness::{Node, eventually, identity, ordered};
 
-/// Whichever end has the smaller key and so decides about connections.
+/// Runs with each node as the connection selector (the smaller key).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_key_takeovers_are_damped_and_reported_to_all_nodes() {
     let (smaller, larger) = ordered(70, 71);
@@ -35,7 +35,7 @@ async fn shared_key_takeovers_are_damped_and_reported_to_all_nodes() {
         }
         let seconds = begun.elapsed().as_secs_f64();
         let links = peer.mesh.totals().links_up;
-        // After a takeover the link stays for 1, 2, then at least 3 seconds.
+        // After successive takeovers, the link is protected for 1, 2 and then at least 3 seconds.
         println!("{links} links in {seconds:.1} s");
         assert!((links as f64) < 4.0 + seconds / 3.0, "{links} links in {seconds:.1} s");
         let mut reports = 0;
@@ -55,7 +55,7 @@ async fn address_change_is_not_reported_as_shared_key() {
         node.allow(&[peer_key]);
         node.dial(peer_key, peer.mesh.local_address());
         tokio::join!(peer.up(key), node.up(peer_key));
-        // Without a last word, as when a machine is moved.
+        // Stop without a graceful shutdown, as when a host is moved.
         drop(node);
         node = Node::new(73).await;
         let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! Who may connect and whom we dial: puts the caller's wishes into effect and tells whom we turned away.
+//! Admission control and dial planning: applies the desired state and reports rejected connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,22 +14,22 @@ use crate::counters::increment;
 use crate::dialer::{Destination, Outcome};
 use crate::events::{DownReason, LinkEvent, PendingEvent, RejectReason};
 
-/// Addresses of one peer that are dialled.
+/// Maximum number of addresses dialled per peer.
 pub(super) const ADDRESSES_PER_PEER_MAX: usize = 8;
 
-/// Connections of one peer at once: the attempts of a dialer overlap, and a restarted peer comes back while its
-/// old connection still counts.
+/// Maximum number of concurrent connections per peer. Dial attempts overlap, and a restarted peer reconnects while its
+/// old connection is still open.
 const CONNECTIONS_PER_PEER_MAX: usize = 4;
 
-/// Connections at once, beyond two for each link that is allowed.
+/// Number of connections allowed in addition to two per permitted link.
 const CONNECTIONS_SPARE: usize = 16;
 
-/// Connections of keys that the caller does not know yet. As many as there are links, so that a whole federation can meet
-/// for the first time at once; no more, because anybody can make keys.
+/// Maximum number of provisional links. It matches the default link limit, so that a whole federation can connect for
+/// the first time at once. It is no higher because keys are free to generate.
 const PROVISIONAL_LINKS_MAX: usize = 64;
 
 impl Driver {
-    /// Brings the links in line with the caller's last word.
+    /// Applies the latest desired state: closes links that are no longer permitted and updates the dial targets.
     pub(super) fn apply_desired_state(&mut self) {
         self.desired = self.shared.desired().clone();
         let own = self.shared.node();
@@ -48,14 +48,14 @@ impl Driver {
         self.plan_dials();
     }
 
-    /// Whether a key may link: it is allowed, or it is to be found out whose it is.
+    /// Returns whether `node` may link, either because it is allowed or provisionally.
     fn may_link(&self, node: NodeKey) -> bool {
         let Admission { denied, admits_others, .. } = &self.desired.admission;
         let is_other = || node != self.shared.node() && !denied.contains(&node) && !self.desired.cut.contains(node);
         self.admitted.contains(&node) || (*admits_others && is_other())
     }
 
-    /// Why a connection must not stay, if that is so; asked before any stream is accepted on it.
+    /// Returns the reason to reject a connection from `node`, if any. Checked before any stream is accepted.
     pub(super) fn reject_reason(&self, node: NodeKey) -> Option<RejectReason> {
         if !self.may_link(node) {
             return Some(if self.desired.cut.contains(node) { RejectReason::Cut } else { RejectReason::NotAllowed });
@@ -67,7 +67,7 @@ impl Driver {
         is_full.then_some(RejectReason::Limit)
     }
 
-    /// Tells the dialer whom to reach where. At an address whose node nobody has told us, we remember who answered.
+    /// Updates the dialer's targets. An address configured without a key uses the key that was last learned there.
     fn plan_dials(&mut self) {
         let mut plan: BTreeMap<Destination, Vec<DialAddress>> = BTreeMap::new();
         let mut configured = BTreeSet::new();
@@ -125,7 +125,7 @@ impl Driver {
                 let known = self.learned.len();
                 self.learned.retain(|_, answered| answered != expected);
                 if self.learned.len() < known {
-                    // Another node has the address now.
+                    // A learned address now belongs to a different node.
                     self.plan_dials();
                 } else {
                     self.reject(node, remote, RejectReason::WrongKey { expected: *expected });
@@ -139,17 +139,18 @@ impl Driver {
         }
     }
 
-    /// We know now whose an address is.
+    /// Records the key of the node at an address that was configured without a key.
     fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
         self.learned.retain(|address, _| self.desired.peers.iter().any(|peer| peer.address == *address));
         self.learned.insert(address, node);
         self.plan_dials();
     }
 
-    /// Counts and tells that a key was turned away, or found where it should not be.
+    /// Counts a rejected or unexpected key and reports it, subject to rate limiting.
     pub(super) fn reject(&mut self, node: NodeKey, remote: SocketAddr, reason: RejectReason) {
         if reason == RejectReason::Limit && self.admitted.contains(&node) {
-            // Both ends dial, and attempts overlap: a peer of ours that finds its places taken is no news.
+            // Both nodes dial and attempts overlap, so an admitted peer can reach the connection limit in normal
+            // operation.
             return tracing::debug!(%node, %remote, "rejected excess connection");
         }
         increment(&self.shared.totals.rejected);

@@ -1,5 +1,5 @@
-//! What is told of connections that end before they become links, and of links that one key's processes take from each
-//! other.
+//! Connection close codes, and reporting of failed link setups and of link takeovers between processes that share a
+//! key.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -14,23 +14,23 @@ use crate::link::Link;
 use crate::selection::{Action, CloseReason};
 use crate::takeovers::Holders;
 
-/// Why a node ends a connection, as the other end is told: the error code of QUIC's last frame.
+/// Application error code sent to the peer in the QUIC `CONNECTION_CLOSE` frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum CloseCode {
-    /// Nothing is wrong: the node stops, or the connection is not needed.
+    /// Normal close: the node is shutting down or does not need the connection.
     Done = 0,
-    /// The key may not link.
+    /// The peer's key is not allowed.
     NotAllowed = 1,
-    /// A drill cuts the two off from each other.
+    /// A drill has cut the link.
     Cut = 2,
-    /// There are as many links as there may be.
+    /// The link limit has been reached.
     Full = 3,
-    /// The other end breaks the protocol, or speaks another version.
+    /// The peer violated the protocol or uses a different version.
     Protocol = 4,
-    /// Nothing was heard.
+    /// The peer failed the liveness check.
     Silent = 5,
-    /// The link is with another process that has the same key.
+    /// Another connection with the same key carries the link.
     Duplicate = 6,
 }
 
@@ -45,7 +45,7 @@ impl CloseCode {
         CloseCode::Duplicate,
     ];
 
-    /// What the other end reads; codes of later versions are plain ends.
+    /// Describes a close code received from the peer. Unknown codes are treated as a normal close.
     fn describe(code: VarInt) -> &'static str {
         match CloseCode::ALL.into_iter().find(|known| VarInt::from(*known) == code).unwrap_or(CloseCode::Done) {
             CloseCode::Done => "the peer closed the link",
@@ -93,7 +93,7 @@ impl From<&CloseReason> for CloseCode {
     }
 }
 
-/// How a connection ended, for people.
+/// Returns a human-readable description of why a connection ended.
 pub(super) fn describe_error(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(closed) => CloseCode::describe(closed.error_code).to_owned(),
@@ -104,14 +104,14 @@ pub(super) fn describe_error(error: &ConnectionError) -> String {
 }
 
 impl Driver {
-    /// Whether a connection from this address must leave the node's link alone for now.
+    /// Returns whether the node's live link from another address is protected against a takeover from `remote`.
     pub(super) fn protects_link(&self, now: Instant, node: NodeKey, remote: SocketAddr) -> bool {
         let selected = self.selector.selected(&node).and_then(|link| self.state.get(&link));
         let is_used = selected.is_some_and(|state| state.link.remote != remote && state.liveness.is_recently_seen());
         is_used && self.takeovers.protects(now, &node)
     }
 
-    /// Notes if a connection from this address takes over a link that another address still uses.
+    /// Records a takeover if `actions` replace a link that is still live and comes from a different address.
     pub(super) fn record_takeover(&mut self, now: Instant, node: NodeKey, remote: SocketAddr, actions: &[Action]) {
         if !self.admitted.contains(&node) {
             return;
@@ -124,7 +124,7 @@ impl Driver {
             return;
         };
         let holders = [before.link.remote, remote];
-        // All peers of the two count alike, so that of neighbours in this order one favours the one, one the other.
+        // Every peer derives its rank from the same key order, so adjacent peers favour different processes.
         let own = self.shared.node();
         let rank = self.admitted.iter().filter(|key| **key != node && **key < own).count();
         self.takeovers.record(now, node, holders, rank.is_multiple_of(2));
@@ -133,7 +133,7 @@ impl Driver {
         }
     }
 
-    /// A peer says that another process links with our key.
+    /// Handles a peer's report that another process is using this node's key.
     pub(super) fn on_own_key_shared(&mut self, link: LinkId, holders: Holders) {
         let Some(reporter) = self.state.get(&link).map(|state| state.link.node) else { return };
         self.report_shared_key(self.shared.node(), holders, Some(reporter));
@@ -146,7 +146,7 @@ impl Driver {
         }
     }
 
-    /// Notes why a connection never became a link, if the other end said so.
+    /// Records the peer's close reason for a connection that never became a link.
     pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&ConnectionError>) {
         let to = Destination::Node(link.node);
         let is_linked = link.has_been_up() || self.selector.connected().contains_key(&link.node);

@@ -1,4 +1,4 @@
-//! Attempts to connect to peers, and connections of others that have not proven a key yet.
+//! QUIC handshakes for outgoing and incoming connections.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use crate::endpoint::{can_reach, dial_only};
 use crate::identity::Identity;
 use crate::tls::{KeyExpectation, client_config, peer_key};
 
-/// Who answers, as a name for TLS: nobody looks at it, but one has to be given.
+/// Placeholder TLS server name. One is required, but peers are verified by key.
 const SERVER_NAME: &str = "node";
 
-/// What it takes to dial.
+/// Outgoing connection attempts and the configuration that they need.
 pub(super) struct Dials {
     identity: Identity,
     provider: Arc<CryptoProvider>,
@@ -28,19 +28,19 @@ pub(super) struct Dials {
     pub(super) tasks: JoinSet<DialResult>,
 }
 
-/// What came of an attempt.
+/// Result of a connection attempt.
 pub(super) struct DialResult {
     pub(super) to: Destination,
     pub(super) result: Result<AuthenticatedConnection, Vec<DialFailure>>,
 }
 
-/// A connection whose other end has proven its key.
+/// A connection whose peer has proven its key.
 pub(super) struct AuthenticatedConnection {
     pub(super) connection: Connection,
     pub(super) node: NodeKey,
 }
 
-/// Why an address brought no connection to whom we want.
+/// Failure to reach the intended peer at one address.
 #[derive(Debug)]
 pub(super) struct DialFailure {
     pub(super) address: SocketAddr,
@@ -50,7 +50,7 @@ pub(super) struct DialFailure {
 #[derive(Debug)]
 pub(super) enum DialError {
     Timeout,
-    /// Another node answered, or this one.
+    /// A node with an unexpected key responded, possibly this node itself.
     WrongKey(NodeKey),
     Failed(String),
 }
@@ -72,7 +72,7 @@ impl Dials {
         Dials { identity, provider, transport, handshake_timeout, tasks: JoinSet::new() }
     }
 
-    /// Dials all addresses of a peer at once; the first connection counts.
+    /// Dials all addresses of a peer concurrently and keeps the first connection that succeeds.
     pub(super) fn start(&mut self, listening: &Endpoint, to: Destination, addresses: &[SocketAddr]) {
         let mut attempts = JoinSet::new();
         let mut failures = Vec::new();
@@ -128,12 +128,12 @@ impl Dials {
     }
 }
 
-/// The socket that we listen on, or one of its own for a peer that has the other kind of IP address.
+/// Returns the listening endpoint, or a new client endpoint if the peer uses the other address family.
 fn endpoint_for(listening: &Endpoint, remote: SocketAddr) -> std::io::Result<Endpoint> {
     if can_reach(listening.local_addr()?, remote) { Ok(listening.clone()) } else { dial_only(remote) }
 }
 
-/// Takes in a connection that somebody opens to us, until its key is proven.
+/// Performs the handshake of an incoming connection. Returns `None` if it fails or times out.
 pub(super) async fn accept_incoming(
     incoming: Incoming,
     handshake_timeout: Duration,

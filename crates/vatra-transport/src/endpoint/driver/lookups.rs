@@ -1,4 +1,4 @@
-//! Host names of peers, looked up again at each dial.
+//! DNS resolution of peer host names, repeated on every dial.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,26 +10,26 @@ use super::admission::ADDRESSES_PER_PEER_MAX;
 use crate::address::DialAddress;
 use crate::dialer::{Attempt, Destination, Outcome};
 
-/// Lookups under way, one for each peer: the system's resolver takes many seconds over a name whose servers are silent,
-/// and holds a thread for as long.
+/// DNS lookups in progress. Limited to one per peer, because the system resolver blocks a thread for many seconds if
+/// the name servers do not respond.
 #[derive(Default)]
 pub(super) struct Lookups {
     tasks: JoinSet<LookupResult>,
     in_flight: BTreeSet<Destination>,
 }
 
-/// What came of a lookup.
+/// Result of resolving a peer's host names.
 pub(super) struct LookupResult {
     to: Destination,
     addresses: Vec<SocketAddr>,
-    /// Names without an address, with the reason.
+    /// Error message for each name that failed to resolve.
     failures: Vec<String>,
 }
 
 impl Lookups {
-    /// The next lookup that ends; `None` while there is none.
+    /// Waits for the next lookup to finish. Returns `None` if none is in progress.
     pub(super) async fn next(&mut self) -> Option<LookupResult> {
-        // A lookup neither panics nor is aborted.
+        // Lookup tasks never panic and are never aborted.
         let result = self.tasks.join_next().await?.ok()?;
         self.in_flight.remove(&result.to);
         Some(result)
@@ -55,7 +55,7 @@ async fn resolve(to: Destination, names: Vec<(String, u16)>) -> LookupResult {
 }
 
 impl Driver {
-    /// Makes an attempt: dials IP addresses at once, and names as soon as they are found.
+    /// Starts a connection attempt. IP addresses are dialled immediately, and host names once they resolve.
     pub(super) fn attempt(&mut self, attempt: Attempt) {
         let (mut addresses, mut names) = (Vec::new(), Vec::new());
         for address in attempt.addresses {
@@ -65,7 +65,7 @@ impl Driver {
             }
         }
         if addresses.is_empty() {
-            // While a name is looked up, the attempt must not take the place of others.
+            // Release the dial slot during the lookup, so that slow DNS does not block other peers.
             self.dialer.attempt_ended(&attempt.to, Outcome::Rejected);
         } else {
             self.dial(attempt.to.clone(), &addresses);

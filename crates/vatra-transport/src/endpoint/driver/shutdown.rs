@@ -1,4 +1,4 @@
-//! The polite end: sends what is queued, then closes everything, in under a second.
+//! Graceful shutdown: flushes queued frames and closes all connections in under a second.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use vatra_model::NodeKey;
 use super::Driver;
 use crate::events::DownReason;
 
-/// Parts of an orderly end: sending what is queued, letting it arrive, closing. Together under a second.
+/// Timeouts of the shutdown phases: draining the queues, delivery and closing. They total less than a second.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(400);
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(150);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Driver {
-    /// Sends what is queued, then closes everything.
+    /// Sends the queued frames, then closes all connections.
     pub(super) async fn drain_and_close(&mut self) {
         let links = self.shared.links();
         self.shared.remove_all_links();
@@ -26,6 +26,7 @@ impl Driver {
         while links.values().any(|link| !link.is_drained()) && Instant::now() < until {
             self.poll_reports(Duration::from_millis(5)).await;
         }
+        // Closing discards unacknowledged data, so allow two round trips for the written frames to arrive.
         let rtt_max = links.values().map(|link| link.info().rtt).max().unwrap_or_default();
         let arrived = Instant::now() + (rtt_max * 2).clamp(Duration::from_millis(20), DELIVERY_TIMEOUT);
         while !links.is_empty() && Instant::now() < arrived {
@@ -36,15 +37,15 @@ impl Driver {
             let actions = self.selector.end_node(node, &DownReason::Shutdown);
             self.perform(actions);
         }
-        // Until the last packets are sent and answered.
+        // Wait until the close frames have been sent and the connections have drained.
         let _ = timeout(CLOSE_TIMEOUT, self.listening.wait_idle()).await;
         for pending in self.pending_events.drain(..) {
-            // A caller that has left the queue full or is gone misses the last events of a mesh it has stopped.
+            // If the application's event queue is full or closed, it misses these final events.
             let _ = self.senders.links.try_send(pending);
         }
     }
 
-    /// Takes in what links report for a while.
+    /// Processes one report from a link task, waiting at most `time` for it.
     async fn poll_reports(&mut self, time: Duration) {
         tokio::select! {
             Some(report) = self.reports.recv() => self.on_report(report),
