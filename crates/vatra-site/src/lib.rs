@@ -1,9 +1,35 @@
-//! What the nodes of one data centre agree on: who has which alert, which serial numbers are given out, and how far named
-//! readers of the stream have come.
+//! Raft consensus among the nodes of one site (data centre).
 //!
-//! One to five nodes of a site keep this in a Raft group (Ongaro 2014). [`Site`] founds the group, joins it and keeps it in
-//! order by itself; [`SiteState`] is what a command makes of it. Alerts, answers and streams never wait for it: without a
-//! majority only what needs one order is refused.
+//! Some state needs a total order within a site: claims on alerts, allocation of serial numbers, and the positions of
+//! named subscriptions. The nodes of a site replicate it in a Raft group (Ongaro 2014) with one to five voters, built
+//! on openraft. Alerts, responses and streams never wait for this group: without a quorum, only operations on this
+//! state fail.
+//!
+//! # Main types
+//!
+//! - [`Site`] is a node's handle to the group. It bootstraps or joins the group and maintains its membership.
+//! - [`Host`] is the interface through which the node provides links, storage and a clock.
+//! - [`SiteState`] is the replicated state. Applying a [`Command`] to it yields an [`Outcome`].
+//!
+//! # Call sequence
+//!
+//! 1. Implement [`Host`], and call [`Site::start`] within a tokio runtime.
+//! 2. Pass each message from a sibling to [`Site::receive`].
+//! 3. Commit commands with [`Site::write`], and read the local state with [`Site::read`].
+//! 4. Call [`Site::stop`] on shutdown.
+//!
+//! # Example
+//!
+//! Every node applies the committed commands to its own [`SiteState`], so serial numbers are never allocated twice:
+//!
+//! ```
+//! use vatra_site::{Command, Outcome, SiteState};
+//!
+//! let mut state = SiteState::default();
+//! let lease = Command::LeaseSerials { year: 2026, count: 16, from: 0 };
+//! assert_eq!(state.apply(lease.clone()), Outcome::Serials { first: 1 });
+//! assert_eq!(state.apply(lease), Outcome::Serials { first: 17 });
+//! ```
 
 mod log_store;
 mod messages;

@@ -1,4 +1,4 @@
-//! The group's log in rows of the node's store.
+//! Raft log storage, backed by key-value rows in the node's store.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -18,9 +18,9 @@ use crate::site::Host;
 use crate::state::SiteState;
 use crate::state_machine::StoredSnapshot;
 
-/// A row of the store: key and value.
+/// A stored row, as key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
-/// A row to put, or to delete where there is no value.
+/// A row to write, or to delete if the value is `None`.
 pub type RowChange = (Vec<u8>, Option<Vec<u8>>);
 
 const SELF: &[u8] = b"self";
@@ -33,15 +33,17 @@ fn log_key(index: u64) -> Vec<u8> {
     [LOG, &index.to_be_bytes()].concat()
 }
 
-/// Who a node is in its group. A store that was lost, restored or copied has forgotten a vote or an entry that it had
-/// confirmed, so its node must not go on under the same number: it comes as a new one.
+/// This node's Raft ID, and the store incarnation that it is valid for.
+///
+/// A store that was lost, restored or cloned may have forgotten a vote or an acknowledged entry. Its node must then
+/// rejoin under a new ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RaftIdentity {
     pub(crate) id: u64,
     pub(crate) incarnation: Incarnation,
 }
 
-/// What the store holds of a group.
+/// The persistent Raft state of this node.
 #[derive(Debug, Default)]
 pub(crate) struct PersistentState {
     pub(crate) identity: Option<RaftIdentity>,
@@ -52,7 +54,7 @@ pub(crate) struct PersistentState {
 }
 
 impl PersistentState {
-    /// The last entry of the log.
+    /// Returns the ID of the last log entry.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id)
     }
@@ -74,7 +76,8 @@ impl PersistentState {
         Ok(stored)
     }
 
-    /// What was agreed on, as far as is known here. Of several nodes some may know more.
+    /// Rebuilds the site state by replaying the whole local log on top of the snapshot. Other nodes may have later
+    /// entries.
     pub(crate) fn state(&self) -> Result<SiteState, DecodeError> {
         let mut state = match &self.snapshot {
             Some(stored) => codec::decode_serde(&stored.state, "the site state")?,
@@ -90,7 +93,7 @@ impl PersistentState {
     }
 }
 
-/// Writes rows, and returns when they are on the disk.
+/// Writes `rows` and waits until they are durable.
 pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     host.write(rows, done);
@@ -100,7 +103,7 @@ pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<(
     }
 }
 
-/// Replaces all rows by a node that is in no group.
+/// Deletes the `old` rows and stores a new identity, which leaves this node outside any group.
 pub(crate) async fn reset(host: &dyn Host, old: &[Row], membership: RaftIdentity) -> io::Result<()> {
     let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
     rows.retain(|(key, _)| key != SELF);
@@ -108,7 +111,7 @@ pub(crate) async fn reset(host: &dyn Host, old: &[Row], membership: RaftIdentity
     write(host, rows).await
 }
 
-/// The log, kept in memory too: it is short.
+/// The Raft log. It is short, so a full copy is kept in memory.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     host: Arc<dyn Host>,

@@ -1,4 +1,6 @@
-//! What the nodes of a site say to each other, in frames of the link that they have anyway.
+//! RPC messages between the nodes of a site, carried over their existing replication links.
+//!
+//! They are encoded with bincode, so the order of variants and fields is part of the wire format.
 
 use std::io::Cursor;
 
@@ -12,7 +14,7 @@ use vatra_model::{NodeKey, WallMs};
 
 use crate::state::{Command, Outcome};
 
-/// A member of a group: its address is the node's key.
+/// A Raft node. Its address is the node key.
 pub(crate) type Node = openraft::BasicNode;
 pub(crate) type Entry = openraft::Entry<Types>;
 pub(crate) type LogId = openraft::LogId<u64>;
@@ -20,7 +22,7 @@ pub(crate) type Snapshot = openraft::Snapshot<Types>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Node>;
 
 openraft::declare_raft_types!(
-    /// The types of a group.
+    /// The openraft type configuration of a site's group.
     pub(crate) Types:
         D = Command,
         R = Outcome,
@@ -31,28 +33,28 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-/// One message.
+/// One message between two nodes of a site.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Packet {
-    /// Asks something, under a number of the sender's.
+    /// A request, with a correlation ID chosen by the sender.
     Request { number: u64, request: Request },
-    /// Answers it. Who cannot answer says nothing.
+    /// The response to the request with the same ID. A node that cannot serve a request sends nothing.
     Response { number: u64, response: Response },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// In which group are you?
+    /// Returns the receiver's Raft ID and group.
     Status,
-    /// Take me in, under this number.
+    /// Asks the leader to add the sender as a learner with this Raft ID.
     Join { id: u64 },
-    /// To the leader: do this.
+    /// Forwards a command to the leader.
     Propose(Command),
-    /// For the member with this number: entries, or a sign of life.
+    /// Raft `AppendEntries` (log entries or a heartbeat) for the member with ID `to`.
     Append { to: u64, request: AppendEntriesRequest<Types> },
-    /// For the member with this number: a candidate.
+    /// Raft `RequestVote` for the member with ID `to`.
     Vote { to: u64, request: VoteRequest<u64> },
-    /// For the member with this number: a piece of the state.
+    /// Raft `InstallSnapshot` (one chunk) for the member with ID `to`.
     Install { to: u64, request: InstallSnapshotRequest<Types> },
 }
 
@@ -66,19 +68,19 @@ pub(crate) enum Response {
     Install(Result<InstallSnapshotResponse<u64>, InstallSnapshotError>),
 }
 
-/// How a node stands to the groups of its site.
+/// A node's Raft ID and group membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberStatus {
-    /// Its number.
+    /// The node's Raft ID.
     pub(crate) id: u64,
-    /// The group that it is in.
+    /// The group that the node belongs to, if any.
     pub(crate) group: Option<Group>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Group {
-    /// When it was founded, and by whom: tells groups apart.
+    /// The bootstrap time and the bootstrapping node's Raft ID, which together identify the group.
     pub(crate) founded: (WallMs, u64),
-    /// Who leads it, if anybody does.
+    /// The current leader, if known.
     pub(crate) leader: Option<NodeKey>,
 }

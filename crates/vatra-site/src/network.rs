@@ -1,4 +1,4 @@
-//! Questions to other nodes, and openraft's messages among them.
+//! Request-response RPC over the host's links, and the openraft network adapter built on it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,17 +19,17 @@ use vatra_model::{NodeKey, codec};
 use crate::messages::{Node, Packet, Request, Response, Types};
 use crate::site::Host;
 
-/// Time between tries to reach a member that does not answer.
+/// Delay between attempts to reach an unresponsive member.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Questions that wait for their answer.
+/// An RPC client that matches responses to pending requests.
 pub(crate) struct RpcClient {
     host: Arc<dyn Host>,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, (NodeKey, oneshot::Sender<Response>)>>,
 }
 
-/// Forgets a question when nobody waits any more.
+/// A guard that removes a pending request when its future completes or is dropped.
 struct PendingRequest<'a> {
     rpc: &'a RpcClient,
     number: u64,
@@ -50,7 +50,7 @@ impl RpcClient {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks a node; `None` if it has not answered in time.
+    /// Sends a request and waits for the response. Returns `None` if there is no link or the request times out.
     pub(crate) async fn call(&self, node: NodeKey, request: Request, within: Duration) -> Option<Response> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
@@ -62,23 +62,23 @@ impl RpcClient {
         tokio::time::timeout(within, response).await.ok()?.ok()
     }
 
-    /// Takes an answer, if it is of the node that was asked.
+    /// Delivers a response to its pending request, provided that it comes from the node that the request was sent to.
     pub(crate) fn handle_response(&self, from: NodeKey, number: u64, response: Response) {
         let mut waiting = self.waiting();
         if waiting.get(&number).is_some_and(|(node, _)| *node == from)
             && let Some((_, reply)) = waiting.remove(&number)
         {
-            // Who stopped waiting needs no answer.
+            // The requester may have timed out in the meantime.
             let _ = reply.send(response);
         }
     }
 }
 
-/// The way to all members.
+/// The factory that creates a `Connection` for each member.
 #[derive(Clone)]
 pub(crate) struct Network(pub(crate) Arc<RpcClient>);
 
-/// The way to one.
+/// The openraft connection to one member.
 pub(crate) struct Connection {
     rpc: Arc<RpcClient>,
     id: u64,
@@ -126,7 +126,7 @@ impl RaftNetwork<Types> for Connection {
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
         match self.call(Request::Install { to: self.id, request }, &option).await? {
             Response::Install(Ok(response)) => Ok(response),
-            // The sender begins again with the first piece then.
+            // Passing the error on makes openraft restart the transfer from the first chunk.
             Response::Install(Err(error)) => {
                 Err(RPCError::RemoteError(RemoteError::new(self.id, RaftError::APIError(error))))
             }

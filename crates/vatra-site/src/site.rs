@@ -1,4 +1,4 @@
-//! A node's part in its site, as the rest of the node uses it.
+//! The [`Site`] handle, and the [`Host`] interface that the node implements for it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,91 +19,95 @@ use crate::state::{Command, Outcome, SiteState};
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
 
-/// Time for a command to be agreed on: a new leader is there after half of it.
+/// Timeout for committing a command. A leader election takes about half of it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for one try at another node: it may have just gone.
+/// Timeout for one attempt to forward a command to the leader, which may have just failed.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
-/// Time between tries.
+/// Delay between attempts to commit a command.
 const RETRY: Duration = Duration::from_millis(20);
-/// Questions of other nodes that are under work at a time; one more is not answered, and comes again.
+/// Maximum number of requests from other nodes that are handled concurrently. Further ones are dropped, and their
+/// senders retry.
 const REQUESTS_MAX: usize = 64;
 
-/// Another node of the site.
+/// Another node of the same site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sibling {
-    /// Its key.
+    /// The node's key.
     pub key: NodeKey,
-    /// Whether there is a link to it.
+    /// Whether there is a live link to the node.
     pub is_linked: bool,
 }
 
-/// What this crate needs of its node.
+/// The network, storage and clock that a node provides to its [`Site`].
 pub trait Host: Send + Sync + 'static {
-    /// The other nodes of the site that are known and admitted.
+    /// Returns the other known and admitted nodes of the site.
     fn siblings(&self) -> Vec<Sibling>;
 
-    /// Whether there may be some that are not known yet.
+    /// Returns whether the site may have nodes that are not known yet.
     fn may_have_more_siblings(&self) -> bool;
 
-    /// Whether a node is shut out for good.
+    /// Returns whether the key of `node` is permanently revoked.
     fn is_revoked(&self, node: &NodeKey) -> bool;
 
-    /// Sends bytes to a sibling, where [`Site::receive`] takes them; `false` if there is no link.
+    /// Sends `bytes` to a sibling, which must pass them to [`Site::receive`]. Returns `false` if there is no link.
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool;
 
-    /// All rows that were written and not deleted since.
+    /// Returns all stored rows.
     ///
     /// # Errors
-    /// Why they cannot be read.
+    ///
+    /// Returns a description of the failure if the rows cannot be read.
     fn rows(&self) -> Result<Vec<Row>, String>;
 
-    /// Writes rows together, after those of earlier calls, and says when they are on the disk or why they are not.
+    /// Writes `rows` atomically, after those of all earlier calls. Sends `Ok` on `done` once they are durable, or a
+    /// description of the failure.
     fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>);
 
-    /// The time by the node's clock.
+    /// Returns the node's wall-clock time.
     fn now(&self) -> WallMs;
 }
 
-/// What a node knows of its store's past.
+/// The history of the node's store, as far as it affects the site's group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreHistory {
-    /// The store's incarnation. In another one the node comes to its group as a new member.
+    /// The store's current incarnation. If it has changed, the node rejoins its group as a new member.
     pub incarnation: Incarnation,
-    /// Year and number below which serials may have been given out that this store knows nothing of; `None` in its first
-    /// incarnation.
+    /// A year and the serial number below which earlier incarnations may have allocated serials in that year. `None` in
+    /// the store's first incarnation.
     pub serials_from: Option<(u16, u64)>,
 }
 
-/// Less than a majority of the site's nodes can be reached.
+/// The error returned when a command is not committed in time, because no majority of the site's voters is reachable.
+/// The command may still be committed later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("no quorum: a majority of this site's nodes is not available; the operation may still take effect later")]
 pub struct NoMajority;
 
-/// How the group is.
+/// The status of the site's Raft group, as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Its members, and whether each has a vote.
+    /// The members of the group, each with whether it is a voter.
     pub members: Vec<(NodeKey, bool)>,
-    /// Who leads it, as far as is known here.
+    /// The current leader, if one is known and this node has a quorum.
     pub leader: Option<NodeKey>,
-    /// Whether this node is linked with a majority of the voters.
+    /// Whether this node and the nodes linked to it form a majority of the voters.
     pub has_quorum: bool,
 }
 
-/// This node as a member of a group, or on its way into one.
+/// This node's Raft ID and instance. The node may not have joined a group yet.
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) id: u64,
     pub(crate) raft: Raft<Types>,
 }
 
-/// The key of a member.
+/// Returns the node key in a Raft node's address.
 pub(crate) fn key_of(node: &Node) -> Option<NodeKey> {
     node.addr.parse().ok()
 }
 
 impl Member {
-    /// The number and key of the leader, if there is one.
+    /// Returns the Raft ID and key of the leader, if one is known.
     pub(crate) fn leader(&self) -> Option<(u64, NodeKey)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -112,7 +116,7 @@ impl Member {
     }
 }
 
-/// What a site's handles, its keeper and its callers share.
+/// The state shared by the `Site` handle, the supervisor and the request handlers.
 pub(crate) struct Shared {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) me: NodeKey,
@@ -131,14 +135,14 @@ impl Shared {
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = member;
     }
 
-    /// How this node stands to the groups of its site.
+    /// Returns this node's Raft ID and group, for a sibling's survey.
     pub(crate) fn member_status(&self, member: &Member) -> MemberStatus {
         let leader = member.leader().map(|(_, key)| key);
         let founded = self.applied.read(|state| state.founded);
         MemberStatus { id: member.id, group: founded.map(|founded| Group { founded, leader }) }
     }
 
-    /// Has a command agreed on if this node leads.
+    /// Commits `command` if this node is the leader of a fully bootstrapped group.
     async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
         self.applied.read(|state| state.founded)?;
         member.leader().filter(|(leader, _)| *leader == member.id)?;
@@ -170,7 +174,7 @@ impl Shared {
                 Response::Joined
             }
             Request::Propose(command) => Response::Done(self.commit_as_leader(&member, command).await?),
-            // What is for an earlier incarnation of this node is for nobody.
+            // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.
             Request::Append { to, request } if to == member.id => {
                 Response::Append(raft.append_entries(request).await.ok()?)
             }
@@ -184,14 +188,18 @@ impl Shared {
     }
 }
 
-/// A node's part in its site. It finds the others by itself.
+/// A node's handle to its site's Raft group. A background task bootstraps or joins the group automatically.
 pub struct Site {
     shared: Arc<Shared>,
     supervisor: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Site {
-    /// Goes on with what the store holds. Must be called within a tokio runtime.
+    /// Resumes from the rows that `host` has stored, and starts the background task.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(host: Arc<dyn Host>, me: NodeKey, history: StoreHistory) -> Site {
         let shared = Arc::new(Shared {
@@ -206,10 +214,11 @@ impl Site {
         Site { shared, supervisor: Mutex::new(Some(supervisor)) }
     }
 
-    /// Takes what a sibling sent. Must be called within a tokio runtime.
+    /// Handles a message from a sibling. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// The bytes are no message of this version.
+    ///
+    /// Returns an error if `bytes` is not a valid message of this version.
     pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
         match codec::decode_serde(bytes, "a site message")? {
             Packet::Response { number, response } => self.shared.rpc.handle_response(from, number, response),
@@ -218,7 +227,7 @@ impl Site {
                 let shared = self.shared.clone();
                 tokio::spawn(async move {
                     if let Some(response) = shared.handle_request(from, request).await {
-                        // Who asked hears no answer in time then, and asks again.
+                        // If the link is gone, the requester times out and retries.
                         let _ = shared.host.send(from, codec::encode_serde(&Packet::Response { number, response }));
                     }
                     drop(permit);
@@ -228,10 +237,11 @@ impl Site {
         Ok(())
     }
 
-    /// Has a command agreed on.
+    /// Commits `command` through the leader, retrying as needed, and returns its outcome.
     ///
     /// # Errors
-    /// [`NoMajority`], after two seconds.
+    ///
+    /// Returns [`NoMajority`] if the command is not committed within two seconds.
     pub async fn write(&self, command: Command) -> Result<Outcome, NoMajority> {
         Site::commit(&self.shared, &command).await
     }
@@ -248,18 +258,18 @@ impl Site {
         timeout(COMMIT_TIMEOUT, committed).await.map_err(|_| NoMajority)
     }
 
-    /// Reads what is agreed on, as far as this node has heard.
+    /// Reads the state applied on this node, which may lag behind the leader's.
     pub fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
         self.shared.applied.read(read)
     }
 
-    /// Counts up when somebody else has an alert than before.
+    /// Returns a counter that increases whenever the claims may have changed.
     #[must_use]
     pub fn claim_changes(&self) -> watch::Receiver<u64> {
         self.shared.applied.claims.subscribe()
     }
 
-    /// How the group is.
+    /// Returns the members, leader and quorum status of the group.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
         let Some(member) = self.shared.member() else { return GroupStatus::default() };
@@ -277,7 +287,7 @@ impl Site {
         GroupStatus { members, leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum), has_quorum }
     }
 
-    /// Reads the subscriptions. A node that has started without a quorum knows them from its own log.
+    /// Reads the subscriptions. After starting without a quorum, a node uses those recovered from its own log.
     pub fn subscriptions<T>(&self, read: impl FnOnce(&BTreeMap<String, Subscription>) -> T) -> T {
         match &*self.shared.applied.recovered.read().unwrap_or_else(PoisonError::into_inner) {
             Some((_, recovered)) => read(recovered),
@@ -285,32 +295,33 @@ impl Site {
         }
     }
 
-    /// Tells when a subscription comes, goes or gets a new generation.
+    /// Returns a receiver that is notified when a subscription is added, removed or given a new generation.
     pub fn subscription_changes(&self) -> watch::Receiver<()> {
         self.shared.applied.subscriptions.subscribe()
     }
 
-    /// Whether this node has the smallest key of those that it is linked with: one to act while there is no leader.
+    /// Returns whether this node has a smaller key than all linked siblings. This selects one node to act while there
+    /// is no leader.
     pub fn has_smallest_linked_key(&self) -> bool {
         self.shared.host.siblings().iter().all(|sibling| !sibling.is_linked || self.shared.me < sibling.key)
     }
 
-    /// Whether this is the only node of its site.
+    /// Returns whether this is the only node of its site.
     pub fn is_alone(&self) -> bool {
         self.shared.host.siblings().is_empty() && !self.shared.host.may_have_more_siblings()
     }
 
-    /// Takes no further part. What is on the disk stays.
+    /// Stops the background task and the Raft instance. The stored state is kept.
     pub async fn stop(&self) {
         let supervisor = self.supervisor.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(supervisor) = supervisor {
             supervisor.abort();
-            // It ends as cancelled.
+            // The task was aborted, so a cancellation error is expected.
             let _ = supervisor.await;
         }
         if let Some(member) = self.shared.member() {
             self.shared.set_member(None);
-            // A task that panicked has said so in the log.
+            // A task that panicked has already logged the panic.
             let _ = member.raft.shutdown().await;
         }
     }

@@ -1,156 +1,161 @@
-//! The state that a group agrees on. The same commands in the same order make the same state at every node.
+//! The replicated state of a site. Applying the same commands in the same order gives the same state on every node.
+//!
+//! These types are encoded with bincode in Raft messages, log entries and snapshots, so the order of variants and
+//! fields must not change.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use vatra_model::{RecordId, WallMs};
 
-/// How long a claim holds unless it is made again: a shift.
+/// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
-/// Claims at a time.
+/// Maximum number of concurrent claims.
 pub const CLAIMS_MAX: usize = 3_000;
-/// Named subscriptions, sinks among them.
+/// Maximum number of named subscriptions, including sinks.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
-/// Bytes of a subscription's settings.
+/// Maximum size of a subscription's settings, in bytes.
 pub const SETTINGS_BYTES_MAX: usize = 6 * 1024;
-/// Bytes of what a sink reports with its place.
+/// Maximum size of the report that a sink stores with its position, in bytes.
 pub const REPORT_BYTES_MAX: usize = 5 * 1024;
-/// Bytes of a name: of whoever claims, of a node, of a reader.
+/// Maximum length of the name of a claimant, node or subscription, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a place in the stream, in each of its two forms.
+/// Maximum size of each of the two cursors in a [`StreamPosition`], in bytes.
 pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
 
-/// Who has an alert.
+/// A time-limited assignment (lease) of an alert to one person or desk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The person or desk.
+    /// The person or desk that holds the claim.
     pub by: String,
-    /// The node at which it was claimed.
+    /// The node on which the claim was made.
     pub node: String,
-    /// Since when.
+    /// The time at which the claim was first made.
     pub since: WallMs,
-    /// Until when, unless it is claimed again.
+    /// The time at which the claim expires unless it is renewed.
     pub until: WallMs,
-    /// Grows with every new claim of the site: whoever acts on a claim can tell an old one by it.
+    /// A fencing token. It increases with every new claim in the site, so that stale claims can be detected.
     pub token: u64,
 }
 
-/// A subscription with a name.
+/// A named, durable subscription to the event stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Its filter and who gets the events; the text means nothing here.
+    /// The filter and destination of the subscription. Opaque to this crate.
     pub settings: String,
-    /// Why nothing is delivered, if that is so.
+    /// The reason why delivery is paused, if it is.
     pub paused: Option<String>,
-    /// Grows with every change. Whoever delivers starts anew then, and what it acknowledges from before does not count.
+    /// A version that increases with every change. Delivery restarts on a new generation, and acknowledgements for
+    /// older ones are ignored.
     pub generation: u64,
-    /// How far it has come.
+    /// The position that the subscription has reached.
     pub place: StreamPosition,
-    /// What a sink said last of its failures; the text means nothing here.
+    /// The sink's latest report of its failures. Opaque to this crate.
     pub report: String,
 }
 
-/// What can be done to a subscription.
+/// A modification of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SubscriptionChange {
-    /// It gets other settings and keeps its place.
+    /// Replaces the settings and keeps the position.
     Settings(String),
-    /// It pauses for a reason, or goes on.
+    /// Pauses delivery with a reason, or resumes it if `None`.
     Paused(Option<String>),
-    /// It goes on at another place.
+    /// Moves the subscription to another position.
     Place(StreamPosition),
-    /// It forgets what it has reported.
+    /// Clears the failure report.
     ClearReport,
-    /// It ends.
+    /// Deletes the subscription.
     Remove,
 }
 
-/// How far a subscription has come. Both texts mean nothing here.
+/// The position of a subscription in the event stream. Both cursors are opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPosition {
-    /// A cursor of the node at which it read last.
+    /// A cursor that is valid only on the node from which the subscriber last read.
     pub cursor: String,
-    /// The same or an earlier place as every node understands it.
+    /// A cursor for the same or an earlier position that is valid on every node.
     pub portable: Option<String>,
-    /// When it said so.
+    /// The time at which the position was recorded.
     pub at: WallMs,
 }
 
-/// What a group can be asked to do. Each may come twice, when a leader is lost before it answers, and then does no harm.
+/// An operation on the site state. A command may be applied twice if the leader fails before responding, so each is
+/// safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Command {
-    /// Names a new group: when two meet, the older one stays.
+    /// Records when and by which node a new group was bootstrapped. When two groups meet, the older one survives.
     Found { at: WallMs, by: u64 },
-    /// Gives out numbers of a year.
+    /// Allocates `count` consecutive serial numbers in `year`.
     LeaseSerials {
         year: u16,
         count: u32,
-        /// Lower ones may have been given out by a group before this one.
+        /// The lowest number to allocate. An earlier group may have allocated lower ones.
         from: u64,
     },
-    /// Takes an alert, or renews a claim of one's own.
+    /// Claims an alert, or renews the claimant's existing claim.
     Claim {
         alert: RecordId,
         by: String,
         node: String,
         at: WallMs,
-        /// The claim of somebody else that may be ended for it.
+        /// The token of another claimant's claim that this one may replace.
         takes_over: Option<u64>,
     },
-    /// Lets go of an alert, if the claim is still that one.
+    /// Releases the claim on an alert, if its token still matches.
     Release { alert: RecordId, token: u64 },
-    /// Adds a subscription, unless there is one of this name.
+    /// Adds a subscription, unless one with this name exists.
     Subscribe { name: String, new: Box<Subscription> },
-    /// A subscriber has everything up to a place.
+    /// Records that a subscriber has processed all events up to a position. Ignored if `generation` is stale.
     Acknowledge { name: String, generation: u64, place: StreamPosition, report: String },
-    /// Changes a subscription.
+    /// Modifies or removes a subscription.
     Change { name: String, change: SubscriptionChange },
 }
 
-/// What became of a command.
+/// The result of applying a [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Outcome {
-    /// It is done.
+    /// The command succeeded and has no result.
     Done,
-    /// The numbers from here on are the caller's.
+    /// The requested serial numbers were allocated, starting at `first`.
     Serials { first: u64 },
-    /// The caller has the alert.
+    /// The claim was granted or renewed.
     Claimed(Claim),
-    /// Somebody else has it.
+    /// The alert is held by another claimant.
     Held(Claim),
-    /// The subscription as it is now, or was before it ended.
+    /// The subscription after the command, or its last state if it was removed.
     Subscription(Box<Subscription>),
-    /// There is no such claim or reader, or no longer.
+    /// The claim or subscription does not exist, or the token or generation is stale.
     Unknown,
-    /// There are as many as there may be.
+    /// The maximum number of claims or subscriptions has been reached.
     Full { limit: usize },
 }
 
-/// What the nodes of a site agree on.
+/// The state that the nodes of a site replicate with Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteState {
-    /// When the group was founded, and by whom; `None` before anything is agreed on.
+    /// The group's bootstrap time and the bootstrapping node's Raft ID, or `None` until they are committed.
     pub founded: Option<(WallMs, u64)>,
-    /// The next number of each year.
+    /// The next unallocated serial number of each year.
     pub next_serials: BTreeMap<u16, u64>,
-    /// Who has what; a claim may have run out.
+    /// The claims by alert, possibly including expired ones.
     pub claims: BTreeMap<RecordId, Claim>,
-    /// Subscriptions by name.
+    /// The subscriptions by name.
     pub subscriptions: BTreeMap<String, Subscription>,
     last_generation: u64,
     last_token: u64,
 }
 
 impl SiteState {
-    /// Who has an alert at this time.
+    /// Returns the claim on `alert`, unless there is none or it has expired at `now`.
     #[must_use]
     pub fn claim(&self, alert: RecordId, now: WallMs) -> Option<&Claim> {
         self.claims.get(&alert).filter(|claim| claim.until > now)
     }
 
-    /// Does what a command says.
+    /// Applies `command` deterministically and returns its outcome.
     pub fn apply(&mut self, command: Command) -> Outcome {
         match command {
             Command::Found { at, by } => {
@@ -181,7 +186,7 @@ impl SiteState {
                 else {
                     return Outcome::Unknown;
                 };
-                // An earlier place that every node understands is better than none.
+                // Keep the previous portable cursor if there is no new one: an earlier position is better than none.
                 let portable = position.portable.or_else(|| known.place.portable.take());
                 (known.place, known.report) = (StreamPosition { portable, ..position }, report);
                 Outcome::Subscription(Box::new(known.clone()))
@@ -229,20 +234,21 @@ impl SiteState {
                 return Outcome::Full { limit: CLAIMS_MAX };
             }
         }
-        // Never below the time, so that tokens go on growing in a group that was founded anew.
+        // Use the time as a lower bound, so that fencing tokens keep increasing even if the Raft group loses its state
+        // and is bootstrapped again.
         self.last_token = (self.last_token + 1).max(at.0);
         let claim = Claim { by, node, since: at, until, token: self.last_token };
         self.claims.insert(alert, claim.clone());
         Outcome::Claimed(claim)
     }
 
-    /// The commands that bring what is agreed on here into another group.
+    /// Converts this state into commands that recreate it in another group.
     pub(crate) fn into_commands(self) -> Vec<Command> {
         let serials = self.next_serials.into_iter().map(|(year, from)| Command::LeaseSerials { year, count: 0, from });
         let mut claims: Vec<_> = self.claims.into_iter().collect();
         claims.sort_by_key(|(_, claim)| claim.token);
         let claims = claims.into_iter().map(|(alert, Claim { by, node, until, .. })| {
-            // As of its last renewal, so that it ends when it would have.
+            // Date the claim at its last renewal, so that its expiry time is preserved.
             Command::Claim { alert, by, node, at: WallMs(until.0.saturating_sub(CLAIM_MS)), takes_over: None }
         });
         let subscriptions =

@@ -1,4 +1,4 @@
-//! The group's state as openraft applies it, and as it is saved.
+//! The openraft state machine and its snapshots.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -18,7 +18,7 @@ use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
 use crate::site::Host;
 use crate::state::{Command, Outcome, SiteState};
 
-/// What was agreed on as of one entry.
+/// A snapshot of the site state as of one log entry, in its stored form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredSnapshot {
     pub(crate) meta: SnapshotMeta,
@@ -31,15 +31,16 @@ impl StoredSnapshot {
     }
 }
 
-/// What is agreed on now, for readers.
+/// The applied site state, shared with readers.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedState {
     pub(crate) state: RwLock<SiteState>,
-    /// Counts up when somebody else has an alert than before.
+    /// A counter that increases whenever the claims may have changed.
     pub(crate) claims: watch::Sender<u64>,
-    /// Tells when a subscription comes, goes or gets a new generation.
+    /// A notification that a subscription may have been added, removed or given a new generation.
     pub(crate) subscriptions: watch::Sender<()>,
-    /// The subscriptions as of the log's last entry at the start, until that is applied again, which takes a quorum.
+    /// The subscriptions recovered from the local log at startup, with the ID of its last entry. They are used until
+    /// that entry is applied again, which requires a quorum.
     pub(crate) recovered: RwLock<Option<(LogId, BTreeMap<String, Subscription>)>>,
 }
 
@@ -80,7 +81,7 @@ impl AppliedState {
     }
 }
 
-/// The state machine of one node.
+/// The Raft state machine of one node.
 pub(crate) struct StateMachine {
     host: Arc<dyn Host>,
     state: Arc<AppliedState>,
@@ -89,7 +90,7 @@ pub(crate) struct StateMachine {
     saved: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
-/// Saves the state of one moment.
+/// A point-in-time snapshot that is waiting to be written.
 pub(crate) struct PendingSnapshot {
     host: Arc<dyn Host>,
     next: StoredSnapshot,
@@ -97,7 +98,7 @@ pub(crate) struct PendingSnapshot {
 }
 
 impl StateMachine {
-    /// Begins with what was saved last; later entries are applied again.
+    /// Restores the state from the last snapshot. Raft then reapplies the later entries.
     pub(crate) fn new(
         host: Arc<dyn Host>,
         applied_state: Arc<AppliedState>,

@@ -1,7 +1,7 @@
-//! Finds or founds the group of a site, and keeps it in order.
+//! Automatic Raft membership: bootstraps or joins the site's group, and maintains its voters (ADR 0053).
 //!
-//! A node founds a group only when every sibling that it knows of answers that there is none, and then only the one with
-//! the smallest key does. So a node whose siblings are away waits for them: two groups could give one alert to two people.
+//! A group is bootstrapped only if all known siblings report there is none, and only by the node with the smallest
+//! key. A node therefore waits for unreachable siblings, because two groups could assign the same alert to two people.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
@@ -19,56 +19,56 @@ use crate::state::{Command, SiteState};
 use crate::state_machine::StateMachine;
 use crate::voters::{Candidate, select_voters};
 
-/// Time between looks at the group.
+/// Interval between checks of the group.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The same while this node leads a site that has no other.
+/// Interval between checks while this node is the leader and only node of its site.
 const CHECK_INTERVAL_ALONE: Duration = Duration::from_secs(1);
-/// Time between questions to all siblings how they stand, once this node is in a group.
+/// Interval between status polls of the site's other nodes (siblings), once this node is in a Raft group.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// Time that a node gives siblings that it does not know yet to show up, before it founds a group alone.
+/// Time that a node waits for unknown siblings to appear before it bootstraps a Raft group alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// No new sibling has shown up for so long when a group is founded.
+/// Time for which no new sibling must have appeared before a group is bootstrapped.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
-/// A node that comes back from a cut waits so long for the leader before it stands for election: a candidate whom nobody
-/// needs would end the leader's term.
+/// Time that a reconnected node waits for the leader before it may start an election. An unnecessary election would end
+/// the leader's term.
 const ELECTION_DELAY: Duration = Duration::from_millis(700);
-/// A voter that is away for longer gives its place to another member.
+/// Time without a link after which a voter may be replaced.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for an answer of a sibling.
+/// Timeout for a sibling's response to a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for one change of the group.
+/// Timeout for one change to the group.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time before a group whose disk failed is opened again.
+/// Delay before the group is reopened after a storage failure.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
-/// Entries that a member may lack and still be given a vote.
+/// Maximum number of log entries by which a learner may lag and still become a voter.
 const BEHIND_MAX: u64 = 64;
 
-/// Why a node no longer takes part in its group.
+/// The reason why this node stopped participating in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StopReason {
-    /// Its disk failed.
+    /// The Raft instance stopped with a fatal error, such as a storage failure.
     Failed,
-    /// The group is over, or gives way to an older one.
+    /// The group has permanently lost its quorum, or must yield to an older group.
     Dissolved(&'static str),
 }
 
-/// The task that looks after a node's place in its site.
+/// The background task that manages this node's group membership.
 pub(crate) struct Supervisor {
     shared: Arc<Shared>,
     history: StoreHistory,
-    /// What this node knows of a group that is over, to be brought into the next.
+    /// Commands that transfer the state of a dissolved group to the next one.
     carried_over: Vec<Command>,
 }
 
-/// What a keeper remembers of the group that it looks after.
+/// The supervisor's state for the current group.
 struct GroupMonitor {
     member: Member,
     started: Instant,
-    /// The numbers under which siblings take part now.
+    /// The Raft ID of each sibling, according to the last survey.
     ids: BTreeMap<NodeKey, u64>,
-    /// Since when each sibling is linked, or is not.
+    /// Whether each sibling is linked, and since when that has been so.
     links: BTreeMap<NodeKey, (bool, Instant)>,
-    /// When a sibling was seen for the first time last.
+    /// The time at which a new sibling last appeared.
     last_new_sibling: Instant,
     surveyed: Option<Instant>,
 }
@@ -80,7 +80,7 @@ fn config() -> Config {
         election_timeout_min: 300,
         election_timeout_max: 600,
         install_snapshot_timeout: 2_000,
-        // With the longest places of readers a message stays below the limit of a frame.
+        // Keeps a message below the frame limit even if every entry has cursors of the maximum size.
         max_payload_entries: 16,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(500),
         max_in_snapshot_log_to_keep: 100,
@@ -102,7 +102,7 @@ impl Supervisor {
                     self.shared.set_member(Some(member.clone()));
                     let stop_reason = self.supervise(member.clone()).await;
                     self.shared.set_member(None);
-                    // A task that panicked has said so in the log.
+                    // A task that panicked has already logged the panic.
                     let _ = member.raft.shutdown().await;
                     if let StopReason::Dissolved(reason) = stop_reason {
                         tracing::warn!(reason, "leaving the site's Raft group to join or found another");
@@ -119,7 +119,7 @@ impl Supervisor {
         }
     }
 
-    /// Goes on where the store says, or as a new member if the store is not the one that it was.
+    /// Starts Raft from the stored state, or under a new ID if the store has none for its current incarnation.
     async fn open(&mut self) -> Result<Member, String> {
         let host = &self.shared.host;
         let stored = PersistentState::read(host.rows()?).unwrap_or_else(|error| {
@@ -144,10 +144,10 @@ impl Supervisor {
         Ok(Member { id: membership.id, raft: raft.map_err(|error| error.to_string())? })
     }
 
-    /// Forgets a group but for what was agreed on there.
+    /// Resets the Raft state under a new random ID, and keeps the site state as commands for the next group.
     async fn leave(&mut self) -> Result<(), String> {
         let host = &*self.shared.host;
-        // What was asked of the store before is done then.
+        // An empty write acts as a barrier: all earlier writes are complete before the rows are read.
         log_store::write(host, Vec::new()).await.map_err(|error| error.to_string())?;
         let rows = host.rows()?;
         let state = PersistentState::read(rows.clone()).and_then(|stored| stored.state()).unwrap_or_default();
@@ -179,12 +179,12 @@ impl Supervisor {
                 && metrics.current_leader == Some(monitor.member.id)
                 && metrics.membership_config.nodes().count() == 1
                 && self.shared.applied.read(|state| state.founded.is_some());
-            // Without others there are neither heartbeats nor elections to be timed.
+            // A single node needs neither heartbeat nor election timers.
             monitor.member.raft.runtime_config().tick(!leads_alone);
             if leads_alone {
                 ticks.reset_after(CHECK_INTERVAL_ALONE);
             } else if siblings.is_empty() && now.elapsed() < CHECK_INTERVAL {
-                // The start of a site's only node waits for its group.
+                // Poll faster at first, because the startup of a site's only node waits for its group.
                 ticks.reset_after(CHECK_INTERVAL / 20);
             }
             if let Some((id, key)) = monitor.member.leader()
@@ -217,7 +217,7 @@ impl Supervisor {
         }
     }
 
-    /// Asks all siblings how they stand.
+    /// Requests the group status of all linked siblings concurrently.
     async fn survey(&self, monitor: &mut GroupMonitor, siblings: &[Sibling]) -> Vec<MemberStatus> {
         monitor.surveyed = Some(Instant::now());
         monitor.ids.clear();
@@ -239,12 +239,12 @@ impl Supervisor {
         statuses
     }
 
-    /// Joins the oldest group of the site, or founds one where there is none.
+    /// Joins the oldest group that a sibling reports, or bootstraps one if there is none and this node is eligible.
     async fn find_group(&self, monitor: &GroupMonitor, siblings: &[Sibling], statuses: &[MemberStatus]) {
         let groups = statuses.iter().filter_map(|status| status.group.as_ref());
         if let Some(oldest) = groups.min_by_key(|group| group.founded) {
             if let Some(leader) = oldest.leader {
-                // The leader sends what was agreed on; until then it is asked again.
+                // The request is repeated on each check until the leader's log arrives, so the response can be ignored.
                 let join = Request::Join { id: monitor.member.id };
                 self.shared.rpc.call(leader, join, CHANGE_TIMEOUT).await;
             }
@@ -260,12 +260,12 @@ impl Supervisor {
         if may_found {
             let first = BTreeMap::from([(monitor.member.id, Node::new(self.shared.me))]);
             if let Err(error) = monitor.member.raft.initialize(first).await {
-                tracing::error!(%error, "failed to found the site's Raft group");
+                tracing::error!(%error, "failed to bootstrap the site's Raft group");
             }
         }
     }
 
-    /// Why the group cannot go on, or should not.
+    /// Returns the reason to leave the group, if it has permanently lost its quorum or an older group exists.
     fn dissolution_reason(
         &self,
         monitor: &GroupMonitor,
@@ -283,7 +283,8 @@ impl Supervisor {
         others.any(|group| group.founded < ours).then_some("an older group exists at this site")
     }
 
-    /// Whether a member will never come back: its key is revoked, or its node takes part under another number.
+    /// Returns whether a member is permanently gone, because its key is revoked or its node now uses a different Raft
+    /// ID.
     fn is_gone(&self, monitor: &GroupMonitor, id: u64, node: Option<&Node>) -> bool {
         let Some(key) = node.and_then(key_of) else { return true };
         if key == self.shared.me {
@@ -292,11 +293,12 @@ impl Supervisor {
         self.shared.host.is_revoked(&key) || monitor.ids.get(&key).is_some_and(|now| *now != id)
     }
 
-    /// The leader's work: complete what was founded, give votes to those who are there, and take out who is gone.
+    /// Performs the leader's duties: completes the bootstrap, gives votes to healthy members, and removes members that
+    /// are gone.
     async fn maintain_group(&mut self, monitor: &GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         let raft = &monitor.member.raft;
         if self.shared.applied.read(|state| state.founded.is_none()) {
-            // Nobody is served before the last of these is agreed on.
+            // `Found` goes last, so that no client is served before the carried-over state is committed.
             let mut commands = std::mem::take(&mut self.carried_over);
             let serials = self.history.serials_from;
             commands.extend(serials.map(|(year, from)| Command::LeaseSerials { year, count: 0, from }));
@@ -313,7 +315,7 @@ impl Supervisor {
         }
         let members = metrics.membership_config.membership();
         if let [_, wanted] = &members.get_joint_config()[..] {
-            // A leader was lost halfway through a change of voters; openraft does not finish it by itself.
+            // The previous leader failed during joint consensus, and openraft does not complete the change by itself.
             return change_members(raft, ChangeMembers::ReplaceAllVoters(wanted.clone())).await;
         }
         let (gone, left): (Vec<_>, Vec<_>) =
@@ -343,7 +345,7 @@ impl Supervisor {
         change_members(raft, changes).await;
     }
 
-    /// Brings what this node knows of a group that is over into the present one.
+    /// Submits the state of a dissolved group to the current one. Commands that fail are retried on the next check.
     async fn carry_over(&mut self) {
         while let Some(command) = self.carried_over.last() {
             if Site::commit(&self.shared, command).await.is_err() {
@@ -354,7 +356,7 @@ impl Supervisor {
     }
 }
 
-/// A change that fails or takes too long is looked at again with the next tick.
+/// Applies a membership change. A failure or timeout is retried on the next check.
 async fn change_members(raft: &Raft<Types>, changes: ChangeMembers<u64, Node>) {
     if let Ok(Err(error)) = timeout(CHANGE_TIMEOUT, raft.change_membership(changes, true)).await {
         tracing::warn!(%error, "failed to change the membership of the site's Raft group; retrying");
@@ -362,7 +364,8 @@ async fn change_members(raft: &Raft<Types>, changes: ChangeMembers<u64, Node>) {
 }
 
 impl GroupMonitor {
-    /// Whether the last survey agrees with the group. A member that joined since must not be taken for one that is gone.
+    /// Returns whether the surveyed IDs match the membership. A stale survey would make a member that has just rejoined
+    /// appear to be gone.
     fn is_survey_current(&self, metrics: &RaftMetrics<u64, Node>) -> bool {
         let surveyed = |node| key_of(node).and_then(|key| self.ids.get(&key));
         metrics.membership_config.nodes().all(|(id, node)| surveyed(node).is_none_or(|known| known == id))
@@ -382,7 +385,7 @@ impl GroupMonitor {
         }
     }
 
-    /// Lets this node stand for election only while it has reached a majority for some time.
+    /// Allows this node to start elections only while it has been linked to a majority of voters for `ELECTION_DELAY`.
     async fn allow_elections(&self, metrics: &RaftMetrics<u64, Node>) {
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = members.voter_ids().collect();
@@ -394,7 +397,7 @@ impl GroupMonitor {
         let may_elect = voters.contains(&self.member.id) && voters.iter().filter(is_reached).count() * 2 > voters.len();
         self.member.raft.runtime_config().elect(may_elect);
         if may_elect && voters.len() == 1 && metrics.current_leader.is_none() {
-            // Nobody else can lead. If the group has just ended, that is seen with the next look.
+            // The only voter need not wait for an election timeout. If Raft has just stopped, the next check notices.
             let _ = self.member.raft.trigger().elect().await;
         }
     }

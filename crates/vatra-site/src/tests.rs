@@ -1,4 +1,4 @@
-//! Sites of several nodes in one process: real groups over lines and disks that can fail. Time is simulated.
+//! Multi-node tests in one process: real Raft groups over simulated links, disks and time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -12,7 +12,7 @@ use crate::{Command, Host, NoMajority, Outcome, Row, RowChange, Sibling, Site, S
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The nodes of a site, what is between them and what each has on its disk.
+/// The nodes of a site, with their disks and injected faults.
 #[derive(Default)]
 struct World {
     sites: Mutex<BTreeMap<NodeKey, Weak<Site>>>,
@@ -42,7 +42,7 @@ impl World {
         !cut_off.contains(one) && !cut_off.contains(other) && runs(one) && runs(other)
     }
 
-    /// Starts a node; in another incarnation its store is not the one that it was.
+    /// Starts a node. A different `incarnation` simulates a replaced store.
     fn start(self: &Arc<World>, number: u8, incarnation: u64) -> Arc<Site> {
         let me = key(number);
         lock(&self.known).insert(me);
@@ -120,7 +120,7 @@ fn lease(count: u32) -> Command {
     Command::LeaseSerials { year: 2026, count, from: 0 }
 }
 
-/// Repeats a command until the site agrees; how long that took.
+/// Retries `command` until it is committed, and returns the outcome and the elapsed time.
 async fn commit(site: &Site, command: &Command) -> (Outcome, Duration) {
     let started = Instant::now();
     loop {
@@ -143,7 +143,7 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Three nodes that have found each other.
+/// Starts three nodes and waits until all of them are voters.
 async fn start_three(world: &Arc<World>) -> [Arc<Site>; 3] {
     lock(&world.known).extend((1..=3).map(key));
     let sites = [1, 2, 3].map(|number| world.start(number, 1));
@@ -174,7 +174,7 @@ async fn three_nodes_tolerate_one_failure_but_not_two() {
     let leader = any.status().leader.expect("group has a leader");
     drop(any);
 
-    // The leader is lost: the hardest case.
+    // Stop the leader, which is the hardest case.
     sites.remove(&leader).expect("leader is one of the nodes").stop().await;
     let left: Vec<Arc<Site>> = sites.into_values().collect();
     let (outcome, took) = commit(&left[0], &claim(1, "taras")).await;
@@ -232,7 +232,7 @@ async fn two_node_state_survives_revocation_of_only_voter() {
     wait_until("the second node has applied the subscription", || two.read(|state| state.subscriptions.len() == 1))
         .await;
 
-    // The one that votes is gone for good, and its key is revoked.
+    // The only voter fails permanently, and its key is then revoked.
     one.stop().await;
     drop(one);
     assert_eq!(two.write(lease(1)).await, Err(NoMajority));
@@ -247,7 +247,7 @@ async fn separately_founded_groups_merge() {
     let one = world.start(1, 1);
     commit(&one, &claim(1, "olena")).await;
     let two = {
-        // It knows of nobody when it starts.
+        // The second node starts without knowing any sibling.
         lock(&world.known).clear();
         world.start(2, 1)
     };

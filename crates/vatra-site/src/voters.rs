@@ -1,22 +1,23 @@
-//! Who votes in a group, and when a group is over.
+//! Selection of the voting members of a site's Raft group.
 
 use std::collections::BTreeSet;
 
-/// Members that vote at most.
+/// Maximum number of voters.
 const VOTERS_MAX: usize = 5;
 
-/// A member as its leader sees it.
+/// A group member as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) id: u64,
     pub(crate) is_leader: bool,
     pub(crate) is_voter: bool,
-    /// It can be reached and has all that was agreed on; a voter may be away for a while.
+    /// Whether the member is healthy: a learner must be linked and caught up, and a voter may be briefly unlinked.
     pub(crate) is_healthy: bool,
 }
 
-/// Who should vote: an odd number, because a fourth voter makes it no likelier that a majority is there. Voters stay unless
-/// somebody fit can take the place of one that is not.
+/// Selects an odd number of voters, because an additional even voter does not improve fault tolerance.
+///
+/// An unhealthy voter keeps its vote unless a healthy member can replace it.
 pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
     let mut candidates: Vec<&Candidate> =
         members.iter().filter(|member| member.is_voter || member.is_healthy).collect();
@@ -30,8 +31,8 @@ pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
 mod tests {
     use super::*;
 
-    /// A letter for each member: `L`eader, `V`oter, `W` for a voter that is away, `s` for a fit one without a vote, `a` for
-    /// one that is away.
+    /// Selects voters from one letter per member: `L` leader, `V` voter, `W` unhealthy voter, `s` healthy learner, `a`
+    /// unhealthy learner.
     fn wanted(members: &str) -> Vec<u64> {
         let members: Vec<Candidate> = (1..)
             .zip(members.chars())
