@@ -1,4 +1,4 @@
-//! What an operator says about a sink.
+//! Sink configuration and its validation.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use url::Url;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 
-/// What a sink speaks.
+/// The protocol that a sink uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the variants are self-explanatory")]
@@ -19,38 +19,39 @@ pub enum SinkKind {
     Email,
 }
 
-/// Where a sink delivers, and how.
+/// The destination and delivery options of a sink.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SinkConfig {
-    /// What it speaks.
+    /// The delivery protocol.
     pub kind: SinkKind,
-    /// `https://` or `http://` for a webhook; `tls://` for syslog; `tls://` or `nats://` for NATS; `smtps://`, `starttls://` or
-    /// `smtp://` for e-mail.
+    /// URL of the receiver. Use `https://` or `http://` for a webhook; `tls://` for syslog; `tls://` or `nats://` for
+    /// NATS; and `smtps://`, `starttls://` or `smtp://` for e-mail.
     pub url: String,
-    /// The strictest label that it gets.
+    /// The most restrictive TLP label that the sink may receive.
     pub tlp: Tlp,
-    /// Of a webhook: `whsec_` or `whsk_` keys, each of which signs. Of NATS and e-mail: `user:password`, or a token of NATS.
+    /// Credentials. For a webhook, `whsec_` or `whsk_` signing keys; each request is signed with all of them. For NATS
+    /// and e-mail, `user:password`. NATS also accepts a token.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// A webhook may go to loopback and private addresses.
+    /// Whether a webhook may connect to loopback and private addresses.
     #[serde(default)]
     pub allow_private: bool,
-    /// Sealed and large records are sent whole, not only named.
+    /// Whether sealed and large records are sent in full. By default, only their identifying fields are sent.
     #[serde(default)]
     pub whole: bool,
-    /// A webhook sends CloudEvents in binary mode.
+    /// Whether a webhook sends CloudEvents in binary content mode instead of structured mode.
     #[serde(default)]
     pub binary: bool,
-    /// PEM: the authorities to trust instead of the system's.
+    /// PEM-encoded CA certificates to trust instead of the system's root certificates.
     pub ca: Option<String>,
-    /// PEM: a client certificate and its key.
+    /// PEM-encoded client certificate and private key, for mutual TLS.
     pub certificate: Option<String>,
-    /// Of NATS: what subjects begin with instead of `vatra`.
+    /// Subject prefix for NATS. Defaults to `vatra`.
     pub subject: Option<String>,
-    /// Of e-mail: the sender.
+    /// Sender address for e-mail.
     pub from: Option<String>,
-    /// Of e-mail: the recipients.
+    /// Recipient addresses for e-mail.
     #[serde(default)]
     pub to: Vec<String>,
 }
@@ -62,12 +63,13 @@ impl fmt::Debug for SinkConfig {
 }
 
 impl SinkConfig {
-    /// Scheme, host and port of the receiver. The rest of a webhook's address is often a secret.
+    /// Returns the receiver's scheme, host and port. The rest of the URL is omitted, because a webhook's path is often
+    /// secret.
     pub fn receiver(&self) -> String {
         Url::parse(&self.url).map(|url| url[..url::Position::AfterPort].to_owned()).unwrap_or_default()
     }
 
-    /// The address, if it and the other settings fit the kind.
+    /// Parses the URL, and checks that it and the other settings are valid for this kind of sink.
     pub(crate) fn checked_url(&self) -> Result<Url, DraftError> {
         let (schemes, fields): (&[&str], &[&str]) = match self.kind {
             SinkKind::Webhook => (&["https", "http"], &["secrets", "allow_private", "binary"]),
@@ -115,7 +117,7 @@ pub(crate) fn is_encrypted(url: &Url) -> bool {
     !matches!(url.scheme(), "http" | "nats" | "smtp")
 }
 
-/// The host as a resolver takes it.
+/// Returns the URL's host for name resolution, without the brackets of an IPv6 literal.
 pub(crate) fn host(url: &Url) -> &str {
     url.host_str().unwrap_or_default().trim_matches(['[', ']'])
 }

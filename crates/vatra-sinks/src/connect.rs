@@ -1,4 +1,4 @@
-//! Connections to receivers: which addresses are allowed, and whom TLS trusts.
+//! TCP and TLS connections to receivers, with an address check that prevents server-side request forgery (SSRF).
 
 use std::error::Error;
 use std::io;
@@ -32,7 +32,8 @@ impl Endpoint {
         Ok(Endpoint { url, tls })
     }
 
-    /// Resolves the name anew and connects to one of the very addresses that were checked.
+    /// Resolves the host name, checks the addresses and connects to one of exactly those addresses, which defeats DNS
+    /// rebinding.
     pub(crate) async fn connect(&self, default_port: u16, allow_private: bool) -> io::Result<Box<dyn Stream>> {
         let host = host(&self.url);
         let addresses: Vec<SocketAddr> =
@@ -83,7 +84,7 @@ fn tls(config: &SinkConfig) -> Result<ClientConfig, DraftError> {
     })
 }
 
-/// Whether an address is one of the internet at large (RFC 6890).
+/// Returns whether `address` is a public internet address (see RFC 6890).
 pub(crate) fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
@@ -93,7 +94,8 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
             );
             !(is_special || address.is_private() || address.is_link_local())
         }
-        // Global unicast, but for the prefixes that wrap an address of IPv4.
+        // Accept global unicast (2000::/3), except the prefixes that can embed an IPv4 address, such as Teredo and
+        // 6to4.
         IpAddr::V6(address) => match address.segments() {
             [0x2001, 0..0x200, ..] | [0x2002, ..] => false,
             [first, ..] => first >> 13 == 1,

@@ -1,4 +1,4 @@
-//! Sending until it is taken: back-off, dead letters, redelivery.
+//! The at-least-once delivery loop: retries with exponential backoff, dead letters and redelivery.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,43 +21,46 @@ use crate::nats::Nats;
 use crate::syslog;
 use crate::webhook::Webhook;
 
-/// Records that a sink sets aside. With so many it passes over no more, and waits until the receiver takes them.
+/// Maximum number of dead letters per sink. At this limit, the sink stops skipping rejected records and retries until
+/// the receiver accepts them.
 pub const DEAD_LETTERS_MAX: usize = 25;
-/// Refusals after which a record is set aside.
+/// Number of rejections after which a record becomes a dead letter.
 const REJECTIONS_MAX: u32 = 4;
-/// Time between tries of dead letters.
+/// Interval between redelivery attempts for dead letters.
 const REDELIVERY_INTERVAL: Duration = Duration::from_secs(300);
-/// Time for one try.
+/// Timeout of one delivery attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
-/// The first pause after a failure; each next one is twice as long.
+/// Initial backoff delay. It doubles after each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// The longest: an alert should not wait long for a receiver that is back.
+/// Maximum backoff delay. It is short so that alerts flow again soon after the receiver recovers.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Characters of a reason.
+/// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
-/// Something that a receiver has not taken.
+/// A failed delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Failure {
-    /// When it failed first.
+    /// Time of the first failure.
     pub since: WallMs,
-    /// Why it failed last.
+    /// Reason for the most recent failure.
     pub reason: String,
 }
 
-/// What is wrong with a sink.
+/// The error state of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Why it does not get on.
+    /// The failure that is currently blocking delivery, if any.
     pub failing: Option<Failure>,
-    /// Records that the receiver refused. Any later event of one that it takes mends that, as each has the whole record.
+    /// Records that the receiver rejected. Each event carries the whole record, so delivering any later event of a
+    /// record clears its dead letter.
     pub dead_letters: BTreeMap<RecordId, Failure>,
 }
 
 impl Report {
-    /// Notes why the sink does not get on; whether it did until now.
+    /// Records the reason why delivery is blocked. Returns `true` if the sink was not already failing.
     pub fn record_failure(&mut self, reason: &str) -> bool {
-        // The receiver's words are kept by the site and shown in terminals.
+        // Sanitise the text, because it comes from the receiver, is stored in the site's state and is printed on
+        // terminals.
         let reason = reason
             .chars()
             .filter(|c| matches!(c, ' '..='~') && !matches!(c, '"' | '\\'))
@@ -68,25 +71,25 @@ impl Report {
     }
 }
 
-/// How far a sink has come.
+/// Delivery progress of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Everything up to here was delivered, did not match, or is a dead letter.
+    /// Stream position up to which every event has been delivered, filtered out or recorded as a dead letter.
     pub position: Position,
-    /// Messages that the receiver has taken.
+    /// Number of messages that the receiver has accepted.
     pub delivered: u64,
-    /// What is wrong.
+    /// The current failure and the dead letters.
     pub report: Report,
 }
 
-/// Why a sink has stopped.
+/// The reason why a sink stopped delivering.
 #[derive(Debug)]
 pub enum SinkStopReason {
-    /// The node stops.
+    /// The subscription was closed because the node is stopping.
     Closed,
-    /// The receiver answered 410.
+    /// The receiver responded with HTTP 410 Gone.
     Gone,
-    /// The store cannot be read.
+    /// Reading events from the store failed.
     Unreadable(StreamError),
 }
 
@@ -103,7 +106,7 @@ enum Transport {
     Email(Box<Email>),
 }
 
-/// A receiver, and the way to it.
+/// A configured receiver and the client for its protocol.
 pub struct Sink {
     transport: Transport,
     whole: bool,
@@ -111,10 +114,10 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// A sink at the node of this name. It connects when there is something to send.
+    /// Creates a sink. `node` is the name of the sending node. No connection is made until there is an event to send.
     ///
     /// # Errors
-    /// The setting that cannot be used.
+    /// Fails if a setting is invalid. The error names the field.
     pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, DraftError> {
         let endpoint = Endpoint::new(config)?;
         let transport = match config.kind {
@@ -126,10 +129,13 @@ impl Sink {
         Ok(Sink { transport, whole: config.whole, node: node.to_owned() })
     }
 
-    /// Delivers the dead letters of `progress`, then the subscription, and keeps `progress` up to date. May be dropped at any time.
+    /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
+    ///
+    /// The future may be dropped at any time. An event that was in flight is sent again when delivery resumes from
+    /// `progress`.
     ///
     /// # Errors
-    /// Why it has stopped.
+    /// Returns only when the sink stops, with the reason.
     pub async fn deliver(
         mut self,
         subscription: Subscription,
@@ -158,7 +164,8 @@ impl Sink {
                 redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
             }
             let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
-            // A subscription holds a bounded number of events ready.
+            // Syslog opens one connection per batch, so add all events that are ready. The subscription buffers a
+            // bounded number.
             while matches!(self.transport, Transport::Syslog(_))
                 && let Some(item) = subscription.try_next()?
             {
@@ -175,7 +182,8 @@ impl Sink {
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
-        // With the envelope: what Standard Webhooks advises, and what rsyslog and NATS take unless they are told otherwise.
+        // These limits leave room for the envelope within the size that Standard Webhooks recommends and the defaults
+        // of rsyslog and NATS.
         let bytes_max = match self.transport {
             _ if self.whole => usize::MAX,
             Transport::Webhook(_) => 19_000,
@@ -185,7 +193,8 @@ impl Sink {
         Message::from_event(event, self.whole, bytes_max)
     }
 
-    /// Returns when the receiver has the messages, or has refused one often enough. Only syslog gets more than one.
+    /// Sends a batch, retrying until the receiver accepts it or the record becomes a dead letter. Only syslog batches
+    /// contain more than one message.
     async fn send(
         &mut self,
         mut batch: Vec<Message>,
@@ -197,6 +206,7 @@ impl Sink {
         }
         let (mut backoff, mut rejections) = (BACKOFF_MIN, 0);
         loop {
+            // The record can be erased during the backoff, so check before every attempt.
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
             let Some(first) = batch.first() else { break };
             let sent = async {

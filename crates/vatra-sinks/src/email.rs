@@ -1,4 +1,4 @@
-//! E-mail through the site's relay (RFC 5321).
+//! E-mail delivery through an SMTP relay (RFC 5321).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,8 @@ pub(crate) struct Email {
     relay: AsyncSmtpTransport<Tokio1Executor>,
     from: Mailbox,
     to: Vec<Mailbox>,
-    /// The event under way, and who has it already.
+    /// ID of the event being sent, and the indices of the recipients that have accepted it. Retries skip those
+    /// recipients.
     sent: (String, BTreeSet<usize>),
 }
 
@@ -51,7 +52,8 @@ impl Email {
         Ok(Email { relay: relay.build(), from, to, sent: Default::default() })
     }
 
-    /// Each recipient has an envelope of its own: one closed mailbox must not keep the letter from the others.
+    /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
+    /// others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
         let (subject, text) = compose(message);
@@ -82,6 +84,7 @@ impl Email {
                 Err(error) => failed = Some(error.into()),
             }
         }
+        // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
         failed.or(rejected.filter(|_| self.sent.1.is_empty())).map_or(Ok(()), Err)
     }
 }
@@ -98,7 +101,7 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
     tls.build()
 }
 
-/// Subject and text. TLP 2.0 wants the label at the beginning of both.
+/// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.
 fn compose(message: &Message) -> (String, String) {
     let label = message.attribute("dataclassification");
     let field = |name| message.field(name).unwrap_or_default();

@@ -1,8 +1,40 @@
-//! Delivery of a subscription's events to another system: a webhook, syslog, NATS JetStream or e-mail.
+//! Delivery of a subscription's events to external systems: webhooks, syslog, NATS JetStream and e-mail.
 //!
-//! A sink has no queue: the store is the queue. It sends one event after the other, each until the receiver has taken it, so
-//! delivery is at least once and in order for each record. Which node delivers, and where its place is kept, is the node's
-//! business.
+//! A sink has no queue of its own; it reads events from the store through a subscription. It retries each event with
+//! exponential backoff until the receiver accepts it, so delivery is at least once and in order for each record. A
+//! record that the receiver repeatedly rejects becomes a dead letter, which is retried periodically without blocking
+//! other records.
+//!
+//! This crate does not decide which node delivers or where the cursor is saved. That is the caller's responsibility.
+//!
+//! # Call sequence
+//!
+//! 1. Describe the receiver with a [`SinkConfig`].
+//! 2. Create a [`Sink`] with [`Sink::new`], which validates the configuration without connecting.
+//! 3. Call [`Sink::deliver`] with a subscription. It runs until it is dropped or returns a [`SinkStopReason`].
+//! 4. Watch the [`Progress`] channel. Save its position and [`Report`] to resume after a restart.
+//!
+//! # Example
+//!
+//! ```
+//! use vatra_sinks::{Sink, SinkConfig};
+//!
+//! let mut config: SinkConfig = serde_json::from_value(serde_json::json!({
+//!     "kind": "webhook",
+//!     "url": "http://127.0.0.1:8080/hooks/vatra",
+//!     "tlp": "green",
+//!     "secrets": ["whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"],
+//! }))?;
+//!
+//! // Private addresses are rejected unless they are explicitly allowed.
+//! assert!(Sink::new(&config, "ua-1").is_err());
+//! config.allow_private = true;
+//! assert!(Sink::new(&config, "ua-1").is_ok());
+//!
+//! // The path of a webhook URL is often secret, so it is omitted from status output.
+//! assert_eq!(config.receiver(), "http://127.0.0.1:8080");
+//! # Ok::<(), serde_json::Error>(())
+//! ```
 
 mod config;
 mod connect;

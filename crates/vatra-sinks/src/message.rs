@@ -1,4 +1,4 @@
-//! An event as a sink sends it.
+//! Conversion of stream events into the CloudEvents that sinks send.
 
 use std::sync::Arc;
 
@@ -6,21 +6,24 @@ use serde_json::{Value, json};
 use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
-/// What is told of a record that is not sent whole: enough to fetch it, and to know how soon.
+/// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
 const THIN_FIELDS: [&str; 10] =
     ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "modified_at"];
 
 pub(crate) struct Message {
     pub(crate) record: RecordId,
     pub(crate) encoded: Arc<EncodedEvent>,
-    /// A CloudEvent.
+    /// The event in CloudEvents JSON format.
     pub(crate) event: Value,
-    /// Whether a person should hear of it: the record is new, graver, or over.
+    /// Whether a person should be notified, because the record is new, has become more severe, or has ended.
     pub(crate) is_notable: bool,
 }
 
 impl Message {
-    /// A record that is larger than `bytes_max` is only named, and so is a sealed one unless `whole` says otherwise.
+    /// Builds a message from an event, or returns `None` if the event does not describe a record.
+    ///
+    /// The record is reduced to its identifying fields if it is larger than `bytes_max`, or if it is sealed and `whole`
+    /// is not set.
     pub(crate) fn from_event(encoded: &Arc<EncodedEvent>, whole: bool, bytes_max: usize) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
         let data = event["data"].as_object_mut()?;
@@ -29,7 +32,8 @@ impl Message {
             data.retain(|field, _| THIN_FIELDS.contains(&&**field) || (!is_redacted && field == "title"));
             data.insert("thin".to_owned(), json!(true));
         }
-        // From the data, not the summary: of a record above the sink's clearance only the id is told.
+        // Take the label from the data rather than the summary, because only the ID of a record above the sink's
+        // clearance may be disclosed.
         if let Some(tlp) = event["data"]["tlp"].as_str() {
             event["dataclassification"] = format!("TLP:{}", tlp.to_uppercase()).into();
         }
@@ -47,7 +51,7 @@ impl Message {
         self.event[name].as_str().unwrap_or_default()
     }
 
-    /// The type without `vatra.`, such as `alert.created`.
+    /// Returns the event type without the `vatra.` prefix, such as `alert.created`.
     pub(crate) fn kind(&self) -> &str {
         self.attribute("type").trim_start_matches("vatra.")
     }
@@ -56,19 +60,19 @@ impl Message {
         self.kind().starts_with("exercise.")
     }
 
-    /// A text of the record.
+    /// Returns a string field of the record.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.event["data"][name].as_str()
     }
 }
 
-/// Why a receiver has not taken a message.
+/// The reason why a message was not delivered.
 pub(crate) enum SendError {
-    /// It takes none at present.
+    /// The receiver is currently not accepting any messages.
     Unavailable(String),
-    /// It may take others.
+    /// The receiver rejected this message, but may accept others.
     Rejected(String),
-    /// It wants no more.
+    /// The receiver has asked for delivery to stop permanently.
     Gone,
 }
 

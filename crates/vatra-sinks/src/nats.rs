@@ -1,4 +1,4 @@
-//! NATS JetStream. A message is delivered when a stream says that it has stored it; silence means that it has not.
+//! Delivery to NATS JetStream. A message counts as delivered only when a stream acknowledges that it has stored it.
 
 use async_nats::{Client, ConnectOptions, HeaderMap};
 use serde_json::Value;
@@ -8,9 +8,9 @@ use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::message::{Message, SendError};
 
-/// JetStream's code for a message that is larger than its stream allows.
+/// JetStream error code for a message that exceeds the stream's size limit.
 const TOO_LARGE: u64 = 10_054;
-/// Room for the headers in a server's largest payload.
+/// Bytes of the server's maximum payload that are reserved for headers.
 const HEADER_BYTES: usize = 256;
 
 pub(crate) struct Nats {
@@ -58,7 +58,7 @@ impl Nats {
             return Err(SendError::Rejected("the message exceeds the server's max_payload".to_owned()));
         }
         let mut headers = HeaderMap::new();
-        // The stream drops what comes twice within its window.
+        // JetStream deduplicates messages by this ID within its duplicate window.
         headers.insert("Nats-Msg-Id", message.attribute("id"));
         headers.insert("Content-Type", "application/cloudevents+json");
         let response =

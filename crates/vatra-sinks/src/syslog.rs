@@ -1,7 +1,8 @@
-//! Syslog messages (RFC 5424) over TLS (RFC 5425).
+//! Delivery of syslog messages (RFC 5424) over TLS (RFC 5425).
 //!
-//! Syslog acknowledges nothing, and what is written to a connection that has just died is lost. So each batch has a connection
-//! of its own, and counts as delivered when the receiver has read it to the end and closed its side.
+//! Syslog has no acknowledgements, and data written to a connection that has just failed is lost silently. Each batch
+//! therefore uses its own connection, and counts as delivered once the receiver has read it to the end and closed its
+//! side.
 
 use std::io::ErrorKind;
 
@@ -11,7 +12,7 @@ use crate::connect::Endpoint;
 use crate::message::{Message, SendError};
 
 const PORT: u16 = 6514;
-/// `local0`.
+/// The `local0` facility.
 const FACILITY: u8 = 16;
 
 pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) -> Result<(), SendError> {
@@ -21,7 +22,8 @@ pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) 
     stream.shutdown().await?;
     match stream.read(&mut [0]).await {
         Ok(0) => Ok(()),
-        // Not every receiver sends close_notify. One that left bytes unread resets the connection instead.
+        // Not every receiver sends a TLS close_notify. A receiver that left data unread would reset the connection
+        // instead.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(error.into()),
         Ok(_) => Err(SendError::Unavailable("the receiver sent data back, so it is not a syslog server".to_owned())),
@@ -29,7 +31,7 @@ pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) 
 }
 
 fn frame(node: &str, message: &Message) -> String {
-    // Never 0: that is written to every terminal.
+    // Never use severity 0 (emergency), which syslog daemons broadcast to every terminal.
     let severity =
         match message.field("severity").filter(|_| message.field("status") == Some("active") && !message.is_exercise())
         {

@@ -1,4 +1,4 @@
-//! Standard Webhooks 1.0, with a CloudEvent as the body.
+//! Webhook delivery according to Standard Webhooks 1.0, with a CloudEvent as the body.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::connect::{Endpoint, is_public};
 use crate::delivery::now;
 use crate::message::{Message, SendError};
 
-/// Bytes of an answer that are read to keep its connection.
+/// Maximum size of a response body that is drained so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 enum Key {
@@ -31,7 +31,7 @@ impl Key {
         let bytes = BASE64_STANDARD.decode(bytes).ok()?;
         match (kind, bytes.len()) {
             ("whsec", 24..=64) => Some(Key::Shared(Box::new(Hmac::new_from_slice(&bytes).ok()?))),
-            // The seed, with or without the public key behind it.
+            // The Ed25519 seed, optionally followed by the public key.
             ("whsk", 32 | 64) => Some(Key::Private(Box::new(SigningKey::from_bytes(bytes.first_chunk()?)))),
             _ => None,
         }
@@ -72,7 +72,7 @@ impl Webhook {
     }
 
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
-        // The receiver may have closed a connection that was idle.
+        // The receiver may have closed the idle connection, so fall back to a new one on any error.
         let reused = match self.connection.take() {
             Some(connection) => self.post(connection, message).await.ok(),
             None => None,
@@ -90,7 +90,7 @@ impl Webhook {
             200..300 => Ok(()),
             300..400 => Err(SendError::Unavailable(format!("HTTP {status}; redirects are not followed"))),
             410 => Err(SendError::Gone),
-            // A firewall answers 403 or 406 to an alert that quotes an attack.
+            // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
             400 | 403 | 406 | 409 | 413 | 422 | 500 => Err(SendError::Rejected(format!("HTTP {status}"))),
             _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
         }
@@ -116,7 +116,7 @@ impl Webhook {
             true => (message.event["data"].to_string(), "application/json"),
             false => (message.event.to_string(), "application/cloudevents+json"),
         };
-        // Dots part what is signed, so the id must have none.
+        // Dots separate the fields of the signed content, so the ID must not contain any.
         let (id, seconds) = (message.attribute("id").replace('.', "_"), now().0 / 1000);
         let content = format!("{id}.{seconds}.{body}");
         let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
