@@ -1,4 +1,15 @@
-//! A client of a Vatra site: publish once, follow, resume, acknowledge. Alerts are JSON as `/api/v1/openapi.json` describes it.
+//! Asynchronous client for the HTTP API of a Vatra site.
+//!
+//! The client publishes alerts idempotently and consumes events with at-least-once delivery. It fails over between the
+//! nodes of a site automatically. Alerts are JSON values in the format that `/api/v1/openapi.json` describes.
+//!
+//! 1. Create a [`Client`] with the addresses of the site's nodes and a token.
+//! 2. Call [`Client::publish`] with an idempotency key to publish an alert.
+//! 3. Call [`Client::follow`] to open a named subscription, and read each [`Event`] with [`Events::next`].
+//! 4. Call [`Events::acknowledge`] after processing an event. The site stores the cursor, so the subscription resumes
+//!    there after a restart.
+//!
+//! # Example
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), vatra_client::Error> {
@@ -30,52 +41,52 @@ use tokio_rustls::TlsConnector;
 pub use tokio_rustls::rustls;
 use url::{Url, form_urlencoded};
 
-/// A node that is silent for so long is gone: a stream has a checkpoint every 5 s.
+/// Time without data after which a node is considered unavailable. A healthy stream sends a checkpoint every 5 s.
 const IO_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a publication is tried.
+/// Total time for which a publish request is retried.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Bytes of an answer or an event.
+/// Maximum size of a response or event, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a call has failed.
+/// Error returned by a client operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An argument cannot be used.
+    /// An argument is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The node has refused; the same call would be refused again.
+    /// The node rejected the request. Retrying the same request will fail again.
     #[error("HTTP {status}: {}", problem["detail"])]
     Rejected {
-        /// The HTTP status.
+        /// HTTP status code.
         status: u16,
-        /// The problem document (RFC 9457), with `field` and `remedy`.
+        /// Problem document (RFC 9457), which may include `field` and `remedy`.
         problem: Value,
     },
-    /// No node has served the call. A publication may have been taken: repeat it with the same key.
+    /// No node completed the request. An alert may still have been published, so retry with the same idempotency key.
     #[error("no node is available: {0}")]
     Unavailable(Cause),
 }
 
-/// A change of a record, as a CloudEvent.
+/// A change to a record, delivered as a CloudEvent.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Event {
-    /// The same when an event comes again, also from another node.
+    /// Event id. It stays the same on redelivery, even from another node, so it can be used for deduplication.
     pub id: String,
-    /// Such as `vatra.alert.created`.
+    /// Event type, such as `vatra.alert.created`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The record's id.
+    /// Id of the record.
     #[serde(default)]
     pub subject: String,
-    /// The record as it is now.
+    /// Current state of the record.
     pub data: Value,
     cursor: String,
 }
 
-/// The nodes of one site.
+/// Client for the nodes of one site.
 #[derive(Clone)]
 pub struct Client {
     nodes: Vec<Url>,
@@ -84,10 +95,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of nodes that all know the token. Addresses begin with `https://` if there is a configuration of TLS, else `http://`.
+    /// Creates a client for the nodes at `addresses`, all of which must accept `token`.
+    ///
+    /// Addresses must use `https://` if `tls` is given, and `http://` otherwise.
     ///
     /// # Errors
-    /// [`Error::Usage`] if there is no address, or another one.
+    /// Returns [`Error::Usage`] if `addresses` is empty, or if an address is malformed or has the wrong scheme.
     pub fn new(addresses: &[&str], token: &str, tls: Option<Arc<rustls::ClientConfig>>) -> Result<Client, Error> {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let nodes: Option<Vec<Url>> =
@@ -98,11 +111,14 @@ impl Client {
         Ok(Client { nodes, token: token.to_owned(), tls: tls.map(TlsConnector::from) })
     }
 
-    /// Publishes an alert and gives its receipt once it is on a node's disk. The same key never makes a second alert, so the call
-    /// tries one node after the other for a minute.
+    /// Publishes an alert and returns its receipt once the alert is durable on a node.
+    ///
+    /// `key` is an idempotency key: repeating it never creates a second alert. The client therefore retries on each
+    /// node in turn, for up to one minute.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Returns [`Error::Rejected`] if a node rejects the request, [`Error::Unavailable`] if no node completes it in
+    /// time, and [`Error::Usage`] if the key or token is not a valid header value.
     pub async fn publish(&self, key: &str, alert: &Value) -> Result<Value, Error> {
         let (started, mut node) = (Instant::now(), 0);
         loop {
@@ -115,7 +131,9 @@ impl Client {
         }
     }
 
-    /// Follows the subscription of this name, with parameters such as `("sector", "energy")` or `("from", "start")`.
+    /// Opens the named subscription, with query parameters such as `("sector", "energy")` or `("from", "start")`.
+    ///
+    /// The connection is made on the first call to [`Events::next`].
     pub fn follow(&self, name: &str, parameters: &[(&str, &str)]) -> Events {
         let query =
             form_urlencoded::Serializer::new(String::new()).append_pair("name", name).extend_pairs(parameters).finish();
@@ -172,7 +190,7 @@ async fn read_json(body: Incoming) -> Result<Value, Error> {
         .await
 }
 
-/// The events of a subscription: each at least once, and in order for each record.
+/// The event stream of a named subscription. Events are delivered at least once, and in order for each record.
 pub struct Events {
     client: Client,
     name: String,
@@ -184,21 +202,24 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for the next event. When a node is lost it goes on at the next, however long that takes. Safe to cancel.
+    /// Waits for the next record event. If a node fails, reconnects to the next node, retrying indefinitely.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the token, the name or a parameter is wrong.
+    /// Returns [`Error::Rejected`] if the token, the subscription name or a parameter is invalid.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             match self.read_event().await {
                 Ok(event) => {
                     self.cursor.clone_from(&event.cursor);
+                    // Control events, such as checkpoints, have no subject and only advance the cursor.
                     if !event.subject.is_empty() {
                         return Ok(event);
                     }
                 }
                 Err(Error::Unavailable(_)) => {
-                    // An event that broke off comes again, whole.
+                    // Discard any partial event. It is redelivered in full after reconnecting.
                     self.buffer.clear();
                     (self.body, self.node) = (None, self.node + 1);
                     sleep(RETRY_DELAY).await;
@@ -228,11 +249,13 @@ impl Events {
         }
     }
 
-    /// Says that this event and all before it are dealt with. `false` if the site could not note that now: they may come again,
-    /// unless a later acknowledgement covers them.
+    /// Acknowledges `event` and all earlier events.
+    ///
+    /// Returns `false` if the site could not record the acknowledgement. The events may then be redelivered, unless a
+    /// later acknowledgement covers them.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the token or the subscription is gone.
+    /// Returns [`Error::Rejected`] if the token or the subscription no longer exists.
     pub async fn acknowledge(&self, event: &Event) -> Result<bool, Error> {
         let request = Request::post(format!("/api/v1/subscriptions/{}/acknowledge", self.name));
         match self.client.send(self.node, request, Some(&json!({"cursor": event.cursor}))).await {
