@@ -1,39 +1,39 @@
-// Somebody hears it: a tone and a notification for new flash alerts, a notification for the rest outside quiet hours.
+// Alarms: a sound and a desktop notification for flash alerts, and a notification for other alerts outside quiet hours.
 
-import { h, put } from './dom.js';
-import { openDialog, problemLine } from './dialog.js';
-import { save, saved } from './choices.js';
-import state, { TOO_LONG_MS, nameOf, unheard } from './state.js';
+import state, { ESCALATION_MS, nameOf, overdueAlerts } from './state.js';
+import { h, setChildren } from './dom.js';
+import { errorLine, openDialog } from './dialog.js';
+import { label, rich, t } from './i18n.js';
 import { textOf } from './language.js';
+import { getPreference, setPreference } from './preferences.js';
 import { pad } from './time.js';
-import { capital } from './words.js';
 
 const TONE_HZ = 880;
 const TONE_S = .35;
 
 let audio = null;
-const isOn = name => saved(name) === 'on';
+const isOn = name => getPreference(name) === 'on';
 const canNotify = () => 'Notification' in window && Notification.permission === 'granted';
 
-/** `off`, `on`, or `asleep`: browsers play nothing before the first key or press on a page. */
+/** Returns `off`, `on` or `suspended`. Browsers suspend audio until the user interacts with the page. */
 export function alarmState() {
   if (!isOn('tone')) return isOn('notify') && canNotify() ? 'on' : 'off';
-  return audio?.state === 'running' ? 'on' : 'asleep';
+  return audio?.state === 'running' ? 'on' : 'suspended';
 }
 
-async function wake() {
+async function resumeAudio() {
   if (!isOn('tone')) return;
   audio ??= new AudioContext();
   await audio.resume();
 }
 
-function play() {
+function playTone() {
   if (audio?.state !== 'running') return;
   const start = audio.currentTime;
   const tone = audio.createOscillator();
   const volume = audio.createGain();
   tone.frequency.value = TONE_HZ;
-  // Rising and falling within hundredths of a second: without that, loudspeakers crack.
+  // Fade in and out, or the speakers click.
   volume.gain.setValueAtTime(0, start);
   volume.gain.linearRampToValueAtTime(.4, start + .02);
   volume.gain.setValueAtTime(.4, start + TONE_S - .05);
@@ -43,96 +43,98 @@ function play() {
   tone.stop(start + TONE_S);
 }
 
-function notify(alert, isAgain) {
+function notify(alert, isReminder) {
   if (!isOn('notify') || !canNotify()) return;
-  // One tag for each alert: several tabs tell it once.
-  const notification = new Notification(`${capital(alert.severity)} alert from ${nameOf(alert.owner)}`,
-    { body: textOf(alert).title, tag: alert.id, renotify: isAgain, requireInteraction: alert.class === 'flash' });
+  const title = t('notification.alert', { member: nameOf(alert.owner), severity: label('severity', alert.severity) });
+  // The tag deduplicates notifications across tabs.
+  const notification = new Notification(title,
+    { body: textOf(alert).title, tag: alert.id, renotify: isReminder, requireInteraction: alert.class === 'flash' });
   notification.onclick = () => { window.focus(); location.hash = `#/alert/${alert.id}`; notification.close(); };
 }
 
-/** Whether the hour of this browser lies in the quiet hours, which may go over midnight. */
+/** Returns true if the browser's local time is within the quiet hours, which may span midnight. */
 function isQuiet() {
-  const [from, to] = [saved('quiet-from') ?? '22:00', saved('quiet-to') ?? '06:00'];
+  const [from, to] = [getPreference('quiet-from') ?? '22:00', getPreference('quiet-to') ?? '06:00'];
   const at = new Date();
   const time = `${pad(at.getHours())}:${pad(at.getMinutes())}`;
   return from <= to ? from <= time && time < to : time >= from || time < to;
 }
 
-/** Tells of alerts that have just come from others. */
-export function sound(arrived, isAgain = false) {
+/** Raises the enabled alarms for alerts from other members. Exercise alerts raise none. */
+export function raiseAlarm(arrived, isReminder = false) {
   const alerts = arrived.filter(alert => !alert.exercise);
   const urgent = alerts.filter(alert => alert.class === 'flash');
-  if (urgent.length) play();
+  if (urgent.length) playTone();
   const rest = isOn('rest') && !isQuiet() ? alerts.filter(alert => alert.class !== 'flash') : [];
-  [...urgent, ...rest].slice(0, 5).forEach(alert => notify(alert, isAgain));
+  [...urgent, ...rest].slice(0, 5).forEach(alert => notify(alert, isReminder));
 }
 
 const remindedAt = new Map();
-let wasLost = false;
-let lossToldAt = 0;
+let wasDisconnected = false;
+let disconnectReportedAt = 0;
 
-/** Whoever relies on the alarms has to know that none can come. */
-function tellLoss() {
-  const isLost = Boolean(state.lostAt || state.deafTo);
-  if (!isLost) lossToldAt = 0;
-  if (isLost && wasLost && Date.now() - lossToldAt >= TOO_LONG_MS) {
-    lossToldAt = Date.now();
-    play();
+/** Raises an alarm if the connection is down in two consecutive checks, since no alert can arrive in that state. */
+function reportDisconnect() {
+  const isDisconnected = Boolean(state.offlineSince || state.streamError);
+  if (!isDisconnected) disconnectReportedAt = 0;
+  if (isDisconnected && wasDisconnected && Date.now() - disconnectReportedAt >= ESCALATION_MS) {
+    disconnectReportedAt = Date.now();
+    playTone();
     if (isOn('notify') && canNotify()) {
-      new Notification(`${state.status.name} cannot be heard`,
-        { body: 'No alert would reach this desk now.', tag: 'loss', requireInteraction: true });
+      new Notification(t('notification.offlineTitle', { node: state.status.name }),
+        { body: t('notification.offlineBody'), tag: 'loss', requireInteraction: true });
     }
   }
-  wasLost = isLost;
+  wasDisconnected = isDisconnected;
 }
 
-/** Tells again, and again, of extreme alerts that nobody here acknowledges, and of a node that is gone. */
+/** Repeats the alarms for overdue alerts and for a lost connection, once per `ESCALATION_MS`. */
 export function remind() {
-  tellLoss();
-  const due = unheard().filter(({ id }) => Date.now() - (remindedAt.get(id) ?? 0) >= TOO_LONG_MS);
+  reportDisconnect();
+  const due = overdueAlerts().filter(({ id }) => Date.now() - (remindedAt.get(id) ?? 0) >= ESCALATION_MS);
   due.forEach(({ id }) => remindedAt.set(id, Date.now()));
-  if (due.length) sound(due, true);
+  if (due.length) raiseAlarm(due, true);
 }
 
-/** Runs `changed` when the alarm is switched or woken. */
-export function watchAlarm(changed) {
-  for (const type of ['keydown', 'pointerdown']) {
-    document.addEventListener(type, async () => { if (alarmState() === 'asleep') { await wake(); changed(); } }, true);
-  }
+/** Resumes suspended audio on a key press or click, then calls `onChange`. */
+export function resumeAudioOnInput(onChange) {
+  const resume = async () => { if (alarmState() === 'suspended') { await resumeAudio(); onChange(); } };
+  for (const type of ['keydown', 'pointerdown']) document.addEventListener(type, resume, true);
 }
 
-/** Where alarms are chosen. They hold for this browser. */
-export function openAlarms(changed) {
-  const problem = problemLine();
-  const choice = (name, text, act) => {
+/** Opens the alarm settings, which apply to this browser only. */
+export function openAlarmSettings(onChange) {
+  const problem = errorLine();
+  const option = (name, text, onToggle) => {
     const box = h('input', { type: 'checkbox', checked: isOn(name), onchange: async () => {
-      save(name, box.checked ? 'on' : 'off');
-      await act?.(box);
-      changed();
+      setPreference(name, box.checked ? 'on' : 'off');
+      await onToggle?.(box);
+      onChange();
     } });
     return h('label', { class: 'check' }, box, text);
   };
-  const hour = (name, label, usual) => h('input', {
-    type: 'time', 'aria-label': label, value: saved(name) ?? usual, onchange: event => save(name, event.target.value),
-  });
-  const askForTone = async box => { if (box.checked) { await wake(); play(); } };
-  const askForNotifications = async box => {
-    put(problem);
+  const timeInput = (name, text, fallback) => h('input', { type: 'time', 'aria-label': text,
+    value: getPreference(name) ?? fallback, onchange: event => setPreference(name, event.target.value) });
+  const previewTone = async box => { if (box.checked) { await resumeAudio(); playTone(); } };
+  const requestPermission = async box => {
+    setChildren(problem);
     if (!box.checked || canNotify()) return;
     if ('Notification' in window && await Notification.requestPermission() === 'granted') return;
     box.checked = false;
-    save('notify', 'off');
-    put(problem, 'This browser does not allow notifications here. Allow them in its settings for this address.');
+    setPreference('notify', 'off');
+    setChildren(problem, t('alarms.blocked'));
   };
   openDialog({ class: 'alarms', 'aria-labelledby': 'alarms-title' }, [
-    h('h2', { id: 'alarms-title' }, 'Alarms of this browser'),
-    choice('tone', 'A tone for each new flash alert', askForTone),
-    choice('notify', 'A notification for each new flash alert', askForNotifications),
-    choice('rest', 'A notification for other alerts, too'),
-    h('p', { class: 'quiet-hours' }, 'but not from', hour('quiet-from', 'Quiet from', '22:00'), 'to',
-      hour('quiet-to', 'Quiet until', '06:00')), problem,
-    h('p', { class: 'hint' }, 'Extreme and severe alerts are flash alerts. This page has to stay open.'),
-    h('form', { method: 'dialog' }, h('button', 'Close')),
+    h('h2', { id: 'alarms-title' }, t('alarms.title')),
+    option('tone', t('alarms.sound'), previewTone),
+    option('notify', t('alarms.notifyFlash'), requestPermission),
+    option('rest', t('alarms.notifyOther')),
+    h('p', { class: 'quiet-hours' }, rich('alarms.quietHours', {
+      start: timeInput('quiet-from', t('alarms.quietStart'), '22:00'),
+      end: timeInput('quiet-to', t('alarms.quietEnd'), '06:00'),
+    })),
+    problem,
+    h('p', { class: 'hint' }, t('alarms.hint')),
+    h('form', { method: 'dialog' }, h('button', t('common.close'))),
   ]);
 }

@@ -1,173 +1,182 @@
-// One alert: what to do, who is how, what is open, what happened.
+// The alert page: instructions, member responses, conflicts and history.
 
-import state, { bySeverityAndAge, cellOf, isAway, isWaiting, nameOf, own, whole, whyNot } from './state.js';
-import { h, key, prose, put, sync } from './dom.js';
-import { Refusal, Silence, all, ask } from './api.js';
-import { clock } from './time.js';
-import { toast } from './notice.js';
+import state, { bySeverityAndAge, isUnacknowledged, isUnreachable, nameOf, ownMember, progressOf, readOnlyReason,
+  withDefaults } from './state.js';
+import { h, kbd, markdown, patch, setChildren } from './dom.js';
+import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
+import { alertHeader } from './alert-header.js';
+import { deliverySection, detailsSection, historySection } from './alert-sidebar.js';
+import { ApiError, NetworkError, fetchAll, request } from './api.js';
+import { conflictsSection } from './conflicts.js';
+import { formatList, label, rich, t } from './i18n.js';
+import { displayStatus, statusBadge, tlpBadge } from './icons.js';
 import { textOf } from './language.js';
-import { openAnswer, openEnd } from './answer.js';
-import { loadClaims } from './feed.js';
-import { headOf } from './alerthead.js';
-import { conflictsOf } from './settle.js';
-import { membersByImpact, repliesOf } from './replies.js';
-import { dropped, openReaddress } from './readers.js';
-import { sayMore } from './saymore.js';
-import { factsOf, historyOf, reachOf } from './facts.js';
-import { capital, labelled, stepOf, tlpLabel } from './words.js';
+import { loadClaims } from './live-updates.js';
+import { openReaddressDialog, removedRecipients } from './recipients.js';
+import { responseForm } from './response-form.js';
+import { membersByImpact, responseTable } from './response-table.js';
+import { formatTime } from './time.js';
+import { toast } from './toast.js';
 
 export function openAlert(main, id) {
-  /** The alert as the board knows it, until the whole of it has come with its version, reach and history. */
+  /** Starts as the board's copy, and is replaced when the full alert has loaded. */
   let alert = state.alerts.get(id);
   let etag = null;
   let reach = null;
   let history = [];
   let indicators = null;
-  /** Those who read the alert whose place it took, and do not read this one. */
-  let formerReaders = [];
-  /** The order of the members when the alert was opened: later answers do not move the lines. */
-  let order = null;
-  let isAsWritten = false;
+  /** Members that received the superseded alert but are not recipients of this one. */
+  let formerRecipients = [];
+  /** Fixed at the first render, so that later responses do not move the rows. */
+  let memberOrder = null;
+  let showsOriginal = false;
   let isClosed = false;
   let isLoading = false;
   let isStale = false;
 
   const top = h('div');
-  const left = h('div');
-  const ours = h('div');
-  const say = sayMore(id, () => alert);
-  const rest = h('div');
-  const article = h('article', { class: 'alert' }, top, h('div', { class: 'columns' }, left,
-    h('aside', h('section', { class: 'ours', id: 'own-answer', tabindex: -1 }, ours, say), rest)));
-  put(main, article);
+  const content = h('div');
+  const ownStatus = h('div');
+  const detailsForm = responseForm(id, () => alert);
+  const sidebar = h('div');
+  const article = h('article', { class: 'alert' }, top, h('div', { class: 'columns' }, content,
+    h('aside', h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
+      sidebar)));
+  setChildren(main, article);
 
-  const canWrite = () => etag !== null && alert.writers.includes(own()) && !whyNot();
-  const acts = {
-    answer: () => openAnswer(alert, () => main.querySelector('#own-answer')?.focus()),
-    end: how => openEnd(alert, etag, how),
-    readdress: () => openReaddress(alert, etag),
-    keep: () => settle('status', 'active'),
-    take: () => claim('POST', `/alerts/${id}/claim`, { body: { takes_over: state.claims.get(id)?.token ?? null } }),
-    release: () => claim('DELETE', `/alerts/${id}/claim?token=${state.claims.get(id)?.token}`),
-    turn: () => { isAsWritten = !isAsWritten; draw(); },
+  const canWrite = () => etag !== null && alert.writers.includes(ownMember()) && !readOnlyReason();
+  const claimToken = () => state.claims.get(id)?.token;
+  const actions = {
+    respond: () => openResponseDialog(alert, () => main.querySelector('#own-response')?.focus()),
+    end: action => openEndDialog(alert, etag, action),
+    readdress: () => openReaddressDialog(alert, etag),
+    keepActive: () => resolveConflict('status', 'active'),
+    assign: () => changeAssignment('POST', `/alerts/${id}/claim`, { body: { takes_over: claimToken() ?? null } }),
+    unassign: () => changeAssignment('DELETE', `/alerts/${id}/claim?token=${claimToken()}`),
+    toggleOriginal: () => { showsOriginal = !showsOriginal; render(); },
   };
 
   async function load() {
     if (isLoading) { isStale = true; return; }
     isLoading = true;
     try {
-      const [view, held, changes] = await Promise.all([
-        ask('GET', `/alerts/${id}`), ask('GET', `/alerts/${id}/reach`), all(`/alerts/${id}/history`)]);
-      alert = whole({ received_at: state.alerts.get(id)?.received_at, ...view.data });
-      [etag, reach, history] = [view.etag, held.data, changes];
+      const [view, delivery, changes] = await Promise.all([
+        request('GET', `/alerts/${id}`), request('GET', `/alerts/${id}/reach`), fetchAll(`/alerts/${id}/history`)]);
+      alert = withDefaults({ received_at: state.alerts.get(id)?.received_at, ...view.data });
+      [etag, reach, history] = [view.etag, delivery.data, changes];
       if (alert.audience && alert.supersedes?.length) {
-        // A new reader does not have the version before.
-        formerReaders = await ask('GET', `/alerts/${alert.supersedes[0]}`).then(({ data }) => dropped(data, alert), () => []);
+        // This request fails for a new recipient, which does not have the previous version.
+        formerRecipients = await request('GET', `/alerts/${alert.supersedes[0]}`)
+          .then(({ data }) => removedRecipients(data, alert), () => []);
       }
-      if (!isClosed) draw();
+      if (!isClosed) render();
     } catch (error) {
-      if (!(error instanceof Refusal || error instanceof Silence)) throw error;
-      if (!isClosed && !alert && error instanceof Refusal) drawNothing();
+      if (!(error instanceof ApiError || error instanceof NetworkError)) throw error;
+      if (!isClosed && !alert && error instanceof ApiError) renderNotFound();
     } finally {
       isLoading = false;
     }
     if (isStale && !isClosed) { isStale = false; load(); }
   }
 
-  function drawNothing() {
-    put(main, h('div', { class: 'empty' }, h('p', 'This node does not hold the alert, or your token may not read it.'),
-      h('a', { class: 'button', href: '#/board' }, 'To the board')));
+  function renderNotFound() {
+    setChildren(main, h('div', { class: 'empty' }, h('p', t('alert.notFound')),
+      h('a', { class: 'button', href: '#/board' }, t('alert.backToBoard'))));
   }
 
-  function draw() {
-    if (!alert) return sync(top, h('p', { class: 'hint' }, 'Reading the alert …'));
-    order ??= membersByImpact(alert);
-    const text = textOf(isAsWritten ? { ...alert, translations: {} } : alert);
+  function render() {
+    if (!alert) return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
+    memberOrder ??= membersByImpact(alert);
+    const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
-    sync(top, h('p', { class: 'marking', 'aria-hidden': 'true' }, tlpLabel(alert.tlp)),
-      headOf(alert, { text, isAsWritten, canWrite: canWrite(), acts, formerReaders }),
-      etag && conflictsOf(alert, canWrite() && settle));
-    sync(left,
-      alert.instruction && h('section', { class: 'todo' }, h('h2', 'What to do'),
-        h('div', { lang: alert.lang }, prose(alert.instruction))),
-      text.body && h('section', { class: 'prose', lang: text.lang }, prose(text.body)),
-      repliesOf(alert, reach, order));
-    sync(ours, h('h2', nameOf(own())), ourAnswer());
-    say.hidden = whyNot() !== null;
-    sync(rest, reachOf(alert, reach), historyOf(alert, history),
-      factsOf(alert, indicators ?? alert.indicators ?? [], showAll));
+    patch(top, h('p', { class: 'marking', 'aria-hidden': 'true' }, tlpBadge(alert.tlp)),
+      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
+      etag && conflictsSection(alert, canWrite() && resolveConflict));
+    patch(content,
+      alert.instruction && h('section', { class: 'todo' }, h('h2', t('field.instruction')),
+        h('div', { lang: alert.lang }, markdown(alert.instruction))),
+      text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
+      responseTable(alert, reach, memberOrder));
+    patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse());
+    detailsForm.hidden = readOnlyReason() !== null;
+    patch(sidebar, deliverySection(alert, reach), historySection(alert, history),
+      detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators));
   }
 
-  function ourAnswer() {
-    const { acknowledged } = alert.responses[own()] ?? {};
-    if (!acknowledged && isWaiting(alert)) {
-      return h('p', h('b', 'Nobody here has acknowledged it.'),
-        !whyNot() && [' Press ', key('a'), ' ', key('Enter'), '.']);
+  function ownResponse() {
+    const { acknowledged } = alert.responses[ownMember()] ?? {};
+    if (!acknowledged && isUnacknowledged(alert)) {
+      return h('p', h('b', t('alert.unacknowledged')),
+        !readOnlyReason() && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })]);
     }
-    return h('p', labelled(stepOf(cellOf(alert, own()))),
-      acknowledged && h('small', ` ${clock(acknowledged.at)} by ${acknowledged.by}`));
+    return h('p', statusBadge(displayStatus(progressOf(alert, ownMember()))), acknowledged
+      && h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })));
   }
 
-  /** Takes the alert for whoever is signed in, or lets go of it. */
-  async function claim(method, path, options) {
+  async function changeAssignment(method, path, options) {
     try {
-      await ask(method, path, options);
+      await request(method, path, options);
     } catch (error) {
       toast(error.message);
     }
     await loadClaims().catch(() => null);
-    if (!isClosed) draw();
+    if (!isClosed) render();
   }
 
-  async function settle(field, value) {
+  async function resolveConflict(field, value) {
     try {
-      await ask('PATCH', `/alerts/${id}`, { body: { [field]: value }, headers: { 'If-Match': etag } });
-      toast(`${capital(field)} settled`);
+      await request('PATCH', `/alerts/${id}`, { body: { [field]: value }, headers: { 'If-Match': etag } });
+      toast(t('conflicts.resolved', { field: label('field', field) }));
     } catch (error) {
-      toast(error.status === 412 ? 'The alert changed while you looked at it. Look again, then choose.'
-        : error.message);
+      toast(error.status === 412 ? t('conflicts.stale') : error.message);
     }
     load();
   }
 
-  async function showAll() {
-    indicators = await all(`/alerts/${id}/indicators`);
-    draw();
+  async function loadAllIndicators() {
+    indicators = await fetchAll(`/alerts/${id}/indicators`);
+    render();
   }
 
-  /** Opens the next alert in the order of the board. */
-  function step(by) {
+  /** Opens the alert that is `offset` rows away in board order. */
+  function openAdjacent(offset) {
     const alerts = [...state.alerts.values()].sort(bySeverityAndAge);
-    const next = alerts[alerts.findIndex(other => other.id === id) + by];
+    const next = alerts[alerts.findIndex(other => other.id === id) + offset];
     if (next) location.hash = `#/alert/${next.id}`;
   }
 
-  function update(news) {
-    const isComing = reach?.members.some(({ member, holds }) => !holds && !isAway(member));
-    if (news.alerts.has(id) || news.arrived.has(id) || !etag || (news.isReach && isComing)) load();
-    else if (news.isStatus) draw();
+  function update(changes) {
+    const isDelivering = reach?.members.some(({ member, holds }) => !holds && !isUnreachable(member));
+    if (changes.alerts.has(id) || changes.arrived.has(id) || !etag || (changes.isReach && isDelivering)) load();
+    else if (changes.isStatus) render();
   }
 
-  function openSayMore() {
-    if (whyNot()) return toast(whyNot());
-    say.open = true;
-    say.querySelector('textarea').focus();
+  function openDetailsForm() {
+    if (readOnlyReason()) return toast(readOnlyReason());
+    detailsForm.open = true;
+    detailsForm.querySelector('textarea').focus();
   }
 
-  function openUpdate() {
+  function openEditor() {
     if (canWrite()) location.hash = `#/alert/${id}/update`;
-    else toast(whyNot() ?? `Only ${alert?.writers.join(', ')} may change it. Your answer is a`);
+    else toast(readOnlyReason() ?? t('alert.editForbidden', { members: formatList(alert?.writers ?? []) }));
   }
 
-  draw();
+  render();
   load();
   return {
-    get title() { return alert ? textOf(alert).title : 'Alert'; },
+    get title() { return alert ? textOf(alert).title : t('alert.title'); },
     tab: '#/board',
-    keys: { a: () => { if (alert) acts.answer(); }, m: () => (whyNot() ? toast(whyNot()) : acts.take()), r: openSayMore, u: openUpdate, j: () => step(1),
-      k: () => step(-1) },
+    keys: {
+      a: () => { if (alert) actions.respond(); },
+      m: () => (readOnlyReason() ? toast(readOnlyReason()) : actions.assign()),
+      r: openDetailsForm,
+      u: openEditor,
+      j: () => openAdjacent(1),
+      k: () => openAdjacent(-1),
+    },
     update,
-    tick: draw,
+    tick: render,
     close: () => { isClosed = true; },
   };
 }

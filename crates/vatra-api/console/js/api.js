@@ -1,45 +1,46 @@
-// Requests to the node. The token goes into a header, never into an address.
+// HTTP client for the node's API. The token is sent in a header, never in a URL.
 
+import { t } from './i18n.js';
 import { setClock } from './time.js';
 
 const ROOT = '/api/v1';
-/** The node answers within 30 s, if only to say that it cannot. */
-const ANSWER_MS_MAX = 35000;
-/** A stream says something every 5 s, also when nothing happens. */
-const SILENCE_MS_MAX = 12000;
+/** Longer than the node's own request timeout of 30 s. */
+const REQUEST_TIMEOUT_MS = 35000;
+/** The node sends a heartbeat on an idle stream every 5 s. */
+const STREAM_TIMEOUT_MS = 12000;
 
 let token = null;
-let onRejected = () => {};
+let onUnauthorized = () => {};
 
-/** From now on requests carry this token; `rejected` runs when the node does not take it (any more). */
-export function authorize(value, rejected = () => {}) {
+/** Sets the token for later requests. `onRejected` runs when the node rejects it with status 401. */
+export function authorize(value, onRejected = () => {}) {
   token = value;
-  onRejected = rejected;
+  onUnauthorized = onRejected;
 }
 
-/** The node said no. Unless it says otherwise, nothing was changed. */
-export class Refusal extends Error {
+/** The node rejected the request. Nothing was changed unless the message says otherwise. */
+export class ApiError extends Error {
   constructor(response, problem) {
-    super([problem.detail ?? `The node answered ${response.status}`,
-      problem.remedy].filter(Boolean).map(sentence).join(' '));
+    const detail = problem.detail ?? t('error.http', { status: response.status });
+    super([detail, problem.remedy].filter(Boolean).map(toSentence).join(' '));
     this.status = response.status;
-    /** `countries[0]` is about `countries`. */
+    /** The top-level field that is invalid: `countries` for `countries[0]`. */
     this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
-    /** With 412: the record as it is now, and its version. */
+    /** For status 412: the current record and its ETag. */
     this.current = problem.current ?? null;
     this.etag = response.headers.get('etag');
   }
 }
 
-/** Nobody answered, so it is not known whether the request was taken. */
-export class Silence extends Error {
-  constructor() { super('The node does not answer.'); }
+/** No response arrived, so the request may or may not have been applied. */
+export class NetworkError extends Error {
+  constructor() { super(t('error.noResponse')); }
 }
 
-const sentence = text => `${text.replace(/^./, letter => letter.toUpperCase())}${/[.!?]$/.test(text) ? '' : '.'}`;
+const toSentence = text => `${text.replace(/^./, letter => letter.toUpperCase())}${/[.!?]$/.test(text) ? '' : '.'}`;
 
-async function request(method, path, { body, headers = {}, signal, root = ROOT }) {
-  const sent = token;
+async function send(method, path, { body, headers = {}, signal, root = ROOT }) {
+  const sentToken = token;
   let response;
   try {
     response = await fetch(root + path, {
@@ -49,66 +50,66 @@ async function request(method, path, { body, headers = {}, signal, root = ROOT }
       body: body && JSON.stringify(body),
     });
   } catch {
-    throw new Silence();
+    throw new NetworkError();
   }
   if (response.ok) return response;
   const problem = await response.json().catch(() => null);
-  // A proxy answers for a node that is gone, but it knows no problem documents.
-  if (!problem && response.status >= 502) throw new Silence();
-  // An answer to a token that was given up meanwhile ends no sign-in.
-  if (response.status === 401 && sent !== null && sent === token) onRejected();
-  throw new Refusal(response, problem ?? {});
+  // A gateway error without a problem document comes from a proxy that cannot reach the node.
+  if (!problem && response.status >= 502) throw new NetworkError();
+  // A late 401 for a previous token must not end the current session.
+  if (response.status === 401 && sentToken !== null && sentToken === token) onUnauthorized();
+  throw new ApiError(response, problem ?? {});
 }
 
-/** One request: `{ data, etag }`, or a `Refusal`, or `Silence`. */
-export async function ask(method, path, { wait = ANSWER_MS_MAX, ...options } = {}) {
-  const response = await request(method, path, { ...options, signal: AbortSignal.timeout(wait) });
+/** Sends a request and returns `{ data, etag }`. Throws `ApiError` or `NetworkError`. */
+export async function request(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ...options } = {}) {
+  const response = await send(method, path, { ...options, signal: AbortSignal.timeout(timeoutMs) });
   setClock(Date.parse(response.headers.get('date')));
   try {
     return { data: await response.json(), etag: response.headers.get('etag') };
   } catch {
-    throw new Silence();
+    throw new NetworkError();
   }
 }
 
-/** The pages of a list, one after the other. */
-export async function* pages(path) {
+/** Yields the pages of a paginated list. */
+export async function* fetchPages(path) {
   let cursor = null;
   do {
-    const { data } = await ask('GET', cursor === null ? path
+    const { data } = await request('GET', cursor === null ? path
       : `${path}${path.includes('?') ? '&' : '?'}cursor=${encodeURIComponent(cursor)}`);
     yield data;
     cursor = data.next ?? null;
   } while (cursor !== null);
 }
 
-/** All items of a list. */
-export async function all(path) {
+/** Returns all items of a paginated list. */
+export async function fetchAll(path) {
   const items = [];
-  for await (const page of pages(path)) items.push(...page.items);
+  for await (const page of fetchPages(path)) items.push(...page.items);
   return items;
 }
 
-/** The events of a stream until it ends or falls silent. An `EventSource` cannot send a token; `fetch` can. */
-export async function* events(query, signal) {
-  const silence = new AbortController();
-  let timer = setTimeout(() => silence.abort(), SILENCE_MS_MAX);
+/** Yields events until the stream ends or times out. Uses `fetch` because `EventSource` cannot send a token. */
+export async function* streamEvents(query, signal) {
+  const timeout = new AbortController();
+  let timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
   try {
-    const response = await request('GET', `/stream.ndjson?${query}`,
-      { signal: AbortSignal.any([signal, silence.signal]) });
+    const response = await send('GET', `/stream.ndjson?${query}`,
+      { signal: AbortSignal.any([signal, timeout.signal]) });
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    let rest = '';
+    let partialLine = '';
     for (;;) {
       const { done, value } = await reader.read().catch(() => ({ done: true }));
       if (done) return;
       clearTimeout(timer);
-      timer = setTimeout(() => silence.abort(), SILENCE_MS_MAX);
-      const lines = (rest + value).split('\n');
-      rest = lines.pop();
+      timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
+      const lines = (partialLine + value).split('\n');
+      partialLine = lines.pop();
       for (const line of lines) if (line) yield JSON.parse(line);
     }
   } finally {
     clearTimeout(timer);
-    silence.abort();
+    timeout.abort();
   }
 }

@@ -1,20 +1,23 @@
-// The frame around the views: sign-in, header, keys, addresses.
+// The application shell: sign-in, header, keyboard shortcuts and routing.
 
-import state, { listen, waitingForUs } from './state.js';
-import { h, key, put, s } from './dom.js';
-import { clock, now, pad } from './time.js';
-import { save, saved } from './choices.js';
-import { toast } from './notice.js';
-import { Silence } from './api.js';
-import { dropToken, signIn, signInByCode, signOut, takeCode, tokenOfTab } from './session.js';
-import { alarmState, openAlarms, remind, sound, watchAlarm } from './alarm.js';
-import { drawConditions } from './conditions.js';
-import { openHelp } from './help.js';
-import { openBoard } from './board.js';
+import state, { subscribe, unacknowledgedFlashAlerts } from './state.js';
+import { h, kbd, setChildren, svg } from './dom.js';
+import { alarmState, openAlarmSettings, raiseAlarm, remind, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
+import { NetworkError } from './api.js';
+import { openBoard } from './board.js';
 import { openForm } from './form.js';
+import { openHelp } from './help.js';
+import { label, rich, t } from './i18n.js';
+import { tlpText } from './icons.js';
 import { openMesh } from './mesh.js';
+import { LOCALE } from './messages.js';
+import { getPreference, setPreference } from './preferences.js';
 import { openRoster } from './roster.js';
+import { expireSession, savedToken, signIn, signInWithCode, signOut, takeLoginCode } from './session.js';
+import { renderStatusBar } from './status-bar.js';
+import { formatTime, now, pad } from './time.js';
+import { toast } from './toast.js';
 
 const ROUTES = [
   [/^#\/alert\/(\w+)\/update$/, openForm],
@@ -24,86 +27,87 @@ const ROUTES = [
   [/^#\/roster$/, openRoster],
   [/^/, openBoard],
 ];
-const TABS = [['#/board', 'Board', '1'], ['#/mesh', 'Mesh', '2'], ['#/roster', 'Roster', '3']];
+const TABS = [['#/board', t('board.title'), '1'], ['#/mesh', t('mesh.title'), '2'], ['#/roster', t('roster.title'), '3']];
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
-const ALARMS = { off: 'Alarms off', on: 'Alarms on', asleep: 'Alarms sleep: press any key' };
 
 const main = document.getElementById('main');
 const bar = document.getElementById('bar');
-const clockText = h('time', { class: 'clock', title: 'The time at the node' });
-const themeButton = h('button', { id: 'theme', class: 'quiet', title: 'Dark, light or by the system', onclick: nextTheme });
-const alarmButton = h('button', { class: 'quiet', onclick: () => openAlarms(drawAlarm) });
-const search = h('input', { type: 'search', placeholder: 'Search', 'aria-label': 'Search in this view',
+const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
+const themeButton = h('button', { id: 'theme', class: 'quiet', title: t('app.themeTooltip'), onclick: nextTheme });
+const alarmButton = h('button', { class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
+const search = h('input', { type: 'search', placeholder: t('app.search'), 'aria-label': t('app.searchLabel'),
   autocomplete: 'off', spellcheck: 'false', oninput: () => view?.search?.(search.value) });
 
 /**
- * What a view gives back: `title`, `tab`, and where it has them `keys`, `search(text)` with what was `searched` before,
- * `update(news)`, `tick()` every half minute, `focus()` and `close()`.
+ * The current view. It has a `title` and a `tab`, and optionally `keys` (shortcuts), `search(text)`, `searchText` (the
+ * query to restore), `update(changes)`, `tick()` (called every 30 s), `focus()` and `close()`.
  */
 let view = null;
-let hasKeys = saved('keys') !== 'off';
+let hasShortcuts = getPreference('keys') !== 'off';
 
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
-  save('theme', theme);
-  put(themeButton, s('svg', { viewBox: '0 0 14 14', 'aria-hidden': 'true' }, s('circle', { cx: 7, cy: 7, r: 5.5 }),
-    s('path', { d: 'M7 1.5a5.5 5.5 0 0 1 0 11z' })), { auto: 'Auto', dark: 'Dark', light: 'Light' }[theme]);
+  setPreference('theme', theme);
+  setChildren(themeButton, svg('svg', { viewBox: '0 0 14 14', 'aria-hidden': 'true' }, svg('circle', { cx: 7, cy: 7, r: 5.5 }),
+    svg('path', { d: 'M7 1.5a5.5 5.5 0 0 1 0 11z' })), label('theme', theme));
 }
 
 function nextTheme() {
   setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
 }
 
-function drawAlarm() {
+function renderAlarmButton() {
   alarmButton.className = `quiet ${alarmState()}`;
-  put(alarmButton, ALARMS[alarmState()]);
+  setChildren(alarmButton, label('alarmState', alarmState()));
 }
 
-function drawBar() {
+function renderHeader() {
   const { me, status } = state;
-  put(bar,
-    h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: 'Vatra' }),
+  setChildren(bar,
+    h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: t('app.name') }),
       h('b', status.name)),
-    h('nav', { 'aria-label': 'Views' },
-      TABS.map(([href, name, digit]) => h('a', { href, title: `Key ${digit}` }, name))),
-    h('span', { class: 'search' }, search, key('/')),
+    h('nav', { 'aria-label': t('app.navigation') },
+      TABS.map(([href, name, digit]) => h('a', { href, title: t('app.shortcut', { key: digit }) }, name))),
+    h('span', { class: 'search' }, search, kbd('/')),
     h('span', { class: 'grow' }), clockText,
-    h('span', { class: 'me', title: `Reads up to TLP:${me.clearance.toUpperCase()}` }, me.name,
-      me.name !== me.role && h('b', me.role)),
+    h('span', { class: 'me', title: t('app.clearance', { tlp: tlpText(me.clearance) }) }, me.name,
+      me.name !== me.role && h('b', label('role', me.role))),
     alarmButton, themeButton,
-    h('button', { class: 'quiet', 'aria-label': 'Keys and marks', title: 'Keys and marks', onclick: showHelp }, '?'),
-    h('button', { class: 'quiet', onclick: () => { signOut(); drawLogin(); } }, 'Sign out'));
-  drawAlarm();
+    h('button', { class: 'quiet', 'aria-label': t('help.title'), title: t('help.title'), onclick: showHelp }, '?'),
+    h('button', { class: 'quiet', onclick: () => { signOut(); renderLogin(); } }, t('app.signOut')));
+  renderAlarmButton();
   tick();
 }
 
 function tick() {
   const at = new Date(now());
-  put(clockText, clock(at), h('small', `:${pad(at.getUTCSeconds())} UTC`));
+  setChildren(clockText, formatTime(at), h('small', t('app.clockSeconds', { seconds: pad(at.getUTCSeconds()) })));
 }
 
 function showHelp() {
-  openHelp(hasKeys, isOn => { hasKeys = isOn; save('keys', isOn ? 'on' : 'off'); });
+  openHelp(hasShortcuts, isOn => { hasShortcuts = isOn; setPreference('keys', isOn ? 'on' : 'off'); });
 }
 
-/** The tab tells how many urgent alerts wait, also while somebody looks elsewhere. */
-function nameTab() {
-  const count = waitingForUs().length;
-  document.title = `${count ? `(${count}) ` : ''}${view.title} · ${state.status.name}`;
+/** Updates the page title. It includes the number of unacknowledged flash alerts, which is visible from other tabs. */
+function updateTitle() {
+  const count = unacknowledgedFlashAlerts().length;
+  const node = state.status.name;
+  document.title = count ? t('app.pageTitleWithCount', { count, view: view.title, node })
+    : t('app.pageTitle', { view: view.title, node });
 }
 
-function go() {
+function route() {
   if (!state.me) return;
-  const [pattern, openView] = ROUTES.find(([route]) => route.test(location.hash));
+  const [pattern, openView] = ROUTES.find(([candidate]) => candidate.test(location.hash));
   view?.close?.();
   main.className = '';
   main.scrollTop = 0;
-  // Screen readers go on from the new view, not from a link that is gone.
+  // Move the focus, so that screen readers continue from the new view instead of a removed link.
   main.focus({ preventScroll: true });
   view = openView(main, location.hash.match(pattern)[1], search);
-  search.value = view.searched ?? '';
-  nameTab();
+  search.value = view.searchText ?? '';
+  updateTitle();
   for (const link of bar.querySelectorAll('nav a')) {
     if (view.tab === link.hash) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
@@ -111,53 +115,52 @@ function go() {
   view.focus?.();
 }
 
-function drawLogin(problem) {
+function renderLogin(problem) {
   view?.close?.();
   view = null;
   document.querySelector('dialog[open]')?.close();
-  document.title = 'Sign in · Vatra';
-  document.body.classList.remove('lost');
-  put(bar);
-  put(document.getElementById('conditions'));
+  document.title = t('login.pageTitle');
+  document.body.classList.remove('offline');
+  setChildren(bar);
+  setChildren(document.getElementById('status-bar'));
   const field = h('input', { id: 'token', type: 'password', autocomplete: 'off', required: true,
     'aria-describedby': 'token-help' });
-  const enter = event => { event.preventDefault(); open(signIn(field.value.trim(), onEnd)); };
+  const submit = event => { event.preventDefault(); open(signIn(field.value.trim(), onExpired)); };
   main.className = 'login';
-  put(main, h('form', { onsubmit: enter },
-    h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }), h('h1', 'Vatra'),
-    h('label', { for: 'token' }, 'Token of this node'), field,
+  setChildren(main, h('form', { onsubmit: submit },
+    h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }), h('h1', t('app.name')),
+    h('label', { for: 'token' }, t('login.token')), field,
     problem && h('p', { class: 'problem', role: 'alert' }, problem),
-    h('button', { class: 'primary' }, 'Sign in'),
-    h('p', { id: 'token-help' }, 'It stays in this tab. Sign out before somebody else sits here. ',
-      h('code', 'vatra console'), ' signs in without one.')));
+    h('button', { class: 'primary' }, t('login.submit')),
+    h('p', { id: 'token-help' }, rich('login.help', { command: h('code', 'vatra console') }))));
   field.focus();
 }
 
-function onEnd() {
-  dropToken();
-  drawLogin('The node no longer takes the token of this tab. Sign in again; what you were writing is kept.');
+function onExpired() {
+  expireSession();
+  renderLogin(t('login.expired'));
 }
 
-/** Waits for a sign-in, then shows the view of the address. */
+/** Waits for a sign-in to complete, then shows the view for the current URL. */
 async function open(signingIn) {
   try {
     await signingIn;
   } catch (error) {
-    drawLogin(error.message);
-    if (error instanceof Silence && tokenOfTab()) setTimeout(tryAgain, RETRY_MS);
+    renderLogin(error.message);
+    if (error instanceof NetworkError && savedToken()) setTimeout(retrySignIn, RETRY_MS);
     return;
   }
-  drawBar();
-  drawConditions();
-  go();
+  renderHeader();
+  renderStatusBar();
+  route();
 }
 
-/** After a reload the tab waits for its node, as it would have done without; unless somebody signs in by hand. */
-function tryAgain() {
-  if (!state.me && !main.querySelector('#token')?.value) open(signIn(tokenOfTab(), onEnd));
+/** Retries the saved token after a reload during an outage, unless the user has started to enter another. */
+function retrySignIn() {
+  if (!state.me && !main.querySelector('#token')?.value) open(signIn(savedToken(), onExpired));
 }
 
-const KEYS = {
+const SHORTCUTS = {
   1: () => { location.hash = '#/board'; },
   2: () => { location.hash = '#/mesh'; },
   3: () => { location.hash = '#/roster'; },
@@ -174,35 +177,37 @@ document.addEventListener('keydown', event => {
     if (event.key === 'Escape') { event.target.blur(); if (event.target === search) view?.focus?.(); }
     return;
   }
-  if (!hasKeys && event.key.length === 1) return;
-  const act = view?.keys?.[event.key] ?? KEYS[event.key];
-  if (!act) return;
+  if (!hasShortcuts && event.key.length === 1) return;
+  const handler = view?.keys?.[event.key] ?? SHORTCUTS[event.key];
+  if (!handler) return;
   event.preventDefault();
-  act();
+  handler();
 });
 
-listen(news => {
-  const fresh = [...news.arrived, ...news.urgent].map(id => state.alerts.get(id))
+subscribe(changes => {
+  const incoming = [...changes.arrived, ...changes.urgent].map(id => state.alerts.get(id))
     .filter(alert => alert && alert.owner !== state.me.member);
-  if (fresh.length) sound(fresh);
-  drawConditions();
-  if (news.isCharter) return go();
-  view?.update?.(news);
-  if (view) nameTab();
+  if (incoming.length) raiseAlarm(incoming);
+  renderStatusBar();
+  if (changes.isCharter) return route();
+  view?.update?.(changes);
+  if (view) updateTitle();
 });
-watchAlarm(drawAlarm);
+resumeAudioOnInput(renderAlarmButton);
 window.addEventListener('hashchange', () => {
-  const code = takeCode();
-  if (code) open(signInByCode(code, onEnd)); else go();
+  const code = takeLoginCode();
+  if (code) open(signInWithCode(code, onExpired)); else route();
 });
-// What fails unseen would leave a page that looks alive.
+// Report unexpected errors. Otherwise a broken page would appear to be working.
 window.addEventListener('unhandledrejection',
-  event => toast(event.reason?.message ?? 'Something failed. Reload the page.'));
+  event => toast(event.reason?.message ?? t('app.unexpectedError')));
 setInterval(() => { if (state.me) tick(); }, 1000);
-setInterval(() => { if (state.me) { drawConditions(); remind(); view?.tick?.(); } }, 30000);
+setInterval(() => { if (state.me) { renderStatusBar(); remind(); view?.tick?.(); } }, 30000);
 
-setTheme(saved('theme') ?? 'auto');
-const code = takeCode();
-if (code) open(signInByCode(code, onEnd));
-else if (tokenOfTab()) open(signIn(tokenOfTab(), onEnd));
-else drawLogin();
+document.documentElement.lang = LOCALE;
+setChildren(document.querySelector('.skip'), t('app.skipLink'));
+setTheme(getPreference('theme') ?? 'auto');
+const code = takeLoginCode();
+if (code) open(signInWithCode(code, onExpired));
+else if (savedToken()) open(signIn(savedToken(), onExpired));
+else renderLogin();

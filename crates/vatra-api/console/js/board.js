@@ -1,190 +1,201 @@
-// The board: what holds now, by severity and age, and how far each member is with it.
+// The board: active alerts by severity and age, with their status at each member.
 
-import state, { awaySince, bySeverityAndAge, isAway, isObserver, isWaiting, members, nameOf, own, standing,
-  whyNot } from './state.js';
-import { h, key, put, sr, sync } from './dom.js';
-import { clock, now } from './time.js';
-import { say } from './notice.js';
+import state, { bySeverityAndAge, connectionOf, isObserver, isUnacknowledged, isUnreachable, members, nameOf, ownMember,
+  readOnlyReason, unreachableLabel } from './state.js';
+import { h, kbd, patch, setChildren, srOnly } from './dom.js';
+import { openResponseDialog } from './alert-dialogs.js';
+import { alertRow, columnClass, describeCell, patchRow } from './board-row.js';
+import { SEVERITIES } from './enums.js';
+import { clearFilters, filters, isFiltered, matches, toolbar } from './filters.js';
+import { formatNumber, label, rich, t } from './i18n.js';
+import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 import { textOf } from './language.js';
-import { chosen, isFiltered, matches, showEverything, toolbar } from './filters.js';
-import { alertRow, amendRow, cellSentence, columnClass } from './row.js';
-import { longTable } from './longtable.js';
-import { openAnswer } from './answer.js';
-import { SEVERITIES, STEP_NAMES, capital, severityMark, stepMark, stepName } from './words.js';
+import { formatTime, now } from './time.js';
+import { announce } from './toast.js';
+import { virtualTable } from './virtual-table.js';
 
-/** After the hand has left the list, so long until arrivals are put in. */
-const HOLD_MS = 2500;
-/** So long a new alert is called new. */
-const FRESH_MS = 20000;
-// Heights in rem, as in style.css.
-const ROW = 3.15;
-const GROUP = 2.3;
-const HEAD = 2.7;
+/** Delay before new alerts are inserted, once the pointer and the focus have left the list. */
+const INSERT_DELAY_MS = 2500;
+/** How long an inserted alert is marked as new. */
+const NEW_BADGE_MS = 20000;
+// Heights in rem. They must match style.css.
+const ROW_REM = 3.15;
+const GROUP_REM = 2.3;
+const HEADER_REM = 2.7;
 
 const wide = matchMedia('(min-width: 1800px)');
-/** The row that was chosen last, by the id of its alert; coming back from an alert finds it again. */
+/** ID of the selected alert. It is kept here so that the selection survives a visit to another view. */
 let current = null;
 
 const legend = () => [
-  STEP_NAMES.map(step => [step === 'investigating' && h('i'), h('span', stepMark(step), stepName(step))]),
-  h('i'), h('span', h('span', { class: 'hatch swatch' }), 'out of reach, last known'),
+  MEMBER_STATUSES.map(status => [status === 'investigating' && h('i'),
+    h('span', statusIcon(status), statusLabel(status))]),
+  h('i'), h('span', h('span', { class: 'hatch swatch' }), t('member.unreachable')),
 ];
 
-/** `search` is the search field of the frame: whoever wants to see all empties it, too. */
+/** Opens the board. `search` is the search field in the header, which is cleared together with the filters. */
 export function openBoard(main, _, search) {
   const columns = members();
-  /** Alerts that have come while a hand was on the list. */
-  const waiting = new Set();
-  const fresh = new Set();
+  /** Alerts that arrived while the user was interacting with the list, and are not inserted yet. */
+  const deferred = new Set();
+  const recent = new Set();
   let isPointerInside = false;
-  let release = null;
-  let outlook = describeOutlook();
+  let insertTimer = null;
+  let connectivity = connectivityKey();
 
   const readout = h('p', { class: 'readout', 'aria-hidden': 'true' }, legend());
   const scroll = h('div', { class: 'scroll' });
   const empty = h('div', { class: 'empty' });
-  const arrivals = h('button', { hidden: true, onclick: () => admit() });
+  const arrivals = h('button', { hidden: true, onclick: () => insertDeferred() });
   const head = h('thead');
   const widths = h('colgroup');
-  const list = longTable(scroll, widths, head);
-  const tools = toolbar(arrivals, draw);
-  const board = h('section', { class: 'board' }, h('h1', { class: 'sr' }, 'Board'), tools.element, scroll, readout);
-  // The title keeps its room; what then is too wide scrolls.
+  const list = virtualTable(scroll, widths, head);
+  const tools = toolbar(arrivals, render);
+  const board = h('section', { class: 'board' }, h('h1', { class: 'sr' }, t('board.title')),
+    tools.element, scroll, readout);
+  // Reserve space for the title. With many members, the table scrolls horizontally.
   list.table.style.minWidth = `${40 + columns.length * 2.65}rem`;
   scroll.append(list.table, empty);
-  put(main, board);
+  setChildren(main, board);
 
-  /** How members can be reached shows in every row, but seldom changes. */
-  function describeOutlook() {
-    return [whyNot(), ...columns.map(member => isAway(member) && awaySince(member))].join();
+  /** Summarises the state that affects every row. All rows are rendered again only when this changes. */
+  function connectivityKey() {
+    return [readOnlyReason(), ...columns.map(member => isUnreachable(member) && unreachableLabel(member))].join();
   }
 
-  function drawHead() {
-    // Many columns out of reach have no room for the word; the line above says it once.
-    const isNarrow = columns.filter(isAway).length > 2;
+  function renderHead() {
+    // With many unreachable members, their columns stay narrow and show only the time.
+    const isNarrow = columns.filter(isUnreachable).length > 2;
     board.classList.toggle('narrow', isNarrow);
     const width = member => {
-      if (isAway(member) && !isNarrow) return 'off';
-      return member === own() ? 'own' : isObserver(member) ? 'observer' : 'other';
+      if (isUnreachable(member) && !isNarrow) return 'off';
+      return member === ownMember() ? 'own' : isObserver(member) ? 'observer' : 'other';
     };
     const note = member => {
-      const { behind, since } = standing(member);
-      if (isAway(member)) return h('small', sr('out of reach '), since && !isNarrow && 'since ', clock(since));
+      const { behind, since } = connectionOf(member);
+      if (isUnreachable(member)) {
+        const time = formatTime(since);
+        return h('small', h('span', { 'aria-hidden': 'true' }, since && !isNarrow ? t('member.since', { time }) : time),
+          srOnly(unreachableLabel(member)));
+      }
       return behind.entries > 0 && h('small', { class: 'late' }, `−${behind.entries}`);
     };
-    sync(widths, ['age', 'title', wide.matches && 'latest', ...columns.map(width)].filter(Boolean)
+    patch(widths, ['age', 'title', wide.matches && 'latest', ...columns.map(width)].filter(Boolean)
       .map(name => h('col', { class: name })));
-    sync(head, h('tr', h('th', { scope: 'col', class: 'age' }, 'Age'), h('th', { scope: 'col' }, 'Alert'),
-      wide.matches && h('th', { scope: 'col' }, 'Said last'),
+    patch(head, h('tr', h('th', { scope: 'col', class: 'age' }, t('board.age')),
+      h('th', { scope: 'col' }, t('board.alert')),
+      wide.matches && h('th', { scope: 'col' }, t('board.latestResponse')),
       columns.map(member => h('th', { scope: 'col', class: columnClass(member) },
         h('abbr', { title: nameOf(member) }, member), note(member)))));
   }
 
-  const buildRow = id => alertRow(id, columns, wide.matches, fresh.has(id));
+  const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id));
   const markRow = row => { row.classList.toggle('current', row.dataset.id === current); return row; };
   const groupRow = ([{ severity, exercise }], count) => h('tr', { class: exercise ? 'group exercise' : 'group' },
     h('th', { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
-      exercise ? h('span', `EXERCISE ${exercise.name}, not real`) : [severityMark(severity), h('span', capital(severity))],
-      h('i', count.toLocaleString('en'))));
+      exercise ? h('span', t('board.exerciseGroup', { name: exercise.name }))
+        : [severityIcon(severity), h('span', label('severity', severity))],
+      h('i', formatNumber(count))));
 
-  const admitted = () => [...state.alerts.values()].filter(alert => !waiting.has(alert.id));
+  const insertedAlerts = () => [...state.alerts.values()].filter(alert => !deferred.has(alert.id));
 
-  function lines() {
-    const alerts = admitted().filter(matches).sort(bySeverityAndAge);
+  function tableRows() {
+    const alerts = insertedAlerts().filter(matches).sort(bySeverityAndAge);
     const groupOf = alert => alert.exercise?.name ?? alert.severity;
     return [...new Set([...SEVERITIES, ...alerts.map(groupOf)])].flatMap(name => {
       const group = alerts.filter(alert => groupOf(alert) === name);
       if (!group.length) return [];
-      // The number is part of the id: the line is built anew when it changes.
-      const title = { id: `${name} ${group.length}`, height: GROUP, build: () => groupRow(group, group.length) };
-      return [title, ...group.map(({ id }) => ({ id, height: ROW, build: () => markRow(buildRow(id)) }))];
+      // The count is part of the ID, so that the heading is rebuilt when the count changes.
+      const title = { id: `${name} ${group.length}`, height: GROUP_REM, build: () => groupRow(group, group.length) };
+      return [title, ...group.map(({ id }) => ({ id, height: ROW_REM, build: () => markRow(buildRow(id)) }))];
     });
   }
 
-  /** Puts every alert in its place. */
-  function draw() {
-    drawHead();
-    list.show(lines());
-    list.table.hidden = list.lines().length === 0;
-    sync(empty, emptiness());
-    tools.draw(admitted());
+  /** Filters, sorts and renders the whole list. */
+  function render() {
+    renderHead();
+    list.setRows(tableRows());
+    list.table.hidden = list.rows().length === 0;
+    patch(empty, emptyState());
+    tools.render(insertedAlerts());
   }
 
-  function emptiness() {
-    if (state.isPartial) return h('p', 'More alerts are active than stand here: ', h('code', 'vatra alert list'), ' has all.');
+  function emptyState() {
+    if (state.isPartial) return h('p', rich('board.truncated', { command: h('code', 'vatra alert list') }));
     if (!list.table.hidden) return null;
-    if (!state.isLoaded) return h('p', 'Reading the alerts …');
-    const showAll = () => { showEverything(); search.value = ''; draw(); };
-    if (isFiltered()) return [h('p', 'No active alert matches.'), h('button', { onclick: showAll }, 'Show all')];
-    return [h('p', 'No active alerts.'),
-      h('p', `Everything up to ${clock(now())} is here, except from members out of reach.`)];
+    if (!state.isLoaded) return h('p', t('board.loading'));
+    const showAll = () => { clearFilters(); search.value = ''; render(); };
+    if (isFiltered()) return [h('p', t('board.noMatches')), h('button', { onclick: showAll }, t('board.clearFilters'))];
+    return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
   }
 
-  /** Brings rows up to date in their places. */
-  function refreshRows(ids = list.built.keys()) {
+  /** Updates rendered rows without moving them. */
+  function refreshRows(ids = list.rendered.keys()) {
     for (const id of ids) {
-      const row = list.built.get(id);
-      if (row?.dataset.id) { amendRow(row, buildRow(id)); markRow(row); }
+      const row = list.rendered.get(id);
+      if (row?.dataset.id) { patchRow(row, buildRow(id)); markRow(row); }
     }
   }
 
-  // Arrivals wait while somebody points at a row or has chosen one: nothing moves under a hand.
-  const isHeld = () => isPointerInside || scroll.contains(document.activeElement)
+  // Defer new alerts while the user points at or has focused a row, so that a click cannot hit the wrong alert.
+  const isInteracting = () => isPointerInside || scroll.contains(document.activeElement)
     || document.querySelector('dialog[open]') !== null;
 
-  function drawArrivals() {
-    const alerts = [...waiting].map(id => state.alerts.get(id)).sort(bySeverityAndAge);
+  function renderArrivals() {
+    const alerts = [...deferred].map(id => state.alerts.get(id)).sort(bySeverityAndAge);
     arrivals.hidden = alerts.length === 0;
     if (!alerts.length) return;
     const [{ severity, owner, exercise }] = alerts;
     arrivals.className = `arrivals ${exercise ? 'exercise' : severity}`;
-    put(arrivals, severityMark(severity), h('b', `${alerts.length} new`),
-      h('span', `${owner} ${textOf(alerts[0]).title}`), key('n'));
+    setChildren(arrivals, severityIcon(severity), h('b', t('board.newAlerts', { count: alerts.length })),
+      h('span', `${owner} ${textOf(alerts[0]).title}`), kbd('n'));
   }
 
-  /** Puts in what has waited. */
-  function admit() {
-    clearTimeout(release);
-    const ids = [...waiting];
-    waiting.clear();
+  /** Inserts the deferred alerts. */
+  function insertDeferred() {
+    clearTimeout(insertTimer);
+    const ids = [...deferred];
+    deferred.clear();
     if (ids.length) {
-      ids.forEach(id => fresh.add(id));
-      setTimeout(() => { ids.forEach(id => fresh.delete(id)); refreshRows(ids); }, FRESH_MS);
+      ids.forEach(id => recent.add(id));
+      setTimeout(() => { ids.forEach(id => recent.delete(id)); refreshRows(ids); }, NEW_BADGE_MS);
     }
-    drawArrivals();
-    draw();
+    renderArrivals();
+    render();
   }
 
-  function letGo() {
-    clearTimeout(release);
-    release = setTimeout(() => { if (!isHeld()) admit(); }, HOLD_MS);
+  function scheduleInsert() {
+    clearTimeout(insertTimer);
+    insertTimer = setTimeout(() => { if (!isInteracting()) insertDeferred(); }, INSERT_DELAY_MS);
   }
 
-  /** Tells screen readers of the gravest; urgent ones at once. */
-  function announce(ids) {
-    const alerts = ids.map(id => state.alerts.get(id)).filter(alert => alert && alert.owner !== own());
+  /** Announces the most severe new alert to screen readers. A flash alert interrupts the current speech. */
+  function announceArrivals(ids) {
+    const alerts = ids.map(id => state.alerts.get(id)).filter(alert => alert && alert.owner !== ownMember());
     if (!alerts.length) return;
     const [first, ...more] = alerts.sort(bySeverityAndAge);
-    const rest = more.length ? `, and ${more.length} more` : '';
-    const text = `New ${first.exercise ? 'exercise' : first.severity} alert from ${nameOf(first.owner)}: ${textOf(first).title}${rest}`;
-    say(text, first.class === 'flash' && !first.exercise);
+    const [member, { title }] = [nameOf(first.owner), textOf(first)];
+    const sentences = [first.exercise ? t('board.announceExercise', { member, title })
+      : t('board.announce', { member, severity: label('severity', first.severity), title })];
+    if (more.length) sentences.push(t('board.announceMore', { count: more.length }));
+    announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
   }
 
-  function update(news) {
-    for (const id of news.arrived) waiting.add(id);
-    for (const id of waiting) if (!state.alerts.has(id)) waiting.delete(id);
-    announce([...news.arrived]);
-    const before = outlook;
-    outlook = describeOutlook();
-    refreshRows(outlook === before && !news.isReloaded ? news.alerts : undefined);
-    if (!isHeld()) return admit();
-    drawHead();
-    drawArrivals();
-    tools.draw(admitted());
+  function update(changes) {
+    for (const id of changes.arrived) deferred.add(id);
+    for (const id of deferred) if (!state.alerts.has(id)) deferred.delete(id);
+    announceArrivals([...changes.arrived]);
+    const before = connectivity;
+    connectivity = connectivityKey();
+    refreshRows(connectivity === before && !changes.isReloaded ? changes.alerts : undefined);
+    if (!isInteracting()) return insertDeferred();
+    renderHead();
+    renderArrivals();
+    tools.render(insertedAlerts());
   }
 
-  const ids = () => list.lines().filter(line => line.height === ROW).map(line => line.id);
-  const focusRow = id => list.reveal(id, HEAD)?.querySelector('a').focus({ preventScroll: true });
+  const ids = () => list.rows().filter(row => row.height === ROW_REM).map(row => row.id);
+  const focusRow = id => list.reveal(id, HEADER_REM)?.querySelector('a').focus({ preventScroll: true });
   const focusCurrent = () => { if (current) focusRow(current); };
 
   function move(step) {
@@ -193,56 +204,56 @@ export function openBoard(main, _, search) {
     if (rows.length) focusRow(rows[at < 0 ? 0 : Math.min(rows.length - 1, Math.max(0, at + step))]);
   }
 
-  function choose(id) {
+  function select(id) {
     current = id;
-    for (const row of list.built.values()) if (row.dataset.id) markRow(row);
+    for (const row of list.rendered.values()) if (row.dataset.id) markRow(row);
   }
 
-  /** Answers the chosen alert, else the first that waits for us. */
-  function answer() {
+  /** Opens the response dialog for the selected alert, or else for the first unacknowledged one. */
+  function respond() {
     const alerts = ids().map(id => state.alerts.get(id)).filter(Boolean);
-    openAnswer(state.alerts.get(current) ?? alerts.find(isWaiting) ?? alerts[0], focusCurrent);
+    openResponseDialog(state.alerts.get(current) ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
   }
 
-  let told = null;
-  function tellCell(target) {
-    if (target === told) return;
-    told = target;
+  let describedCell = null;
+  function showCellDetails(target) {
+    if (target === describedCell) return;
+    describedCell = target;
     const alert = target && state.alerts.get(target.closest('tr').dataset.id);
-    put(readout, alert ? cellSentence(alert, target.dataset.member) : legend());
+    setChildren(readout, alert ? describeCell(alert, target.dataset.member) : legend());
   }
 
-  function press(event) {
+  function onClick(event) {
     const id = event.target.closest('tr[data-id]')?.dataset.id;
     if (!id || event.target.closest('a')) return;
-    if (!event.target.closest('.ask')) { location.hash = `#/alert/${id}`; return; }
-    choose(id);
-    answer();
+    if (!event.target.closest('.ack')) { location.hash = `#/alert/${id}`; return; }
+    select(id);
+    respond();
   }
 
-  const changeWidth = () => { refreshRows(); draw(); };
-  scroll.addEventListener('focusin', event => choose(event.target.closest('tr')?.dataset.id ?? current));
-  scroll.addEventListener('focusout', letGo);
+  const onWidthChange = () => { refreshRows(); render(); };
+  scroll.addEventListener('focusin', event => select(event.target.closest('tr')?.dataset.id ?? current));
+  scroll.addEventListener('focusout', scheduleInsert);
   scroll.addEventListener('pointerenter', () => { isPointerInside = true; });
-  scroll.addEventListener('pointerleave', () => { isPointerInside = false; tellCell(null); letGo(); });
-  scroll.addEventListener('pointermove', event => tellCell(event.target.closest('td.cell')));
-  scroll.addEventListener('click', press);
-  wide.addEventListener('change', changeWidth);
-  draw();
+  scroll.addEventListener('pointerleave', () => { isPointerInside = false; showCellDetails(null); scheduleInsert(); });
+  scroll.addEventListener('pointermove', event => showCellDetails(event.target.closest('td.cell')));
+  scroll.addEventListener('click', onClick);
+  wide.addEventListener('change', onWidthChange);
+  render();
 
   return {
-    title: 'Board',
+    title: t('board.title'),
     tab: '#/board',
     keys: {
-      j: () => move(1), k: () => move(-1), ArrowDown: () => move(1), ArrowUp: () => move(-1), a: answer,
-      n: () => { admit(); focusCurrent(); },
-      Escape: () => { document.activeElement.blur(); choose(null); },
+      j: () => move(1), k: () => move(-1), ArrowDown: () => move(1), ArrowUp: () => move(-1), a: respond,
+      n: () => { insertDeferred(); focusCurrent(); },
+      Escape: () => { document.activeElement.blur(); select(null); },
     },
-    searched: chosen.text,
-    search: text => { chosen.text = text.trim().toLowerCase(); draw(); },
+    searchText: filters.text,
+    search: text => { filters.text = text.trim().toLowerCase(); render(); },
     update,
     tick: () => refreshRows(),
     focus: focusCurrent,
-    close: () => { clearTimeout(release); wide.removeEventListener('change', changeWidth); list.close(); },
+    close: () => { clearTimeout(insertTimer); wide.removeEventListener('change', onWidthChange); list.close(); },
   };
 }

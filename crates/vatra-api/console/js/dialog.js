@@ -1,15 +1,15 @@
-// Dialogs, and the place in them and in forms where a refusal is told.
+// Modal dialogs, and the error line used in dialogs and forms.
 
 import { h } from './dom.js';
 
-/** Shows a dialog that is gone when it is closed; `after` runs then. */
-export function openDialog(props, children, after) {
-  const close = () => { dialog.remove(); after?.(); };
+/** Shows a modal dialog. When it closes, it is removed from the document and `onClose` runs. */
+export function openDialog(props, children, onClose) {
+  const close = () => { dialog.remove(); onClose?.(); };
   const dialog = h('dialog', { ...props, onclose: close }, children);
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
 }
 
-/** An empty line that screen readers tell at once when something is put into it. */
-export const problemLine = () => h('p', { class: 'problem', role: 'alert' });
+/** Creates an empty live region. Screen readers announce an error as soon as it is inserted. */
+export const errorLine = () => h('p', { class: 'problem', role: 'alert' });

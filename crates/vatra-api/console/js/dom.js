@@ -1,11 +1,11 @@
-// Elements. Text of alerts comes from other states: it only ever becomes text nodes, never markup.
+// DOM construction and patching. Alert text is untrusted: it only ever becomes text nodes, never markup.
 
-const SVG = 'http://www.w3.org/2000/svg';
+const SVG_NAMESPACE = 'http://www.w3.org/2000/svg';
 
-const flat = children => children.flat(Infinity).filter(child => child !== null && child !== undefined
-  && child !== false);
+const flatten = children => children.flat(Infinity)
+  .filter(child => child !== null && child !== undefined && child !== false);
 
-function make(element, first, rest) {
+function build(element, first, rest) {
   const hasProps = first?.constructor === Object;
   for (const [name, value] of Object.entries(hasProps ? first : {})) {
     if (value === undefined || value === null || value === false) continue;
@@ -13,67 +13,71 @@ function make(element, first, rest) {
     else if (name in element && typeof value !== 'string' && typeof value !== 'number') element[name] = value;
     else element.setAttribute(name, value === true ? '' : value);
   }
-  element.append(...flat(hasProps ? rest : [first, ...rest]));
+  element.append(...flatten(hasProps ? rest : [first, ...rest]));
   return element;
 }
 
-/** An HTML element: `h('a', { href: '#', class: 'x' }, 'text', otherElement)` or `h('b', 'text')`. */
-export const h = (tag, first, ...rest) => make(document.createElement(tag), first, rest);
+/** Creates an HTML element: `h('a', { href: '#', class: 'x' }, text, otherElement)` or `h('b', text)`. */
+export const h = (tag, first, ...rest) => build(document.createElement(tag), first, rest);
 
-/** The same for SVG. */
-export const s = (tag, first, ...rest) => make(document.createElementNS(SVG, tag), first, rest);
+/** Creates an SVG element. Takes the same arguments as `h`. */
+export const svg = (tag, first, ...rest) => build(document.createElementNS(SVG_NAMESPACE, tag), first, rest);
 
-/** Puts these children in the place of those that are there. */
-export const put = (element, ...children) => element.replaceChildren(...flat(children));
+/** Replaces all children of `element`. */
+export const setChildren = (element, ...children) => element.replaceChildren(...flatten(children));
 
-// Elements with listeners or a state of their own: they are kept whole or replaced whole.
-const ACTING = 'a, button, input, select, textarea, form, details, svg';
+/** Puts `separator` between independent labels or sentences, skipping the absent ones. */
+export const separated = (separator, ...items) => items.filter(Boolean)
+  .map((item, index) => [index > 0 && separator, item]);
 
-const isShell = (old, next) => old instanceof Element && next instanceof Element && !old.matches(ACTING)
+// Elements with listeners or internal state. `patch` keeps or replaces them as a whole.
+const STATEFUL = 'a, button, input, select, textarea, form, details, svg';
+
+const isSameContainer = (old, next) => old instanceof Element && next instanceof Element && !old.matches(STATEFUL)
   && old.cloneNode(false).isEqualNode(next.cloneNode(false));
 
 /**
- * Brings the children up to date and leaves alone what looks the same: there the focus, open parts and a press that is
- * half done survive. Listeners of what stays are the old ones, so they must read the state when they run. An element
- * that the caller keeps must keep its place among the children, too.
+ * Updates the children of `element` by diffing. Unchanged nodes are kept, which preserves focus, open sections and
+ * clicks in progress. Kept nodes retain their old listeners, so listeners must read the state when they run. An
+ * element that the caller reuses must stay at the same index.
  */
-export function sync(element, ...children) {
-  const next = flat(children).map(child => (child instanceof Node ? child : new Text(child)));
+export function patch(element, ...children) {
+  const next = flatten(children).map(child => (child instanceof Node ? child : new Text(child)));
   next.forEach((child, index) => {
     const old = element.childNodes[index];
     if (!old) element.append(child);
     else if (old === child || old.isEqualNode(child)) return;
-    else if (isShell(old, child)) sync(old, ...child.childNodes);
+    else if (isSameContainer(old, child)) patch(old, ...child.childNodes);
     else old.replaceWith(child);
   });
   while (element.childNodes.length > next.length) element.lastChild.remove();
 }
 
-/** Makes exactly these elements the children, in this order, without taking out those that stay. */
-export function arrange(element, children) {
+/** Sets the child elements and their order, without detaching the ones that stay. */
+export function reorder(element, children) {
   const wanted = new Set(children);
   for (const child of [...element.children]) if (!wanted.has(child)) child.remove();
-  let place = element.firstElementChild;
+  let cursor = element.firstElementChild;
   for (const child of children) {
-    if (child === place) place = place.nextElementSibling;
-    else element.insertBefore(child, place);
+    if (child === cursor) cursor = cursor.nextElementSibling;
+    else element.insertBefore(child, cursor);
   }
 }
 
-/** Text for screen readers only. */
-export const sr = text => h('span', { class: 'sr' }, text);
+/** Creates text that only screen readers present. */
+export const srOnly = text => h('span', { class: 'sr' }, text);
 
-/** A key as it is printed on the keyboard. */
-export const key = text => h('kbd', text);
+/** Renders a keyboard key. */
+export const kbd = text => h('kbd', text);
 
-/** A line in which backticks mark code. */
-export const code = line => line.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
+/** Renders a line in which backticks delimit code. */
+export const inlineCode = line => line.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
 
-/** The few marks of Markdown that alerts need: paragraphs, lists, code. Links stay text: nobody clicks by mistake. */
-export function prose(text) {
+/** Renders a Markdown subset: paragraphs, lists and inline code. Links stay plain text, as they may be malicious. */
+export function markdown(text) {
   return (text ?? '').split(/\n{2,}/).map(block => {
     const lines = block.split('\n');
-    if (lines.every(line => /^[-*] /.test(line))) return h('ul', lines.map(line => h('li', code(line.slice(2)))));
-    return h('p', code(lines.join(' ')));
+    const isList = lines.every(line => /^[-*] /.test(line));
+    return isList ? h('ul', lines.map(line => h('li', inlineCode(line.slice(2))))) : h('p', inlineCode(lines.join(' ')));
   });
 }

@@ -1,62 +1,69 @@
-// Drills: cutting this node's links on purpose, and healing them.
+// Drill controls: cut this node's links deliberately, and restore them.
 
-import state, { may, members, own } from './state.js';
-import { h, sync } from './dom.js';
-import { ask } from './api.js';
-import { refreshStatus } from './feed.js';
-import { toast } from './notice.js';
-import { clock } from './time.js';
-import { counted } from './words.js';
+import state, { hasRole, otherMembers } from './state.js';
+import { h, patch } from './dom.js';
+import { request } from './api.js';
+import { formatList, t } from './i18n.js';
+import { refreshStatus } from './live-updates.js';
+import { formatTime } from './time.js';
+import { toast } from './toast.js';
 
-const DURATIONS = [[300, '5 minutes'], [900, '15 minutes'], [3600, '1 hour']];
+const DURATIONS = [
+  [300, t('drill.minutes', { count: 5 })],
+  [900, t('drill.minutes', { count: 15 })],
+  [3600, t('drill.hours', { count: 1 })],
+];
 
-async function change(path, body, done) {
+async function changeLinks(path, body, successMessage) {
   try {
-    await ask('POST', path, { body });
-    toast(done);
+    await request('POST', path, { body });
+    toast(successMessage);
   } catch (error) {
     toast(error.message);
   }
   await refreshStatus();
 }
 
-const heal = () => change('/links/heal', undefined, 'Healed. What is missing is on its way.');
+const heal = () => changeLinks('/links/heal', undefined, t('drill.ended'));
 
 function start(event) {
   event.preventDefault();
   const data = new FormData(event.target);
-  const chosen = data.getAll('member');
-  if (!chosen.length) return toast('Choose whom to cut off');
-  const cut = { members: chosen, seconds: Number(data.get('seconds')), reason: data.get('reason') };
-  change('/links/cut', cut, `Cut from ${counted(chosen.length, 'member')}`);
+  const selected = data.getAll('member');
+  if (!selected.length) return toast(t('drill.membersRequired'));
+  const cut = { members: selected, seconds: Number(data.get('seconds')), reason: data.get('reason') };
+  changeLinks('/links/cut', cut, t('drill.started', { count: selected.length }));
 }
 
-/** `draw()` is for when the status has changed. The form is made once, so that news leave alone what is typed. */
-export function drills() {
+/** Creates the controls. Call `render()` when the status changes. The form is built once, to preserve its input. */
+export function drillControls() {
   const running = h('section', { class: 'drill' });
-  const others = members().filter(member => member !== own());
-  const form = h('form', { class: 'drill', onsubmit: start }, h('h2', 'Drill: cut this node off'),
-    h('div', { class: 'several', role: 'group', 'aria-label': 'Members to cut off' },
+  const others = otherMembers();
+  const form = h('form', { class: 'drill', onsubmit: start }, h('h2', t('drill.title')),
+    h('div', { class: 'checkboxes', role: 'group', 'aria-label': t('drill.members') },
       others.map(member => h('label', h('input', { type: 'checkbox', name: 'member', value: member }), member))),
     h('p', { class: 'row' },
-      h('select', { name: 'seconds', 'aria-label': 'For how long' },
+      h('select', { name: 'seconds', 'aria-label': t('drill.duration') },
         DURATIONS.map(([value, name]) => h('option', { value }, name))),
-      h('input', { name: 'reason', 'aria-label': 'Reason', placeholder: 'Reason, shown in the status', required: true, maxlength: 256 }),
-      h('button', 'Start')),
-    h('p', { class: 'hint' }, 'Alerts go on being taken here. It ends by itself.'));
+      h('input', { name: 'reason', 'aria-label': t('common.reason'), placeholder: t('drill.reasonPlaceholder'),
+        required: true, maxlength: 256 }),
+      h('button', t('drill.start'))),
+    h('p', { class: 'hint' }, t('drill.hint')));
 
-  function draw() {
+  function render() {
     const [cut] = state.status.cuts;
-    form.hidden = Boolean(cut) || !may('operator');
+    form.hidden = Boolean(cut) || !hasRole('operator');
     if (!cut) {
-      return sync(running, !may('operator') && h('p', { class: 'hint' }, 'Cutting links for a drill needs the role operator.'));
+      return patch(running, !hasRole('operator') && h('p', { class: 'hint' }, t('drill.forbidden')));
     }
-    const from = cut.members.join(', ') || 'all members';
-    sync(running, h('h2', 'Drill under way'),
-      h('p', `This node is cut from ${from} until ${clock(cut.until)}, by ${cut.by}: ${cut.reason}`),
-      may('operator') && h('button', { class: 'primary', onclick: heal }, 'Heal now'));
+    const { members, by: name, reason } = cut;
+    const time = formatTime(cut.until);
+    patch(running, h('h2', t('drill.running')),
+      h('p', members.length ? t('drill.status', { members: formatList(members), time, name, reason })
+        : t('drill.statusAll', { time, name, reason })),
+      hasRole('operator') && h('button', { class: 'primary', onclick: heal }, t('drill.end')));
   }
 
-  draw();
-  return { element: h('div', running, form), draw };
+  render();
+  return { element: h('div', running, form), render };
 }

@@ -1,65 +1,91 @@
-// Controls of the publishing form. Each stands in a line that a refusal of its field can point at.
+// Form controls for alert fields, inline validation errors, and the display of field values.
 
 import { h } from './dom.js';
-import { plain } from './words.js';
+import { label, t } from './i18n.js';
+import { tlpText } from './icons.js';
 
-const lineOf = (tag, field, label, control) =>
-  h(tag, { class: 'line', 'data-field': field }, h('span', label), h('div', control));
+/** Label functions for the fields that have enum values. */
+export const VALUE_LABELS = {
+  actions: value => label('action', value),
+  certainty: value => label('certainty', value),
+  class: value => label('class', value),
+  kind: value => label('kind', value),
+  sectors: value => label('sector', value),
+  severity: value => label('severity', value),
+  status: value => label('alertStatus', value),
+  tlp: tlpText,
+  urgency: value => label('urgency', value),
+};
 
-/** Makes controls for `values`; `write(field, value)` takes what is entered. */
-export function controls(values, write) {
+/** Formats one value of an alert field as text. */
+export function fieldValueLabel(field, value) {
+  if (value === null || value === undefined) return t('common.emptyValue');
+  if (/^\d{4}-\d\d-\d\dT/.test(value)) return t('time.utc', { time: value.slice(0, 16).replace('T', ' ') });
+  return (VALUE_LABELS[field] ?? String)(value);
+}
+
+const fieldRow = (tag, field, caption, control) =>
+  h(tag, { class: 'line', 'data-field': field }, h('span', caption), h('div', control));
+
+/** Returns constructors for controls that show `values` and call `onInput(field, value)` when edited. */
+export function controls(values, onInput) {
   const radio = (field, value, disabled) => h('input', {
-    type: 'radio', name: field, value, checked: values[field] === value, disabled, onchange: () => write(field, value),
+    type: 'radio', name: field, value, checked: values[field] === value, disabled, onchange: () => onInput(field, value),
   });
-  const box = (field, value) => h('input', { type: 'checkbox', name: field, value,
-    checked: values[field].includes(value), onchange: event => {
-    const others = values[field].filter(item => item !== value);
-    write(field, event.target.checked ? [...others, value] : others);
-  } });
+  const checkbox = (field, value) => h('input', {
+    type: 'checkbox', name: field, value, checked: values[field].includes(value),
+    onchange: event => {
+      const others = values[field].filter(item => item !== value);
+      onInput(field, event.target.checked ? [...others, value] : others);
+    },
+  });
   return {
-    text: (field, label, props) => lineOf('label', field, label,
-      h('input', { name: field, value: values[field], oninput: event => write(field, event.target.value), ...props })),
+    text: (field, caption, props) => fieldRow('label', field, caption,
+      h('input', { name: field, value: values[field], oninput: event => onInput(field, event.target.value), ...props })),
 
-    longText: (field, label, rows) => lineOf('label', field, label,
-      h('textarea', { name: field, rows, oninput: event => write(field, event.target.value) }, values[field])),
+    textArea: (field, caption, rows) => fieldRow('label', field, caption,
+      h('textarea', { name: field, rows, oninput: event => onInput(field, event.target.value) }, values[field])),
 
-    /** Words between commas; `read` puts each into its usual form. */
-    words: (field, label, placeholder, read = word => word) => lineOf('label', field, label, h('input', {
+    /** A comma-separated list. `normalize` is applied to each item. */
+    list: (field, caption, placeholder, normalize = item => item) => fieldRow('label', field, caption, h('input', {
       name: field, placeholder, value: values[field].join(', '),
-      oninput: event => write(field, event.target.value.split(/[,;\s]+/).filter(Boolean).map(read)),
+      oninput: event => onInput(field, event.target.value.split(/[,;\s]+/).filter(Boolean).map(normalize)),
     })),
 
-    /** A time in UTC. */
-    time: (field, label) => lineOf('label', field, label, h('input', {
+    /** A date and time in UTC. */
+    time: (field, caption) => fieldRow('label', field, caption, h('input', {
       type: 'datetime-local', name: field, value: values[field].slice(0, 16),
-      onchange: event => write(field, event.target.value && `${event.target.value}:00Z`),
+      onchange: event => onInput(field, event.target.value && `${event.target.value}:00Z`),
     })),
 
-    one: (field, label, options, show, disabled = false) => lineOf('div', field, label,
-      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': label },
-        options.map(value => h('label', radio(field, value, disabled), show(value))))),
+    radios: (field, caption, options, render, disabled = false) => fieldRow('div', field, caption,
+      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': caption },
+        options.map(value => h('label', radio(field, value, disabled), render(value))))),
 
-    several: (field, label, options, show = plain) => lineOf('div', field, label,
-      h('div', { class: 'several', role: 'group', 'aria-label': label },
-        options.map(value => h('label', box(field, value), show(value))))),
+    checkboxes: (field, caption, options, render) => fieldRow('div', field, caption,
+      h('div', { class: 'checkboxes', role: 'group', 'aria-label': caption },
+        options.map(value => h('label', checkbox(field, value), render(value))))),
   };
 }
 
-/** Puts a refusal at its field, with the focus; `null` takes the last one away. False when no line has the field. */
-export function refuseField(form, error) {
-  const last = form.querySelector('.refused');
-  last?.classList.remove('refused');
-  last?.querySelector('.problem').remove();
+/**
+ * Shows `error` beside its field and focuses that field. Clears the previous error first, so `null` only clears.
+ * Returns false if the form has no such field.
+ */
+export function showFieldError(form, error) {
+  const previous = form.querySelector('.invalid');
+  previous?.classList.remove('invalid');
+  previous?.querySelector('.problem').remove();
   for (const name of ['aria-invalid', 'aria-describedby']) form.querySelector(`[${name}]`)?.removeAttribute(name);
-  const line = error?.field && form.querySelector(`[data-field="${error.field}"]`);
-  if (!line) return false;
-  line.classList.add('refused');
-  line.lastElementChild.append(h('p', { class: 'problem', role: 'alert', id: 'refusal' }, error.message));
-  const details = line.closest('details');
+  const row = error?.field && form.querySelector(`[data-field="${error.field}"]`);
+  if (!row) return false;
+  row.classList.add('invalid');
+  row.lastElementChild.append(h('p', { class: 'problem', role: 'alert', id: 'field-error' }, error.message));
+  const details = row.closest('details');
   if (details) details.open = true;
-  const control = line.querySelector('input, textarea');
+  const control = row.querySelector('input, textarea');
   control.setAttribute('aria-invalid', 'true');
-  control.setAttribute('aria-describedby', 'refusal');
+  control.setAttribute('aria-describedby', 'field-error');
   control.focus();
   return true;
 }

@@ -1,72 +1,76 @@
-// The line above the board: which alerts are shown.
+// The board's filters and toolbar.
 
-import { isWaiting, members, nameOf, whyNot } from './state.js';
-import { h, key, sync } from './dom.js';
+import { isUnacknowledged, members, nameOf, readOnlyReason } from './state.js';
+import { h, kbd, patch } from './dom.js';
+import { SECTORS } from './enums.js';
+import { formatNumber, label, t } from './i18n.js';
 import { textOf } from './language.js';
-import { SECTORS, capital } from './words.js';
 
-const says = (field, value) => alert => Object.values(alert.responses).some(response => response[field] === value);
-const QUICK = {
-  all: ['All', () => true],
-  ours: ['Waits for us', isWaiting],
-  affected: ['Somebody affected', says('assessment', 'affected')],
-  help: ['Help wanted', says('assistance', 'requested')],
-  conflicts: ['To settle', alert => Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed],
+const anyResponse = (field, value) => alert =>
+  Object.values(alert.responses).some(response => response[field] === value);
+const QUICK_FILTERS = {
+  all: [t('filter.all'), () => true],
+  unacknowledged: [t('filter.unacknowledged'), isUnacknowledged],
+  affected: [t('filter.affected'), anyResponse('assessment', 'affected')],
+  assistance: [t('filter.assistance'), anyResponse('assistance', 'requested')],
+  conflicts: [t('filter.conflicts'), alert => Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed],
 };
-const EVERYTHING = { quick: 'all', sector: '', owner: '', text: '' };
+const DEFAULTS = { quick: 'all', sector: '', owner: '', text: '' };
 
-/** Kept while the console is open, so that coming back from an alert changes nothing. */
-export const chosen = { ...EVERYTHING };
-export const isFiltered = () => Object.keys(EVERYTHING).some(name => chosen[name] !== EVERYTHING[name]);
-export const showEverything = () => Object.assign(chosen, EVERYTHING);
+/** The active filters. They are kept here so that they survive a visit to another view. */
+export const filters = { ...DEFAULTS };
+export const isFiltered = () => Object.keys(DEFAULTS).some(name => filters[name] !== DEFAULTS[name]);
+export const clearFilters = () => Object.assign(filters, DEFAULTS);
 
 export function matches(alert) {
-  if (!QUICK[chosen.quick][1](alert)) return false;
-  if (chosen.sector && !alert.sectors.includes(chosen.sector)) return false;
-  if (chosen.owner && alert.owner !== chosen.owner) return false;
-  if (!chosen.text) return true;
+  if (!QUICK_FILTERS[filters.quick][1](alert)) return false;
+  if (filters.sector && !alert.sectors.includes(filters.sector)) return false;
+  if (filters.owner && alert.owner !== filters.owner) return false;
+  if (!filters.text) return true;
   const texts = [alert.title, textOf(alert).title, alert.code, alert.owner, nameOf(alert.owner), alert.kind,
-    ...alert.sectors, alert.body, alert.external_id];
-  return texts.join(' ').toLowerCase().includes(chosen.text);
+    label('kind', alert.kind), ...alert.sectors, ...alert.sectors.map(sector => label('sector', sector)),
+    alert.body, alert.external_id];
+  return texts.join(' ').toLowerCase().includes(filters.text);
 }
 
-/** `element` with `arrivals` in it; `draw(alerts)` counts. The controls are made once: an open list stays open. */
-export function toolbar(arrivals, changed) {
-  const choose = (field, value) => { chosen[field] = value; changed(); };
-  const quick = Object.entries(QUICK).map(([id, [name, test]]) => {
+/** Creates the toolbar. `render(alerts)` updates counts and options in place, so that an open menu stays open. */
+export function toolbar(arrivals, onChange) {
+  const setFilter = (field, value) => { filters[field] = value; onChange(); };
+  const quick = Object.entries(QUICK_FILTERS).map(([id, [name, test]]) => {
     const count = h('i');
-    return { id, test, count, button: h('button', { onclick: () => choose('quick', id) }, name, count) };
+    return { id, test, count, button: h('button', { onclick: () => setFilter('quick', id) }, name, count) };
   });
-  const select = (field, label) => {
-    const element = h('select', { 'aria-label': label, onchange: () => choose(field, element.value) });
+  const select = (field, caption) => {
+    const element = h('select', { 'aria-label': caption, onchange: () => setFilter(field, element.value) });
     return {
       element,
-      draw(options, show) {
-        const shown = options.filter(([value, isThere]) => isThere || chosen[field] === value);
-        sync(element, h('option', { value: '' }, label), shown.map(([value]) => h('option', { value }, show(value))));
-        element.value = chosen[field];
+      render(options, labelOf) {
+        const shown = options.filter(([value, isPresent]) => isPresent || filters[field] === value);
+        patch(element, h('option', { value: '' }, caption),
+          shown.map(([value]) => h('option', { value }, labelOf(value))));
+        element.value = filters[field];
       },
     };
   };
-  const sector = select('sector', 'Any sector');
-  const owner = select('owner', 'From anybody');
-  const publish = h('a', { class: 'button', href: '#/publish' }, 'Publish', key('p'));
+  const sector = select('sector', t('filter.allSectors'));
+  const owner = select('owner', t('filter.allPublishers'));
+  const publish = h('a', { class: 'button', href: '#/publish' }, t('form.publish'), kbd('p'));
 
   return {
-    element: h('div', { class: 'toolbar', role: 'group', 'aria-label': 'Filters' }, quick.map(({ button }) => button),
-      sector.element, owner.element, h('span', { class: 'grow' }), arrivals, publish),
-    draw(alerts) {
+    element: h('div', { class: 'toolbar', role: 'group', 'aria-label': t('filter.label') },
+      quick.map(({ button }) => button), sector.element, owner.element, h('span', { class: 'grow' }), arrivals, publish),
+    render(alerts) {
       for (const { id, test, count, button } of quick) {
         const number = alerts.filter(alert => !alert.exercise && test(alert)).length;
-        count.textContent = number.toLocaleString('en');
-        button.hidden = number === 0 && chosen.quick !== id && id !== 'all';
-        button.setAttribute('aria-pressed', String(chosen.quick === id));
+        count.textContent = formatNumber(number);
+        button.hidden = number === 0 && filters.quick !== id && id !== 'all';
+        button.setAttribute('aria-pressed', String(filters.quick === id));
       }
       const sectors = new Set(alerts.flatMap(alert => alert.sectors));
       const owners = new Set(alerts.map(alert => alert.owner));
-      sector.draw(SECTORS.map(item => [item, sectors.has(item)]), capital);
-      owner.draw(members().map(item => [item, owners.has(item)]), nameOf);
-      publish.hidden = whyNot() !== null;
+      sector.render(SECTORS.map(item => [item, sectors.has(item)]), value => label('sector', value));
+      owner.render(members().map(item => [item, owners.has(item)]), nameOf);
+      publish.hidden = readOnlyReason() !== null;
     },
   };
 }

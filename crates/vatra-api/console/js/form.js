@@ -1,193 +1,207 @@
-// Publishing and updating, with those who will be able to read it beside the form.
+// The form for publishing or editing an alert, with a preview of its recipients.
 
-import state, { exercises, own, whyNot } from './state.js';
-import { h, key, put, sync } from './dom.js';
-import { Refusal, Silence, ask } from './api.js';
-import { problemLine } from './dialog.js';
-import { toast } from './notice.js';
-import { changesOf, dropDraft, hasDraft, keepDraft, openDraft, publication, rebase } from './draft.js';
-import { controls, refuseField } from './fields.js';
-import { addressees, confirmRed, labels, needsAudience, othersOf, readersOf, withoutKey } from './readers.js';
-import { capital, counted, severityMark, tlpLabel } from './words.js';
-import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES } from './words.js';
+import state, { exercises, ownMember, readOnlyReason } from './state.js';
+import { h, kbd, patch, setChildren } from './dom.js';
+import { ApiError, NetworkError, request } from './api.js';
+import { errorLine } from './dialog.js';
+import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
+import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES } from './enums.js';
+import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from './fields.js';
+import { label, rich, t } from './i18n.js';
+import { severityIcon, tlpBadge } from './icons.js';
+import { allowedTlpLevels, audienceOptions, confirmRed, missingKeyWarning, needsAudience, recipientsOf,
+  recipientsPreview } from './recipients.js';
+import { toast } from './toast.js';
 
-const SEND_AGAIN = ' It may have got the alert or not. Send it again: the same text is never published twice.';
-/** Fields that stand under "More". */
-const SELDOM = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'lang', 'expires'];
+/** The fields in the collapsed section of the form. */
+const OPTIONAL_FIELDS = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'lang', 'expires'];
+
+const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
 
 export function openForm(main, id) {
   let form = null;
   let isClosed = false;
-  const refuse = reason => put(main, h('div', { class: 'empty' }, h('p', reason),
-    h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, 'Back')));
+  const showError = message => setChildren(main, h('div', { class: 'empty' }, h('p', message),
+    h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, t('common.back'))));
 
-  /** Shows the draft. Both ways out of it begin again: with nothing, or with the alert as somebody else changed it. */
+  /** Shows a draft. The form is rebuilt when the draft is discarded or rebased on a concurrent change. */
   function show(draft) {
-    const startOver = () => { dropDraft(id); open(); };
-    const takeOver = (alert, etag) => {
+    const onDiscard = () => { discardDraft(id); open(); };
+    const onConflict = (alert, etag) => {
       const changes = rebase(draft, alert, etag);
       show(draft);
-      form.tell(h('p', h('b', 'Somebody changed the alert while you were writing.'), ' Look, then send.'),
-        h('ul', changes.map(changeLine)));
+      form.showNotice(h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')), h('ul', changes.map(changeItem)));
     };
-    form = drawForm(main, draft, startOver, takeOver);
+    form = renderForm(main, draft, onDiscard, onConflict);
   }
 
   async function open() {
-    // What was begun can be written on while the node is away; sending says what is wrong.
-    if (whyNot() && !state.lostAt) return refuse(whyNot());
+    // A draft can be edited while the node is offline. Only sending is disabled.
+    if (readOnlyReason() && !state.offlineSince) return showError(readOnlyReason());
     let view = { data: null, etag: null };
     try {
-      if (id) view = await ask('GET', `/alerts/${id}`);
+      if (id) view = await request('GET', `/alerts/${id}`);
     } catch (error) {
-      if (!hasDraft(id)) return refuse(error.message);
+      if (!hasDraft(id)) return showError(error.message);
     }
     if (isClosed) return;
-    if (view.data && !view.data.writers.includes(own())) {
-      return refuse('Only the members that wrote this alert may change it. Your answer has a place of its own.');
-    }
+    if (view.data && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
     show(openDraft(id, view.data, view.etag));
     form.focus();
   }
 
   open();
   return {
-    title: id ? 'Update' : 'Publish',
+    title: formTitle(id),
     tab: '#/board',
-    update: news => form?.update(news),
+    update: changes => form?.update(changes),
     close: () => { isClosed = true; },
   };
 }
 
-function changeLine({ field, value, isOurs }) {
-  const text = [value].flat().map(item => item ?? 'nothing').join(', ');
-  return h('li', h('b', capital(field)), ' is now ', h('bdi', `“${text}”`),
-    isOurs && '; your own text is still in the field');
+function changeItem({ field, value, isEdited }) {
+  const text = [value].flat().map(item => fieldValueLabel(field, item)).join(', ');
+  return h('li', rich('form.fieldChanged', { field: label('field', field), value: h('bdi', text) }),
+    isEdited && [' ', t('form.ownValueKept')]);
 }
 
-function drawForm(main, draft, startOver, takeOver) {
+function renderForm(main, draft, onDiscard, onConflict) {
   const { id, values } = draft;
   let isSending = false;
 
-  const { text, longText, words, time, one, several } = controls(values, (field, value) => {
+  const { text, textArea, list, time, radios, checkboxes } = controls(values, (field, value) => {
     values[field] = value;
-    keepDraft(draft);
+    saveDraft(draft);
     preview();
   });
-  const band = h('div');
-  const sealedFor = !id && several('audience', 'Sealed for', addressees(), String);
-  /** The members of an exercise read all its alerts. */
-  const addressed = () => ({ ...values, audience: exercises().find(item => item.exercise.name === values.exercise)?.audience ?? values.audience });
-  // One that has ended stays chosen: a draft never turns real by itself.
+  const banner = h('div');
+  const audienceRow = !id && checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
+  const effectiveValues = () => ({
+    ...values,
+    audience: exercises().find(item => item.exercise.name === values.exercise)?.audience ?? values.audience,
+  });
+  // Keep an ended exercise selected, so that its draft cannot silently become a real alert.
   const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.exercise.name)])];
+  const realmLabel = name => (name ? t('form.exercise', { name }) : t('form.real'));
   const notice = h('div', { class: 'notice', role: 'alert' });
-  const readers = h('aside', { 'aria-label': 'Who will be able to read it' });
-  const problem = problemLine();
+  const recipients = h('aside', { 'aria-label': t('recipients.title') });
+  const problem = errorLine();
   const hint = h('p', { class: 'hint' });
-  // Only the button and Ctrl Enter send: Enter in the title must not publish to everybody.
+  // Only this button and Ctrl+Enter send. Enter in the title field must not publish.
   const button = h('button', { type: 'button', class: 'primary send', onclick: send });
   const form = h('form', { class: 'publish', onsubmit: event => event.preventDefault() },
     h('div', { class: 'fields' },
-      h('div', { class: 'top' }, h('h1', id ? 'Update' : 'Publish'), h('span', { class: 'grow' }),
-        h('button', { type: 'button', class: 'quiet', onclick: startOver }, 'Start over')),
-      band,
+      h('div', { class: 'top' }, h('h1', formTitle(id)), h('span', { class: 'grow' }),
+        h('button', { type: 'button', class: 'quiet', onclick: onDiscard }, t('form.discard'))),
+      banner,
       notice,
-      !id && realms.length > 1 && one('exercise', 'Meant as', realms, name => (name ? `EXERCISE ${name}` : 'Real')),
-      text('title', 'Title', { maxlength: 256 }),
-      one('severity', 'Severity', SEVERITIES, value => [severityMark(value), capital(value)]),
-      one('tlp', 'May be told', labels(), tlpLabel),
-      sealedFor,
-      one('kind', 'Kind', KINDS, capital, Boolean(id)),
-      several('sectors', 'Sectors', SECTORS),
-      longText('instruction', 'What to do', 2),
-      longText('body', 'What is known', 9),
-      several('actions', 'Asked for', ACTIONS),
-      h('details', { open: SELDOM.some(field => values[field]?.length > 0) }, h('summary', 'More'),
-        one('urgency', 'To act', URGENCIES, capital),
-        one('certainty', 'How sure', CERTAINTIES, capital),
-        words('countries', 'Countries', 'PL, LT', word => word.toUpperCase()),
-        words('vulnerabilities', 'Weaknesses', 'CVE-2026-1234'),
-        text('lang', 'Written in', { placeholder: 'en, uk, pl' }),
-        time('expires', 'Holds until (UTC)'))),
-    h('div', { class: 'side' }, h('div', readers, button, problem, hint)));
-  put(main, form);
+      !id && realms.length > 1 && radios('exercise', t('field.exercise'), realms, realmLabel),
+      text('title', t('field.title'), { maxlength: 256 }),
+      radios('severity', t('field.severity'), SEVERITIES, value => [severityIcon(value), label('severity', value)]),
+      radios('tlp', t('field.tlp'), allowedTlpLevels(), tlpBadge),
+      audienceRow,
+      radios('kind', t('field.kind'), KINDS, VALUE_LABELS.kind, Boolean(id)),
+      checkboxes('sectors', t('field.sectors'), SECTORS, VALUE_LABELS.sectors),
+      textArea('instruction', t('field.instruction'), 2),
+      textArea('body', t('field.body'), 9),
+      checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
+      h('details', { open: OPTIONAL_FIELDS.some(field => values[field]?.length > 0) },
+        h('summary', t('form.moreOptions')),
+        radios('urgency', t('field.urgency'), URGENCIES, VALUE_LABELS.urgency),
+        radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
+        list('countries', t('field.countries'), t('form.countriesExample'), code => code.toUpperCase()),
+        list('vulnerabilities', t('field.vulnerabilities'), t('form.vulnerabilitiesExample')),
+        text('lang', t('field.lang'), { placeholder: t('form.languageExample') }),
+        time('expires', t('form.expiresUtc')))),
+    h('div', { class: 'side' }, h('div', recipients, button, problem, hint)));
+  setChildren(main, form);
 
-  function missing() {
-    if (!values.title.trim()) return 'It needs a title.';
-    if (!id && realms.length > 1 && values.exercise === null) return 'Choose whether it is real.';
-    if (!values.severity) return 'Choose the severity.';
-    if (!values.tlp) return 'Choose who may be told.';
+  /** Returns the first reason why the draft cannot be sent, or null. */
+  function validate() {
+    if (!values.title.trim()) return t('form.titleRequired');
+    if (!id && realms.length > 1 && values.exercise === null) return t('form.realmRequired');
+    if (!values.severity) return t('form.severityRequired');
+    if (!values.tlp) return t('form.tlpRequired');
     if (needsAudience(values.tlp) && !values.audience.length && !values.exercise) {
-      return id ? 'Everybody can read this alert: give it other readers first.' : 'Choose for whom it is sealed.';
+      return id ? t('form.changeRecipientsFirst') : t('form.recipientsRequired');
     }
-    if (!values.sectors.length) return 'Choose at least one sector.';
-    if (id && !Object.keys(changesOf(draft)).length) return 'Nothing is changed yet.';
+    if (!values.sectors.length) return t('form.sectorRequired');
+    if (id && !Object.keys(changesOf(draft)).length) return t('form.noChanges');
     return null;
   }
 
+  function buttonLabel() {
+    if (isSending) return t('form.sending');
+    const count = recipientsOf(effectiveValues()).length;
+    if (id) return t('form.submitUpdate', { count });
+    return values.exercise ? t('form.submitExercise', { count }) : t('form.submit', { count });
+  }
+
   function preview() {
-    const reason = whyNot() ?? missing();
-    sync(readers, readersOf(addressed()));
+    const reason = readOnlyReason() ?? validate();
+    patch(recipients, recipientsPreview(effectiveValues()));
     form.classList.toggle('exercise', Boolean(values.exercise));
-    if (sealedFor) sealedFor.hidden = Boolean(values.exercise);
-    sync(band, values.exercise && h('p', { class: 'exercise-band' }, h('b', 'EXERCISE'), ` ${values.exercise}, not real`));
+    if (audienceRow) audienceRow.hidden = Boolean(values.exercise);
+    patch(banner, values.exercise
+      && h('p', { class: 'exercise-band' }, rich('form.exerciseBanner', { name: values.exercise })));
     button.disabled = reason !== null || isSending;
-    const target = `${id ? 'Update for' : values.exercise ? 'Publish EXERCISE to' : 'Publish to'} ${counted(othersOf(addressed()).length, 'other')}`;
-    sync(button, isSending ? 'Sending …' : target, key('Ctrl Enter'));
-    sync(hint, reason);
+    patch(button, buttonLabel(), kbd('Ctrl Enter'));
+    patch(hint, reason);
   }
 
   async function send() {
-    if (whyNot() || missing() || isSending) return;
-    if (!id && values.tlp === 'red' && !await confirmRed(addressed())) return;
+    if (readOnlyReason() || validate() || isSending) return;
+    if (!id && values.tlp === 'red' && !await confirmRed(effectiveValues())) return;
     isSending = true;
-    refuseField(form, null);
-    put(problem);
+    showFieldError(form, null);
+    setChildren(problem);
     preview();
     try {
       const { data } = id ? await update() : await publish();
-      dropDraft(id);
-      toast(withoutKey(data) ?? (id ? 'Updated, and on its way' : 'On this node’s disk and on its way'));
+      discardDraft(id);
+      toast(missingKeyWarning(data) ?? (id ? t('form.updated') : t('form.published')));
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       isSending = false;
       preview();
-      if (error instanceof Refusal && error.current) takeOver(error.current, error.etag);
-      else if (!refuseField(form, error)) put(problem, error.message, error instanceof Silence && SEND_AGAIN);
+      if (error instanceof ApiError && error.current) onConflict(error.current, error.etag);
+      else if (error instanceof NetworkError) setChildren(problem, t('form.noResponse'));
+      else if (!showFieldError(form, error)) setChildren(problem, error.message);
     }
   }
 
   async function publish() {
-    const { body, key: once } = publication(draft);
-    return ask('POST', '/alerts', { body, headers: { 'Idempotency-Key': once } });
+    const { body, key } = publishRequest(draft);
+    return request('POST', '/alerts', { body, headers: { 'Idempotency-Key': key } });
   }
 
   async function update() {
-    return ask('PATCH', `/alerts/${id}`, { body: changesOf(draft), headers: { 'If-Match': draft.etag } });
+    return request('PATCH', `/alerts/${id}`, { body: changesOf(draft), headers: { 'If-Match': draft.etag } });
   }
 
-  /** Answers of members do not change the version, so only a change of the alert itself is told. */
+  /** Warns if the alert was edited concurrently. Member responses do not change the ETag. */
   async function checkVersion() {
-    const { data, etag } = await ask('GET', `/alerts/${id}`);
+    const { data, etag } = await request('GET', `/alerts/${id}`);
     if (etag === draft.etag) return;
-    tell(h('p', h('b', 'The alert was changed while you were writing.'), ' ',
-      h('button', { type: 'button', onclick: () => takeOver(data, etag) }, 'See what is different')));
+    showNotice(h('p', h('b', t('form.stale')), ' ',
+      h('button', { type: 'button', onclick: () => onConflict(data, etag) }, t('form.showChanges'))));
   }
 
-  const tell = (...children) => put(notice, children);
+  const showNotice = (...children) => setChildren(notice, children);
   form.addEventListener('keydown', event => {
     if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
-    // The same stroke would press a button of the dialog that asks about RED.
+    // Otherwise the same keystroke would activate a button in the TLP:RED confirmation.
     event.preventDefault();
     send();
   });
   preview();
   return {
-    tell,
+    showNotice,
     focus: () => form.querySelector('[name=title]').focus(),
-    update(news) {
-      if (news.isStatus) preview();
-      if (id && news.alerts.has(id) && !isSending) checkVersion();
+    update(changes) {
+      if (changes.isStatus) preview();
+      if (id && changes.alerts.has(id) && !isSending) checkVersion();
     },
   };
 }

@@ -1,29 +1,42 @@
-// Keys and marks, on `?`.
+// The help dialog (`?`): keyboard shortcuts and the icon legend.
 
-import { h, key } from './dom.js';
+import { h, kbd } from './dom.js';
 import { openDialog } from './dialog.js';
-import { SEVERITIES, STEP_NAMES, severityMark, stepMark, stepName } from './words.js';
+import { SEVERITIES } from './enums.js';
+import { label, t } from './i18n.js';
+import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 
-const KEYS = [
-  [['1', '2', '3'], 'board, mesh, roster'], [['j', 'k'], 'next, previous'], [['Enter'], 'open'], [['Esc'], 'back'],
-  [['a', 'Enter'], 'acknowledge'], [['a', '1–5'], 'acknowledge and say how we are'], [['r'], 'say more'],
-  [['m'], 'take an alert: it is mine'],
-  [['n'], 'show what waits'], [['p'], 'publish'], [['u'], 'update an alert'], [['Ctrl Enter'], 'send'],
-  [['c'], 'copy a number'], [['d'], 'drill'], [['/'], 'search'], [['t'], 'dark or light'],
+const SHORTCUTS = [
+  [['1', '2', '3'], t('help.views')],
+  [['j', 'k'], t('help.move')],
+  [['Enter'], t('help.open')],
+  [['Esc'], t('help.back')],
+  [['a', 'Enter'], t('help.acknowledge')],
+  [['a', '1–5'], t('help.assess')],
+  [['r'], t('help.addDetails')],
+  [['m'], t('help.assign')],
+  [['n'], t('help.showNew')],
+  [['p'], t('help.publish')],
+  [['u'], t('help.edit')],
+  [['Ctrl Enter'], t('help.send')],
+  [['c'], t('help.copy')],
+  [['d'], t('help.drill')],
+  [['/'], t('help.search')],
+  [['t'], t('help.theme')],
 ];
 
-/** `hasKeys` says whether single keys act; `setKeys` changes it (WCAG 2.1.4). */
-export function openHelp(hasKeys, setKeys) {
-  openDialog({ class: 'help', 'aria-label': 'Keys and marks' }, [
-    h('div', h('h2', 'Keys'),
-      h('table', h('tbody', KEYS.map(([keys, text]) => h('tr', h('td', keys.map(name => key(name))), h('td', text))))),
+/** Opens the dialog. `onToggle` enables or disables single-key shortcuts, as WCAG 2.1.4 requires. */
+export function openHelp(hasShortcuts, onToggle) {
+  openDialog({ class: 'help', 'aria-label': t('help.title') }, [
+    h('div', h('h2', t('help.shortcuts')),
+      h('table', h('tbody', SHORTCUTS.map(([keys, text]) => h('tr', h('td', keys.map(kbd)), h('td', text))))),
       h('label', { class: 'check' },
-        h('input', { type: 'checkbox', checked: hasKeys, onchange: event => setKeys(event.target.checked) }),
-        'Single keys act (off for speech input)')),
-    h('div', h('h2', 'Marks'), h('p', 'Round: how far the message has come. Square: how the member is.'),
-      h('ul', { class: 'marks' }, STEP_NAMES.map(step => h('li', stepMark(step), stepName(step))),
-        h('li', h('span', { class: 'hatch swatch' }), 'out of reach; the mark is the last known'),
-        SEVERITIES.map(severity => h('li', severityMark(severity), severity)))),
-    h('form', { method: 'dialog' }, h('button', 'Close')),
+        h('input', { type: 'checkbox', checked: hasShortcuts, onchange: event => onToggle(event.target.checked) }),
+        t('help.enableShortcuts'))),
+    h('div', h('h2', t('help.legend')), h('p', t('help.shapes')),
+      h('ul', { class: 'marks' }, MEMBER_STATUSES.map(status => h('li', statusIcon(status), statusLabel(status))),
+        h('li', h('span', { class: 'hatch swatch' }), t('help.unreachable')),
+        SEVERITIES.map(severity => h('li', severityIcon(severity), label('severity', severity))))),
+    h('form', { method: 'dialog' }, h('button', t('common.close'))),
   ]);
 }

@@ -1,23 +1,25 @@
-// Alerts in the reader's language where the owner gave one, else as written with the language named.
+// Selects the translation of an alert that matches the browser's preferred languages.
 
-const base = tag => tag.toLowerCase().split('-')[0];
+import { LOCALE } from './messages.js';
+
+const primarySubtag = tag => tag.toLowerCase().split('-')[0];
 
 export function languageName(tag) {
-  try { return new Intl.DisplayNames('en', { type: 'language' }).of(tag); } catch { return tag; }
+  try { return new Intl.DisplayNames(LOCALE, { type: 'language' }).of(tag); } catch { return tag; }
 }
 
 /**
- * The texts to show: `{ title, body, lang, isTranslated, isForeign }`. `isForeign` says that the reader's browser does
- * not name the language among those that its owner reads.
+ * Returns the text to display as `{ title, body, lang, isTranslated, isForeign }`.
+ * `isForeign` is true if neither the original nor a translation is in one of the preferred languages.
  */
 export function textOf({ title, body, lang, translations = {} }) {
-  const written = { title, body, lang, isTranslated: false, isForeign: false };
-  if (!lang) return written;
-  for (const wanted of navigator.languages.map(base)) {
-    if (base(lang) === wanted) return written;
-    const tag = Object.keys(translations).find(other => base(other) === wanted);
+  const original = { title, body, lang, isTranslated: false, isForeign: false };
+  if (!lang) return original;
+  for (const preferred of navigator.languages.map(primarySubtag)) {
+    if (primarySubtag(lang) === preferred) return original;
+    const tag = Object.keys(translations).find(other => primarySubtag(other) === preferred);
     if (tag) return { title: translations[tag].title, body: translations[tag].body ?? body, lang: tag,
       isTranslated: true, isForeign: false };
   }
-  return { ...written, isForeign: true };
+  return { ...original, isForeign: true };
 }

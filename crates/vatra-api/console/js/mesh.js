@@ -1,100 +1,109 @@
-// The mesh as this node sees it: how far away everybody is by time, who lacks what, what needs a person, drills.
+// The mesh view, from this node's perspective: round-trip times, replication backlogs, problems and drills.
 
-import state, { isAway, may, members, own } from './state.js';
-import { code, h, put, sync } from './dom.js';
-import { ask } from './api.js';
-import { drills } from './drill.js';
+import state, { hasRole, isUnreachable, otherMembers } from './state.js';
+import { h, inlineCode, patch, setChildren } from './dom.js';
+import { request } from './api.js';
+import { drillControls } from './drill.js';
+import { formatList, formatNumber, label, rich, t } from './i18n.js';
 import { peersOf } from './peers.js';
 import { radar, radarLegend } from './radar.js';
-import { ago, clock, seconds } from './time.js';
+import { formatAgo, formatSeconds, formatTime } from './time.js';
 
-const COLUMNS = [['Member'], ['Link'], ['Round trip', 'number-cell'], ['Cost'], ['Since'], ['We lack'], ['They lack']];
+const COLUMNS = [[t('common.member')], [t('mesh.link')], [t('mesh.roundTrip'), 'number-cell'], [t('mesh.linkType')],
+  [t('mesh.since')], [t('mesh.toReceive')], [t('mesh.toSend')]];
 
 function summary() {
-  const others = members().filter(member => member !== own());
+  const others = otherMembers();
+  const reachable = others.filter(member => !isUnreachable(member)).length;
   const { name, store, digest } = state.status;
   return h('p', { class: 'sum' },
-    h('b', `${others.filter(member => !isAway(member)).length} of ${others.length}`), ` reachable from ${name}`,
-    h('span', { title: `Fingerprint ${state.charter.hash}` }, `charter ${state.charter.epoch}`),
-    h('span', `store ${store.state}`),
-    h('span', { title: 'Equal on nodes that show the same' }, 'digest ', h('code', digest.slice(0, 8))));
+    rich('mesh.summary', { reachable, total: others.length, node: name }),
+    h('span', { title: t('mesh.fingerprint', { hash: state.charter.hash }) },
+      t('mesh.charter', { epoch: state.charter.epoch })),
+    h('span', t('mesh.store', { state: label('storeState', store.state) })),
+    h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })));
 }
 
-function wayTo(peer) {
-  if (peer.isUp) return 'linked';
-  if (peer.isAway) return 'out of reach';
-  return peer.relays.length ? `relayed by ${peer.relays.map(relay => relay.id).join(', ')}` : 'relayed';
+function linkLabel(peer) {
+  if (peer.isUp) return t('mesh.connected');
+  if (peer.isUnreachable) return t('member.unreachable');
+  if (!peer.relays.length) return t('mesh.relayed');
+  return t('mesh.relayedVia', { members: formatList(peer.relays.map(relay => relay.id)) });
 }
 
-/** Entries that one side lacks of the other. */
-function lack(entries, eta) {
-  if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : 'not known');
-  return [h('b', entries.toLocaleString('en')), h('small', eta ? ` in ${seconds(eta)}` : ' wait')];
+/** Renders a number of entries that remain to be replicated, with the estimated time if there is one. */
+function backlog(entries, eta) {
+  if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : t('mesh.unknown'));
+  return [h('b', formatNumber(entries)),
+    h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued'))];
 }
 
 function peerRow(peer) {
-  const { isAway: isOff, rtt, behind } = peer;
+  const { isUnreachable: isOff, rtt, behind } = peer;
+  const milliseconds = rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
+  const cost = peer.cost ? label('linkCost', peer.cost) : '–';
   return h('tr', { 'data-peer': peer.id, class: isOff && 'off' },
     h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
-    h('td', { class: isOff && 'strong', title: peer.reason }, peer.isCut && 'drill, ', wayTo(peer)),
-    h('td', { class: 'number-cell' }, rtt === null ? '–' : `${rtt < 10 ? rtt.toFixed(1) : Math.round(rtt)} ms`),
-    h('td', peer.cost === 'metered' ? h('b', 'metered') : peer.cost ?? '–'),
-    h('td', clock(peer.since)),
-    h('td', isOff ? lack(null) : lack(behind.entries, behind.eta_seconds)),
-    h('td', isOff ? lack(peer.lacks || null) : lack(peer.lacks)));
+    h('td', { class: isOff && 'strong', title: peer.reason },
+      peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer)),
+    h('td', { class: 'number-cell' }, rtt === null ? '–' : t('duration.milliseconds', { milliseconds })),
+    h('td', peer.cost === 'metered' ? h('b', cost) : cost),
+    h('td', formatTime(peer.since)),
+    h('td', isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds)),
+    h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)));
 }
 
 function table(peers) {
-  // What needs a look comes first.
-  const rank = peer => (peer.isAway ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
+  // List unreachable peers first, then relayed or lagging ones.
+  const rank = peer => (peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
   return h('table', { class: 'members' },
     h('thead', h('tr', COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)))),
     h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)));
 }
 
-function troubles(findings) {
-  const sentence = text => code(text.replace(/^./, letter => letter.toUpperCase()));
-  const item = ({ severity, what, since, remedy }) => h('li', { class: severity },
-    h('p', h('b', sentence(what)), since && h('small', ` ${ago(since)}`)), remedy && h('p', sentence(remedy)));
-  return h('section', { class: 'troubles' }, h('h2', 'What needs somebody'),
-    findings.length ? h('ol', findings.map(item)) : h('p', 'Nothing.'),
-    !may('operator') && h('p', { class: 'hint' }, 'What to do about it is shown to operators.'));
+function issues(findings) {
+  const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
+  const item = ({ severity, message, since, remedy }) => h('li', { class: severity },
+    h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))), remedy && h('p', sentence(remedy)));
+  return h('section', { class: 'issues' }, h('h2', t('mesh.problems')),
+    findings.length ? h('ol', findings.map(item)) : h('p', t('mesh.noProblems')),
+    !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')));
 }
 
 export function openMesh(main) {
   const map = h('div');
   const report = h('div');
-  const drill = drills();
+  const drill = drillControls();
   let isClosed = false;
-  const left = h('div', h('h1', { class: 'sr' }, 'Mesh'), map, radarLegend(), drill.element);
+  const left = h('div', h('h1', { class: 'sr' }, t('mesh.title')), map, radarLegend(), drill.element);
   const page = h('div', { class: 'mesh' }, left, report);
-  put(main, page);
+  setChildren(main, page);
 
   async function load() {
-    drill.draw();
-    const asked = [ask('GET', '/mesh'), may('operator') && ask('GET', '/doctor')];
-    // Without an answer the page keeps what was known; the line above says that the node is silent.
-    const [mesh, doctor] = await Promise.all(asked).catch(() => []);
+    drill.render();
+    const requests = [request('GET', '/mesh'), hasRole('operator') && request('GET', '/doctor')];
+    // On failure, keep the previous data. The status bar reports that the node is offline.
+    const [mesh, doctor] = await Promise.all(requests).catch(() => []);
     if (isClosed || !mesh) return;
-    const known = peersOf(mesh.data);
-    sync(map, radar(known));
-    sync(report, summary(), table(known.peers), troubles(doctor ? doctor.data.findings : state.status.troubles));
+    const topology = peersOf(mesh.data);
+    patch(map, radar(topology));
+    patch(report, summary(), table(topology.peers), issues(doctor ? doctor.data.findings : state.status.issues));
   }
 
-  /** Under the pointer, a member shows its links on the map and in the table. */
-  function light(id) {
+  /** Highlights a peer and its links on the map and in the table. */
+  function highlight(id) {
     map.firstElementChild?.classList.toggle('lit', id !== undefined);
     for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
       item.classList.toggle('on', item.dataset.peer === id || (item.dataset.ends ?? '').split(' ').includes(id));
     }
   }
-  page.addEventListener('pointerover', event => light(event.target.closest('[data-peer]')?.dataset.peer));
+  page.addEventListener('pointerover', event => highlight(event.target.closest('[data-peer]')?.dataset.peer));
 
   load();
   return {
-    title: 'Mesh',
+    title: t('mesh.title'),
     tab: '#/mesh',
-    update: news => { if (news.isStatus) load(); },
+    update: changes => { if (changes.isStatus) load(); },
     keys: { d: () => page.querySelector('form.drill:not([hidden]) input, section.drill button')?.focus() },
     close: () => { isClosed = true; },
   };

@@ -1,68 +1,73 @@
-// Whom to call now. The same page, printed, is the sheet for the day on which nothing else works.
+// The duty roster: whom to call at each member. Printed, it is the contact sheet for use during an outage.
 
-import state, { awaySince, bySeverityAndAge, fullNameOf, isAway, members, nameOf, onDuty, own,
-  untold } from './state.js';
-import { h, key, put, sync } from './dom.js';
-import { DAY_MS, clock, now, span, timeAt } from './time.js';
-import { toast } from './notice.js';
+import state, { bySeverityAndAge, fullNameOf, isUnreachable, members, nameOf, onDuty, otherMembers, ownMember,
+  undeliveredTo, unreachableLabel } from './state.js';
+import { h, kbd, patch, separated, setChildren } from './dom.js';
+import { label, rich, t } from './i18n.js';
+import { tlpBadge } from './icons.js';
 import { languageName, textOf } from './language.js';
-import { capital, tlpLabel } from './words.js';
+import { DAY_MS, formatTime, localTime, now } from './time.js';
+import { toast } from './toast.js';
 
-/** After that a number should be checked again. */
+/** A contact that was last verified longer ago than this is highlighted. */
 const STALE_MS = 90 * DAY_MS;
-/** So many codes have room in a line of the sheet. */
-const TOLD_MAX = 4;
-/** When more are out of reach, only those that lack an alert stand above the table. */
-const CALLED_MAX = 3;
-const HEAD = ['Member', 'There', 'On duty now', 'Call', 'Other ways', 'Speaks', 'How old'];
-/** Columns that only the printed sheet has. */
-const LOG = ['Called at, spoke to', 'Tell'];
+/** Maximum number of undelivered alerts listed per member. */
+const LISTED_ALERTS_MAX = 4;
+/** If more members than this are unreachable, only those with undelivered alerts get a callout. */
+const CALLOUTS_MAX = 3;
+const COLUMNS = [t('common.member'), t('roster.localTime'), t('roster.onDuty'), t('roster.phone'),
+  t('roster.otherChannels'), t('roster.languages'), t('roster.lastVerified')];
+const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 
-async function copy(number) {
+async function copyNumber(number) {
   if (!number) return;
   try {
     await navigator.clipboard.writeText(number.replace(/[^+\d]/g, ''));
-    toast(`Copied ${number}`);
+    toast(t('roster.copied', { number }));
   } catch {
-    toast(`The browser does not let us copy. The number is ${number}`);
+    toast(t('roster.copyFailed', { number }));
   }
 }
 
-function there({ tz }) {
-  const place = timeAt(tz);
-  return place ? [h('b', place.time), h('small', `${place.offset}${place.isNight ? ', night' : ''}`)] : '–';
+function localTimeCell({ tz }) {
+  const local = localTime(tz);
+  if (!local) return '–';
+  return [h('b', local.time), h('small', local.isNight ? t('roster.night', { offset: local.offset }) : local.offset)];
 }
 
-function watch({ contact, people: [first, second] }) {
-  if (!first) return [h('b', contact.name), h('small', 'no shift entered')];
-  return [h('b', first.name), h('small', `until ${clock(first.to)}${second ? `, else ${second.name}` : ''}`)];
+function shiftCell({ contact, people: [first, second] }) {
+  if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
+  const time = formatTime(first.to);
+  return [h('b', first.name),
+    h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time }))];
 }
 
-const call = (member, { number, phones }) => [
+const phoneCell = (member, { number, phones }) => [
   h('span', { class: 'number' }, number),
-  h('button', { class: 'quiet', 'aria-label': `Copy the number of ${nameOf(member)}`, onclick: () => copy(number) },
-    'Copy'),
+  h('button', { class: 'quiet', 'aria-label': t('roster.copyLabel', { member: nameOf(member) }),
+    onclick: () => copyNumber(number) }, t('roster.copy')),
   phones[0].comment && h('small', phones[0].comment),
 ];
 
-/** Other numbers and radio first: the rest needs the network that may be gone, and is left out on paper. */
-function otherWays({ contact, phones }) {
-  const way = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', capital(name)), address);
+/** Lists other phone numbers and radio first. Channels that need the internet come last and are not printed. */
+function channelsCell({ contact, phones }) {
+  const channel = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', name), address);
   const chats = [...(contact.chat ?? [])].sort((a, b) => (b.service === 'radio') - (a.service === 'radio'));
   return [
-    phones.slice(1).map(phone => way(phone.usage ?? 'voice', phone.number)),
-    chats.map(chat => way(chat.service, chat.address, chat.service !== 'radio')),
-    (contact.emails ?? []).slice(0, 1).map(email => way('e-mail', email.address, true)),
+    phones.slice(1).map(phone => channel(label('phoneUsage', phone.usage ?? 'voice'), phone.number)),
+    chats.map(chat => channel(label('chatService', chat.service), chat.address, chat.service !== 'radio')),
+    (contact.emails ?? []).slice(0, 1).map(email => channel(t('roster.email'), email.address, true)),
   ];
 }
 
-function howOld(member, { last_verified: checkedAt }) {
-  const age = checkedAt ? now() - Date.parse(checkedAt) : Infinity;
-  const checked = age === Infinity ? 'never checked' : age < DAY_MS ? 'checked today' : `checked ${span(age)} ago`;
+function verifiedCell(member, { last_verified: verifiedAt }) {
+  const age = verifiedAt ? now() - Date.parse(verifiedAt) : Infinity;
+  const text = age === Infinity ? t('roster.neverVerified') : age < DAY_MS ? t('roster.verifiedToday')
+    : t('roster.verifiedDaysAgo', { count: Math.floor(age / DAY_MS) });
   return [
-    isAway(member) ? h('b', { class: 'hatch since' }, awaySince(member))
-      : h('span', member === own() ? 'our own' : 'heard now'),
-    h('small', { class: age > STALE_MS && 'stale' }, checked),
+    isUnreachable(member) ? h('b', { class: 'hatch since' }, unreachableLabel(member))
+      : h('span', member === ownMember() ? t('roster.ownSite') : t('roster.reachable')),
+    h('small', { class: age > STALE_MS && 'stale' }, text),
   ];
 }
 
@@ -70,83 +75,84 @@ function row(member) {
   const duty = onDuty(member);
   const { contact } = duty;
   const team = contact?.team ?? fullNameOf(member).split(', ')[1];
-  const tell = isAway(member) ? untold(member).sort(bySeverityAndAge).map(alert => alert.code) : [];
-  return h('tr', { 'data-member': member, class: isAway(member) && 'off', tabindex: -1 },
+  const codes = isUnreachable(member) ? undeliveredTo(member).sort(bySeverityAndAge).map(alert => alert.code) : [];
+  return h('tr', { 'data-member': member, class: isUnreachable(member) && 'off', tabindex: -1 },
     h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
     contact ? [
-      h('td', { class: 'there' }, there(contact)),
-      h('td', watch(duty)),
-      h('td', { class: 'phone' }, call(member, duty)),
-      h('td', { class: 'ways' }, otherWays(duty)),
+      h('td', { class: 'local-time' }, localTimeCell(contact)),
+      h('td', shiftCell(duty)),
+      h('td', { class: 'phone' }, phoneCell(member, duty)),
+      h('td', { class: 'channels' }, channelsCell(duty)),
       h('td', (contact.languages ?? []).map(languageName).join(', ')),
-      h('td', { class: 'fresh-age' }, howOld(member, contact)),
-    ] : h('td', { colspan: HEAD.length - 1 }, 'No number is held. Ask a neighbour of theirs.'),
+      h('td', { class: 'verified' }, verifiedCell(member, contact)),
+    ] : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
     h('td', { class: 'log' }),
-    h('td', { class: 'log' }, tell.slice(0, TOLD_MAX).join(' '),
-      tell.length > TOLD_MAX && ` and ${tell.length - TOLD_MAX}`));
+    h('td', { class: 'log' }, separated(' ', ...codes.slice(0, LISTED_ALERTS_MAX),
+      codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }))));
 }
 
-/** Those out of reach stand first: they know only what somebody tells them. */
-function callFirst(member) {
-  const { contact, people, number } = onDuty(member);
-  const tell = untold(member).sort(bySeverityAndAge);
-  const language = contact?.languages?.includes('en') ? ' in English' : '';
-  const who = number ? `${people[0]?.name ?? contact.name} answers${language}.`
-    : 'No number is held: ask a neighbour of theirs.';
+/** Renders the callout for an unreachable member: whom to call, and which alerts to report. */
+function callout(code) {
+  const { contact, people, number } = onDuty(code);
+  const alerts = undeliveredTo(code).sort(bySeverityAndAge);
+  const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
+  const advice = !number ? t('roster.noPhone')
+    : contact.languages?.includes('en') ? t('roster.askForInEnglish', { name }) : t('roster.askFor', { name });
   return h('section', { class: 'callnow hatch-edge' },
-    h('div', h('h2', `${number ? 'Call' : 'Reach'} ${nameOf(member)}`),
-      h('p', `Out of reach, ${awaySince(member)}. ${who}`)),
+    h('div', h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
+      h('p', unreachableLabel(code)), h('p', advice)),
     h('p', { class: 'big' }, number),
-    h('div', h('h3', tell.length ? 'Tell them' : 'They have every alert that holds now.'),
-      h('ol', tell.slice(0, TOLD_MAX).map(alert =>
+    h('div', h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
+      h('ol', alerts.slice(0, LISTED_ALERTS_MAX).map(alert =>
         h('li', h('code', alert.code), h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title)))),
-      tell.length > TOLD_MAX && h('p', `and ${tell.length - TOLD_MAX} more`)));
+      alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX }))));
 }
 
-/** The head of the printed sheet. */
-function sheetHead() {
-  const at = new Date(now()).toISOString().slice(0, 16).replace('T', ' ');
-  return h('header', { class: 'sheet' }, tlpLabel('green'), h('b', 'Whom to call'),
-    h('p', `${state.status.name}, ${at} UTC. Charter ${state.charter.epoch}.`),
-    h('p', { class: 'copy-number' }, 'Copy ____ of ____'));
+/** Renders the header of the printed contact sheet. */
+function sheetHeader() {
+  const time = new Date(now()).toISOString().slice(0, 16).replace('T', ' ');
+  return h('header', { class: 'sheet' }, tlpBadge('green'), h('b', t('sheet.title')),
+    h('p', t('sheet.printed', { node: state.status.name, time, epoch: state.charter.epoch })),
+    h('p', { class: 'copy-number' }, t('sheet.copyNumber')));
 }
 
 export function openRoster(main) {
-  let text = '';
-  let chosen = 0;
+  let query = '';
+  let selected = 0;
   const page = h('div', { class: 'roster' });
-  put(main, page);
+  setChildren(main, page);
 
   const matches = member =>
-    `${member} ${fullNameOf(member)} ${JSON.stringify(onDuty(member))}`.toLowerCase().includes(text);
+    `${member} ${fullNameOf(member)} ${JSON.stringify(onDuty(member))}`.toLowerCase().includes(query);
 
-  function draw() {
-    const away = members().filter(member => member !== own() && isAway(member));
+  function render() {
+    const unreachable = otherMembers().filter(isUnreachable);
+    const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || undeliveredTo(member).length > 0);
     const shown = members().filter(matches);
-    sync(page, h('h1', { class: 'sr' }, 'Roster'), sheetHead(),
-      h('div', away.filter(member => away.length <= CALLED_MAX || untold(member).length > 0).map(callFirst)),
+    patch(page, h('h1', { class: 'sr' }, t('roster.title')), sheetHeader(),
+      h('div', toCall.map(callout)),
       h('table',
-        h('thead', h('tr', HEAD.map(name => h('th', { scope: 'col' }, name)),
-          LOG.map(name => h('th', { scope: 'col', class: 'log' }, name)))),
-        h('tbody', shown.length ? shown.map(row) : h('tr', h('td', { colspan: HEAD.length }, 'Nobody matches.')))),
-      h('p', { class: 'foot' }, h('button', { onclick: () => window.print() }, 'Print the sheet'),
-        h('span', key('j'), key('k'), ' choose ', key('c'), ' copy the number')));
+        h('thead', h('tr', COLUMNS.map(name => h('th', { scope: 'col' }, name)),
+          PRINT_COLUMNS.map(name => h('th', { scope: 'col', class: 'log' }, name)))),
+        h('tbody', shown.length ? shown.map(row) : h('tr', h('td', { colspan: COLUMNS.length }, t('roster.noMatches'))))),
+      h('p', { class: 'foot' }, h('button', { onclick: () => window.print() }, t('roster.print')),
+        h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') }))));
   }
 
   const rows = () => [...page.querySelectorAll('tbody tr[data-member]')];
-  function move(by) {
-    const isHere = document.activeElement.matches('tr');
-    chosen = Math.max(0, Math.min(rows().length - 1, chosen + (isHere ? by : 0)));
-    rows()[chosen]?.focus();
+  function move(offset) {
+    const hasFocus = document.activeElement.matches('tr');
+    selected = Math.max(0, Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)));
+    rows()[selected]?.focus();
   }
 
-  draw();
+  render();
   return {
-    title: 'Roster',
+    title: t('roster.title'),
     tab: '#/roster',
-    search: value => { text = value.trim().toLowerCase(); chosen = 0; draw(); },
-    keys: { j: () => move(1), k: () => move(-1), c: () => copy(onDuty(rows()[chosen]?.dataset.member).number) },
-    update: draw,
-    tick: draw,
+    search: value => { query = value.trim().toLowerCase(); selected = 0; render(); },
+    keys: { j: () => move(1), k: () => move(-1), c: () => copyNumber(onDuty(rows()[selected]?.dataset.member).number) },
+    update: render,
+    tick: render,
   };
 }

@@ -1,56 +1,57 @@
-// Signing in, by token or by the one-time code of the address, and staying so while this tab is open.
+// Sign-in with a token or a one-time login code. The session lasts as long as the tab.
 
-import { Refusal, ask, authorize } from './api.js';
-import { forget, forgetAll, keep, kept } from './tab.js';
-import { start, stop } from './feed.js';
+import { ApiError, authorize, request } from './api.js';
+import { t } from './i18n.js';
+import { start, stop } from './live-updates.js';
+import { clearItems, loadItem, removeItem, saveItem } from './session-storage.js';
 
-const TOKEN = 'token';
+const TOKEN_KEY = 'token';
 
-/** The code of `#login=CODE`. It leaves the address and the history at once. */
-export function takeCode() {
+/** Returns the code from `#login=CODE`, or null. Removes it from the URL and the browser history. */
+export function takeLoginCode() {
   const code = location.hash.match(/^#login=(.+)$/)?.[1] ?? null;
   if (code) history.replaceState(null, '', `${location.pathname}#/board`);
   return code;
 }
 
-/** What this tab was signed in with before its reload. */
-export const tokenOfTab = () => kept(TOKEN);
+/** Returns the token that this tab used before it was reloaded, or null. */
+export const savedToken = () => loadItem(TOKEN_KEY);
 
-/** Signs in. Throws a sentence for the person in front of it. */
-export async function signIn(token, onEnd) {
+/** Signs in, or throws an error with a message for the user. `onExpired` runs if the token is rejected later. */
+export async function signIn(token, onExpired) {
   authorize(token);
   try {
     await start();
-    authorize(token, onEnd);
-    keep(TOKEN, token);
+    authorize(token, onExpired);
+    saveItem(TOKEN_KEY, token);
   } catch (error) {
     authorize(null);
     if (error.status !== 401) throw error;
-    forget(TOKEN);
-    throw new Error('This node does not know the token.', { cause: error });
+    removeItem(TOKEN_KEY);
+    throw new Error(t('login.invalidToken'), { cause: error });
   }
 }
 
-export async function signInByCode(code, onEnd) {
+export async function signInWithCode(code, onExpired) {
   let token;
   try {
-    ({ data: { token } } = await ask('POST', '/login', { body: { code }, root: '' }));
+    ({ data: { token } } = await request('POST', '/login', { body: { code }, root: '' }));
   } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
-    throw new Error('The address was used before or is too old. Run `vatra console` again, or enter a token.', { cause: error });
+    if (!(error instanceof ApiError)) throw error;
+    throw new Error(t('login.invalidLink'), { cause: error });
   }
-  await signIn(token, onEnd);
+  await signIn(token, onExpired);
 }
 
 export function signOut() {
   stop();
   authorize(null);
-  forgetAll();
+  clearItems();
 }
 
-/** The node ended the sign-in. What is being written stays for the next one. */
-export function dropToken() {
+/** Ends a session whose token was rejected. Drafts are kept for the next sign-in. */
+export function expireSession() {
   stop();
   authorize(null);
-  forget(TOKEN);
+  removeItem(TOKEN_KEY);
 }

@@ -1,52 +1,63 @@
-// Times and ages. They are told in UTC and by the clock of the node, whatever the clock of the browser says.
+// Time and duration formatting. Times are shown in UTC and follow the node's clock, not the browser's.
 
-/** The `Date` header has whole seconds; what is off by less is no news. */
+import { t } from './i18n.js';
+import { LOCALE } from './messages.js';
+
+/** The `Date` header has a resolution of one second, so smaller offsets are ignored. */
 const TOLERANCE_MS = 1500;
 
 export const DAY_MS = 864e5;
 
-let ahead = 0;
+let offsetMs = 0;
 
-/** The time at the node. */
-export const now = () => Date.now() + ahead;
+/** Returns the node's current time, in milliseconds since the Unix epoch. */
+export const now = () => Date.now() + offsetMs;
 
 export function setClock(time) {
-  if (Math.abs(time - now()) > TOLERANCE_MS) ahead = time - Date.now();
+  if (Math.abs(time - now()) > TOLERANCE_MS) offsetMs = time - Date.now();
 }
 
 export const pad = number => String(number).padStart(2, '0');
 
-/** `14:02`; with the weekday when it was not today, with the date when it is more than six days away. */
-export function clock(time) {
-  if (!time) return '–';
-  const at = new Date(time);
-  const text = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
-  if (at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)) return text;
-  const day = Math.abs(now() - at) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short' };
-  return `${at.toLocaleDateString('en-GB', { ...day, timeZone: 'UTC' })} ${text}`;
+/** Formats a time as `14:02`. Adds the weekday if it is not today, or the date if it is six or more days away. */
+export function formatTime(timestamp) {
+  if (!timestamp) return '–';
+  const at = new Date(timestamp);
+  const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
+  if (at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)) return time;
+  const style = Math.abs(now() - at) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short' };
+  return t('time.dayAndTime', { day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }), time });
 }
 
-/** `16 min`, `4 h 25`, `3 d`. */
-export function span(milliseconds) {
-  const minutes = Math.floor(Math.max(0, milliseconds) / 60000);
-  if (minutes < 1) return 'now';
-  if (minutes < 60) return `${minutes} min`;
-  if (minutes < 24 * 60) return `${Math.floor(minutes / 60)} h ${pad(minutes % 60)}`;
-  return `${Math.floor(minutes / 1440)} d`;
+function splitDuration(milliseconds) {
+  const total = Math.floor(Math.max(0, milliseconds) / 60000);
+  return { days: Math.floor(total / 1440), hours: Math.floor(total / 60) % 24, minutes: total % 60 };
 }
 
-/** `just now`, `16 min ago`. */
-export function ago(time) {
-  const text = span(now() - Date.parse(time));
-  return text === 'now' ? 'just now' : `${text} ago`;
+/** Formats a duration compactly: `16 min`, `4 h 25`, `3 d`. */
+export function formatDuration(milliseconds) {
+  const { days, hours, minutes } = splitDuration(milliseconds);
+  if (days) return t('duration.days', { days });
+  if (hours) return t('duration.hours', { hours, minutes: pad(minutes) });
+  return minutes ? t('duration.minutes', { minutes }) : t('time.now');
 }
 
-/** A number of seconds, in words. */
-export const seconds = count => (count < 90 ? `${count} s` : `${Math.round(count / 60)} min`);
+/** Formats a past time relative to now: `just now`, `16 min ago`. */
+export function formatAgo(timestamp) {
+  const { days, hours, minutes } = splitDuration(now() - Date.parse(timestamp));
+  if (days) return t('time.daysAgo', { count: days });
+  if (hours) return t('time.hoursAgo', { hours, minutes });
+  return minutes ? t('time.minutesAgo', { minutes }) : t('time.justNow');
+}
 
-/** The hour at a place: `{ time: '16:47', offset: 'UTC+2', isNight }`; null when the zone is none. */
-export function timeAt(zone) {
+/** Formats a short duration in seconds or rounded minutes. */
+export const formatSeconds = seconds => (seconds < 90 ? t('duration.seconds', { seconds })
+  : t('duration.minutes', { minutes: Math.round(seconds / 60) }));
+
+/** Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null if it is invalid. */
+export function localTime(zone) {
   try {
+    // The locale is fixed because the parts are parsed below.
     const parts = new Intl.DateTimeFormat('en-GB',
       { timeZone: zone, hour: '2-digit', minute: '2-digit', timeZoneName: 'shortOffset' }).formatToParts(now());
     const part = type => parts.find(item => item.type === type).value;

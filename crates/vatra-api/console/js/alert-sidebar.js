@@ -1,0 +1,116 @@
+// Sidebar of the alert page: delivery status, history and the remaining fields.
+
+import { fullNameOf, isUnreachable, members, nameOf, onDuty, otherMembers, unreachableLabel } from './state.js';
+import { h, separated } from './dom.js';
+import { formatList, label, rich, t } from './i18n.js';
+import { statusLabel } from './icons.js';
+import { languageName } from './language.js';
+import { formatDuration, formatTime } from './time.js';
+
+/** The history shows the delivery delay of a change if it exceeds this threshold. */
+const DELAY_THRESHOLD_MS = 60000;
+
+/** Renders the delivery status. `reach` is the response from `/alerts/{id}/reach`. */
+export function deliverySection(alert, reach) {
+  if (!reach) return null;
+  const reachOf = member => reach.members.find(item => item.member === member);
+  const canRead = member => reachOf(member)?.reads;
+  const recipients = otherMembers().filter(canRead);
+  const blocked = (alert.audience ?? []).filter(member => !canRead(member));
+  const relays = members().filter(member => !canRead(member) && !blocked.includes(member));
+  const undelivered = recipients.filter(member => !reachOf(member)?.holds);
+  const pending = undelivered.filter(member => !isUnreachable(member));
+  const delivered = recipients.length - undelivered.length;
+  const callout = code => {
+    const { people, number } = onDuty(code);
+    const member = nameOf(code);
+    return h('p', { class: 'call hatch-edge' },
+      h('b', number ? t('delivery.call', { member }) : t('delivery.noPhone', { member })),
+      number && h('a', { class: 'number', href: '#/roster' }, number),
+      h('small', separated(' · ', people[0]?.name ?? t('delivery.dutyDesk'), unreachableLabel(code),
+        rich('alert.reference', { code: alert.code }))));
+  };
+  return h('section', h('h2', t('delivery.title')),
+    h('meter', { min: 0, max: recipients.length, value: String(delivered), 'aria-label': t('delivery.meter') }),
+    h('p', separated(' ', rich('delivery.summary', { delivered, count: recipients.length }),
+      pending.length > 0 && t('delivery.pending', { members: formatList(pending.map(nameOf)) }))),
+    undelivered.filter(isUnreachable).map(callout),
+    blocked.length > 0
+      && h('p', { class: 'call hatch-edge' }, h('b', t('delivery.cannotDecrypt', { members: formatList(blocked) }))),
+    relays.length > 0 && h('p', { class: 'hint' }, t('delivery.relays', { members: formatList(relays) })));
+}
+
+const fieldLabels = fields => [...new Set(fields)]
+  .map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
+
+function describeChange({ member, section, action, ops }) {
+  // A change has no operations if its TLP label at the time was above our clearance.
+  if (!ops.length) return rich('history.changed', { member });
+  const fields = ops.map(op => op.field);
+  if (section === 'core') {
+    return action === 'create' ? rich('history.published', { member })
+      : rich('history.changedFields', { member, fields: fieldLabels(fields) });
+  }
+  const values = Object.fromEntries(ops.map(op => [op.field, op.value]));
+  if (values.received_at) return rich('history.received', { member });
+  if (values.assessment) return rich('history.assessed', { member, status: statusLabel(values.assessment) });
+  if (values.acknowledged) return rich('history.acknowledged', { member });
+  const entered = fields.filter(field => field !== 'seen_at' && field !== 'answered');
+  if (!entered.length) return rich('history.viewed', { member });
+  return entered.every(field => field === 'note') ? rich('history.commented', { member })
+    : rich('history.responded', { member, fields: fieldLabels(entered) });
+}
+
+/** Renders the alert's changes and timeline entries, newest first. */
+export function historySection(alert, items) {
+  // Skip changes that only add timeline entries, since those entries are listed themselves.
+  const changes = items.filter(item => !item.ops.length || item.ops.some(op => op.field !== 'timeline')).map(item => ({
+    at: item.at,
+    delayMs: Date.parse(item.received_at) - Date.parse(item.at),
+    message: describeChange(item),
+    isEvent: item.section === 'core',
+  }));
+  const events = alert.timeline.map(({ at, author, text }) =>
+    ({ at, message: rich('history.timelineEntry', { author: author ?? alert.owner, text }), isEvent: true }));
+  const entries = [...changes, ...events].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
+  const row = ({ at, delayMs, message, isEvent }) => h('li', { class: isEvent && 'event' }, h('time', formatTime(at)),
+    h('p', message,
+      delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) }))));
+  return entries.length > 0 && h('section', h('h2', t('history.title')),
+    h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, entries.map(row)));
+}
+
+/** Renders the remaining fields. `indicators` are those loaded so far, and `loadAll` fetches the rest. */
+export function detailsSection(alert, indicators, loadAll) {
+  const detail = (name, value) => (Array.isArray(value) ? value.length > 0 : value) && [h('dt', name), h('dd', value)];
+  const lines = (items, render) => (items ?? []).map(item => h('p', render(item)));
+  const joined = (items, render = String) => (items ?? []).map(render).join(', ');
+  const alertLinks = ids => lines(ids, id => h('a', { class: 'link', href: `#/alert/${id}` }, id));
+  const attachment = ({ name, size }) => t('details.attachment', { name, megabytes: Math.round(size / 1e5) / 10 });
+  const remaining = alert.indicators_total - indicators.length;
+  const indicatorLines = lines(indicators, item => [h('code', item.value ?? item.pattern), h('small', ` ${item.type}`)]);
+  if (remaining > 0) indicatorLines.push(h('button', { onclick: loadAll }, t('details.showMore', { count: remaining })));
+  return h('section', h('h2', t('details.title')), h('dl',
+    detail(t('field.owner'), fullNameOf(alert.owner)),
+    alert.serial && detail(t('field.serial'), alert.serial),
+    detail(t('field.sectors'), joined(alert.sectors, value => label('sector', value))),
+    detail(t('field.countries'), joined(alert.countries)),
+    detail(t('field.actions'), joined(alert.actions, value => label('action', value))),
+    detail(t('field.handling'), joined(alert.handling, value => label('handling', value))),
+    detail(t('field.class'), label('class', alert.class)),
+    detail(t('field.classification'), joined(alert.classification)),
+    detail(t('field.received_at'), alert.received_at && formatTime(alert.received_at)),
+    detail(t('field.effective'), alert.effective && formatTime(alert.effective)),
+    detail(t('field.expires'), alert.expires && formatTime(alert.expires)),
+    detail(t('field.lang'), alert.lang && languageName(alert.lang)),
+    detail(t('field.translations'), joined(Object.keys(alert.translations ?? {}), languageName)),
+    detail(t('field.supersedes'), alertLinks(alert.supersedes)),
+    detail(t('field.related'), alertLinks(alert.related)),
+    detail(t('field.external_id'), alert.external_id),
+    detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
+    detail(t('field.indicators'), indicatorLines),
+    detail(t('field.attachments'), lines(alert.attachments, attachment)),
+    detail(t('field.references'), lines(alert.references, item => [item.id, ' ', h('small', item.url)])),
+    detail(t('field.writers'), joined(alert.writers)),
+    detail(t('field.id'), h('code', alert.id))));
+}

@@ -1,0 +1,33 @@
+// Conflict resolution. Shows the concurrent values of a field side by side, each with its author and time.
+
+import { h, separated } from './dom.js';
+import { fieldValueLabel } from './fields.js';
+import { formatList, label, t } from './i18n.js';
+import { formatTime } from './time.js';
+
+/** Underlines the words that do not occur in the other values. */
+function highlightDifferences(text, others) {
+  const otherWords = new Set(others.flatMap(other => other.split(/\s+/)));
+  return text.split(/(\s+)/).map(word => (!word.trim() || otherWords.has(word) ? word : h('mark', word)));
+}
+
+/** Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons. */
+export function conflictsSection(alert, resolve) {
+  const fields = Object.entries(alert.conflict_writers ?? {});
+  if (!fields.length) return null;
+  const option = (field, { value, member, at }, others, isShown) => {
+    const text = fieldValueLabel(field, value);
+    const otherTexts = others.map(other => fieldValueLabel(field, other.value));
+    const buttonLabel = t('conflicts.useLabel', { field: label('field', field), value: text });
+    return h('div', { class: 'value' },
+      h('p', h('bdi', value === null ? h('i', text) : highlightDifferences(text, otherTexts))),
+      resolve && h('button', { 'aria-label': buttonLabel, onclick: () => resolve(field, value) }, t('conflicts.use')),
+      h('small', separated(' · ', `${member}, ${formatTime(at)}`, isShown && t('conflicts.current'))));
+  };
+  const hint = resolve ? t('conflicts.chooseHint') : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
+  return h('section', { class: 'conflicts', 'aria-label': t('conflicts.label') },
+    h('h2', t('conflicts.title', { count: fields.length }), h('small', ' ', hint)),
+    fields.map(([field, values]) => h('div', { class: 'conflict' }, h('h3', label('field', field)),
+      h('div', { class: 'values' }, values.map((item, index) =>
+        option(field, item, values.filter(other => other !== item), index === 0))))));
+}

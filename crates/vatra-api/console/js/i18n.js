@@ -1,0 +1,47 @@
+// Message lookup and locale-aware formatting. The text itself is in messages.js.
+//
+// Pass keys as string literals and parameters as object literals, so that both can be checked statically.
+
+import { h } from './dom.js';
+import { LOCALE, MESSAGES } from './messages.js';
+
+const pluralRules = new Intl.PluralRules(LOCALE);
+const numberFormat = new Intl.NumberFormat(LOCALE);
+const listFormat = new Intl.ListFormat(LOCALE);
+
+/** Formats a number with the locale's separators. */
+export const formatNumber = number => numberFormat.format(number);
+
+/** Formats strings as a list for use inside a sentence: `EE, LT and PL`. */
+export const formatList = items => listFormat.format(items);
+
+/** Returns the message for `key` as a string. For a plural message, `params.count` selects the form. */
+export const t = (key, params = {}) => interpolate(template(key, params), params).join('');
+
+/**
+ * Returns the message for `key` as an array of children for `h`. Parameters may be DOM nodes.
+ * Only the catalogue text is scanned for `<b>` tags, so a parameter cannot inject markup.
+ */
+export const rich = (key, params = {}) => template(key, params).split(/<\/?b>/)
+  .map((text, index) => (index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params)));
+
+/** Returns the label of an enum value. A value from a newer node has no label and is shown as words. */
+export const label = (group, value) => MESSAGES[`${group}.${value}`]
+  ?? String(value ?? '').replaceAll(/[-_]/g, ' ').replace(/^./, letter => letter.toUpperCase());
+
+function template(key, { count }) {
+  const message = MESSAGES[key];
+  if (message === undefined) {
+    // Do not throw: a missing message must not prevent an alert from being shown.
+    console.error(`missing message: ${key}`);
+    return key;
+  }
+  return typeof message === 'string' ? message : message[pluralRules.select(count)] ?? message.other;
+}
+
+function interpolate(text, params) {
+  const format = value => (typeof value === 'number' ? formatNumber(value) : value);
+  // Splitting on a capture group puts the placeholder names at the odd indexes.
+  return text.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? format(params[part]) : part))
+    .filter(part => part !== '');
+}

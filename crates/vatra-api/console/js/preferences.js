@@ -1,0 +1,9 @@
+// Per-browser preferences (theme, shortcuts, alarms) in localStorage, which a locked-down browser may disable.
+
+export function getPreference(name) {
+  try { return localStorage.getItem(`vatra.${name}`); } catch { return null; }
+}
+
+export function setPreference(name, value) {
+  try { localStorage.setItem(`vatra.${name}`, value); } catch { /* Storage is unavailable: the value is not saved. */ }
+}

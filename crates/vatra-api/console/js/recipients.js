@@ -1,0 +1,117 @@
+// Recipients of an alert: the preview beside the form, the TLP:RED confirmation and the readdress dialog.
+
+import state, { connectionOf, isUnreachable, members, nameOf, onDuty, otherMembers, ownMember,
+  unreachableLabel } from './state.js';
+import { h, patch, setChildren } from './dom.js';
+import { request } from './api.js';
+import { errorLine, openDialog } from './dialog.js';
+import { TLP_LEVELS } from './enums.js';
+import { controls } from './fields.js';
+import { formatList, label, rich, t } from './i18n.js';
+import { sealedBadge, tlpBadge } from './icons.js';
+import { toast } from './toast.js';
+
+/** Returns the TLP levels within the token's clearance. */
+export const allowedTlpLevels = () => TLP_LEVELS.slice(0, TLP_LEVELS.indexOf(state.me.clearance) + 1);
+export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
+
+/** Returns the members and groups that an audience can contain. */
+export const audienceOptions = () =>
+  [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all'];
+
+/** Returns the other members that could read the alert. A restricted alert without an audience has no recipients. */
+export function recipientsOf({ tlp, audience }) {
+  if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
+  const expanded = audience.flatMap(name => (name === '@all' ? members()
+    : name.startsWith('@') ? state.charter.groups[name.slice(1)] ?? [] : name));
+  return otherMembers().filter(member => expanded.includes(member));
+}
+
+/** Renders the recipients of a draft, with the expected delivery time for each. */
+export function recipientsPreview(values) {
+  const { tlp, severity, audience } = values;
+  const recipients = recipientsOf(values);
+  const count = otherMembers().length;
+  // Flash alerts are sent ahead of any backlog on the link.
+  const isFlash = ['extreme', 'severe'].includes(severity);
+  const delivery = member => {
+    if (isUnreachable(member)) return unreachableLabel(member);
+    return isFlash || !connectionOf(member).behind.entries ? t('recipients.immediate') : t('recipients.delayed');
+  };
+  const total = audience.length || needsAudience(tlp) ? rich('recipients.some', { selected: recipients.length, count })
+    : rich('recipients.all', { count });
+  return [
+    h('h2', t('recipients.title')),
+    tlp ? [h('p', { class: 'count' }, total), h('p', label('tlpDescription', tlp))] : h('p', t('recipients.selectTlp')),
+    audience.length > 0
+      && h('p', rich('recipients.readableBy', { members: sealedBadge([ownMember(), ...recipients].sort()) })),
+    audience.length > 0 && recipients.length < count && h('p', t('recipients.othersRelay')),
+    h('ul', { class: 'recipients' }, recipients.map(member => h('li', { class: isUnreachable(member) ? 'later' : 'now' },
+      h('b', member), h('span', nameOf(member)), h('small', delivery(member))))),
+    recipients.filter(isUnreachable).map(member => h('p', { class: 'call hatch-edge' },
+      h('b', t('recipients.call', { member: nameOf(member) })),
+      h('span', { class: 'number' }, onDuty(member).number ?? t('member.noPhone')))),
+  ];
+}
+
+/** Asks for confirmation before a TLP:RED alert is sent. Resolves to true if the user confirms. */
+export const confirmRed = values => new Promise(resolve => {
+  const dialog = openDialog({ class: 'prompt', 'aria-label': t('recipients.confirmLabel') }, [
+    h('p', rich('recipients.confirm', { tlp: tlpBadge('red'), members: formatList(recipientsOf(values).map(nameOf)) })),
+    h('p', { class: 'reason' }, h('button', { onclick: () => dialog.close() }, t('common.back')),
+      h('button', { class: 'primary', onclick: () => dialog.close('yes') }, t('recipients.confirmSubmit'))),
+  ], () => resolve(dialog.returnValue === 'yes'));
+});
+
+/** Returns a warning if a write receipt lists members that have no key for the alert. */
+export const missingKeyWarning = ({ without_key: codes }) =>
+  codes && t('recipients.missingKey', { members: formatList(codes) });
+
+/** Returns the members that can read `before` but not `after`. */
+export const removedRecipients = (before, after) => (before.audience ?? members())
+  .filter(member => after.audience && !after.audience.includes(member));
+
+export function openReaddressDialog(alert, etag) {
+  const selected = (alert.audience ?? ['@all']).filter(code => audienceOptions().includes(code));
+  const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
+  const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
+  const button = h('button', { class: 'primary', type: 'button', onclick: send }, t('readdress.submit'));
+  const { radios, checkboxes, text } = controls(values, (field, value) => { values[field] = value; render(); });
+  const isUnsealed = () => values.open.length > 0;
+
+  function render() {
+    const audience = [ownMember(), ...(values.audience.length ? recipientsOf(values) : [])].sort();
+    const removed = isUnsealed() ? [] : removedRecipients(alert, { audience });
+    button.disabled = isUnsealed() ? needsAudience(values.tlp) : !values.audience.length;
+    patch(summary,
+      h('p', isUnsealed() ? t('readdress.federationSummary')
+        : rich('recipients.readableBy', { members: sealedBadge(audience) })),
+      removed.length > 0 && h('p', rich('readdress.alreadyDelivered', { members: formatList(removed) })));
+  }
+
+  async function send() {
+    if (values.tlp === 'red' && !await confirmRed(values)) return;
+    const audience = isUnsealed() ? ['@federation'] : values.audience;
+    const body = { tlp: values.tlp, audience, reason: values.reason.trim() || null };
+    try {
+      const { data } = await request('POST', `/alerts/${alert.id}/readdress`, { body, headers: { 'If-Match': etag } });
+      dialog.close();
+      toast(missingKeyWarning(data) ?? t('readdress.done'));
+      location.hash = `#/alert/${data.id}`;
+    } catch (error) {
+      setChildren(problem, error.message);
+    }
+  }
+
+  const dialog = openDialog({ class: 'prompt readdress', 'aria-label': t('readdress.title') }, [
+    h('div', { class: 'fields' },
+      radios('tlp', t('field.tlp'), allowedTlpLevels(), tlpBadge),
+      checkboxes('audience', t('field.audience'), audienceOptions(), String),
+      checkboxes('open', t('readdress.or'), ['@federation'], () => t('readdress.federation')),
+      text('reason', t('common.reason'), { maxlength: 200 })),
+    summary,
+    h('p', { class: 'reason' }, button, h('button', { onclick: () => dialog.close() }, t('common.back'))),
+    problem,
+  ]);
+  render();
+}

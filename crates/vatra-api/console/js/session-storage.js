@@ -1,0 +1,17 @@
+// JSON values in sessionStorage: the token and drafts. They survive a reload and are deleted when the tab closes.
+
+export function loadItem(name) {
+  try { return JSON.parse(sessionStorage.getItem(name)); } catch { return null; }
+}
+
+export function saveItem(name, value) {
+  try { sessionStorage.setItem(name, JSON.stringify(value)); } catch { /* Storage is full or unavailable. */ }
+}
+
+export function removeItem(name) {
+  try { sessionStorage.removeItem(name); } catch { /* Storage is unavailable, so nothing was saved. */ }
+}
+
+export function clearItems() {
+  try { sessionStorage.clear(); } catch { /* Storage is unavailable, so nothing was saved. */ }
+}
