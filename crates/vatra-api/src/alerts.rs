@@ -1,4 +1,4 @@
-//! Routes of alerts, the bulk route apart.
+//! Handlers for the alert routes. Bulk publishing is in the `bulk` module.
 
 use axum::http::header::{ETAG, IF_MATCH, LOCATION};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -24,7 +24,7 @@ use crate::service::{
     Service, ViewJson, idempotent_nonce,
 };
 
-/// Versions that one `If-Match` may name.
+/// Maximum number of entity tags in an `If-Match` header.
 const VERSIONS_MAX: usize = 16;
 
 pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
@@ -43,7 +43,7 @@ pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     Ok(create_response(&receipt, "/api/v1/alerts"))
 }
 
-/// Publishes an alert under the caller's own id for it, or brings the one that has it up to date.
+/// Creates or updates (upserts) the alert with the external id given in the path.
 pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     let if_match = if_match(call.request.headers())?;
@@ -100,12 +100,12 @@ pub(crate) async fn respond<S: Service>(mut call: Call<S>) -> Result<Response, P
     Ok(to_json_response(StatusCode::OK, &receipt))
 }
 
-/// The body of a cancel or resolve, which may be absent.
+/// Optional request body for cancelling or resolving an alert.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Closing")]
 pub(crate) struct ClosingBody {
-    /// Why; it joins the timeline.
+    /// Reason, appended to the alert's timeline.
     #[schemars(with = "Option<Line>")]
     reason: Option<String>,
 }
@@ -124,7 +124,10 @@ pub(crate) async fn close<S: Service>(mut call: Call<S>, closing: CloseAction) -
     update_response(&if_match, outcome, || service.alert(id)).await
 }
 
-/// The answer to a change. A caller that minds versions gets the new one, or sees what is there instead.
+/// Builds the response to an update.
+///
+/// If the client sent `If-Match`, a successful response carries the new `ETag`. A failed precondition returns 412 with
+/// the current record. `read` fetches the record and is called only in these two cases.
 pub(crate) async fn update_response<F>(
     if_match: &IfMatch,
     outcome: Result<Receipt, ServiceError>,
@@ -155,19 +158,21 @@ where
     }
 }
 
-/// One view with its version.
+/// Builds a 200 response with a record view and its `ETag`.
 pub(crate) fn view_response(view: &ViewJson) -> Response {
     let mut response = json_response(StatusCode::OK, view.json.to_vec());
     response.headers_mut().extend(etag(&view.version));
     response
 }
 
-/// The header that names a version. It is that of the record's core: answers of members do not disturb an editor.
+/// Builds the `ETag` header for `version`.
+///
+/// The version covers only the record's core section, so member responses do not invalidate an editor's `If-Match`.
 pub(crate) fn etag(version: &str) -> Option<(HeaderName, HeaderValue)> {
     HeaderValue::from_str(&format!("\"{version}\"")).ok().map(|value| (ETAG, value))
 }
 
-/// The versions that a change may rest on.
+/// Parses the `If-Match` headers into the list of acceptable versions. `*` or no header accepts any version.
 pub(crate) fn if_match(headers: &HeaderMap) -> Result<IfMatch, Problem> {
     let mut versions = Vec::new();
     for value in headers.get_all(IF_MATCH) {
@@ -223,7 +228,8 @@ pub(crate) async fn reach<S: Service>(call: Call<S>) -> Result<Response, Problem
     Ok(to_json_response(StatusCode::OK, &call.service().reach(id).await?))
 }
 
-/// Refuses an alert that the caller may not read as if it were not there.
+/// Returns 404 if the alert does not exist or exceeds the client's clearance. The two cases are indistinguishable to
+/// the client.
 pub(crate) async fn check_readable<S: Service>(api: &Api<S>, caller: &Caller, id: RecordId) -> Result<(), Problem> {
     let view = api.shared.service.alert(id).await?;
     match view.filter(|view| view.summary.tlp <= caller.clearance()) {
@@ -233,7 +239,7 @@ pub(crate) async fn check_readable<S: Service>(api: &Api<S>, caller: &Caller, id
 }
 
 impl<S: Service> Call<S> {
-    /// The query of a list: filter, since, cursor, limit.
+    /// Parses the query parameters shared by list routes: filters, `since`, `cursor` and `limit`.
     pub(crate) fn list_query(&self) -> Result<ListQuery, Problem> {
         let mut parameters = self.parameters()?;
         let query = ListQuery {
@@ -247,7 +253,7 @@ impl<S: Service> Call<S> {
             bytes_max: PAGE_CHUNK_BYTES,
             wants_total: true,
         };
-        // Finding groups takes a look at the whole list, which should not be needed for each piece.
+        // Grouping scans the whole list, so read the page in one chunk instead of repeating the scan.
         let bytes_max = if query.is_grouped { PAGE_BYTES_MAX } else { PAGE_CHUNK_BYTES };
         let query = ListQuery { bytes_max, ..query };
         let known: Vec<&str> = ["limit", "cursor", "since", "grouped", "id"].into_iter().chain(FILTER_KEYS).collect();
@@ -255,14 +261,16 @@ impl<S: Service> Call<S> {
         Ok(query)
     }
 
-    /// The record's nonce if the caller gave an idempotency key.
+    /// Derives the new record's nonce from the `Idempotency-Key` header, if present.
     pub(crate) fn nonce(&self) -> Result<Option<[u8; 16]>, Problem> {
         let key = idempotency_key(self.request.headers())?;
         Ok(key.map(|key| idempotent_nonce(&self.caller, key, 0)))
     }
 }
 
-/// The caller's idempotency key: visible ASCII, so that it is the same in every log and header.
+/// Returns the `Idempotency-Key` header, if present.
+///
+/// Keys are restricted to visible ASCII, so that they read the same in every log and header.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     const NAME: &str = "Idempotency-Key";
     let mut values = headers.get_all(NAME).iter();
@@ -278,7 +286,7 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
     }
 }
 
-/// The answer to a create: 201 when it is new, 200 when it was there.
+/// Builds the response to a create request: 201 if the record is new, 200 if it already existed.
 pub(crate) fn create_response(receipt: &Receipt, collection: &str) -> Response {
     let status = if receipt.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = to_json_response(status, receipt);
@@ -289,7 +297,7 @@ pub(crate) fn create_response(receipt: &Receipt, collection: &str) -> Response {
     response
 }
 
-/// A reason is one line.
+/// Checks that `reason` is a non-blank single line of at most `REASON_CHARS_MAX` characters.
 pub(crate) fn check_reason(reason: &str) -> Result<(), Problem> {
     let chars = reason.chars().count();
     if reason.trim().is_empty() || chars > REASON_CHARS_MAX || reason.chars().any(char::is_control) {

@@ -1,4 +1,7 @@
-//! The API as a whole: what it is made of, its router, and the gate that every request passes.
+//! API state, router and request pipeline.
+//!
+//! Every routed request passes through the same steps: origin check, authentication, role check, concurrency limit and
+//! handler. The outcome is then audited and counted.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -40,38 +43,42 @@ use crate::{
     feeds, health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
 };
 
-/// What may be set about the API.
+/// API configuration.
+///
+/// The connection, request, search, bulk, bundle and memory limits are shared fairly between tokens. One token can use
+/// about half of a limit, and less while other tokens are using it. Requests beyond that share receive 503.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
-    /// Who may call. Nobody may call a route that needs a role while this is empty.
+    /// Accepted bearer tokens. If empty, only routes that require no role are accessible.
     pub tokens: Vec<Token>,
-    /// Origins of web pages that may call, such as `https://console.example`. Requests without `Origin` are not
-    /// from web pages; those with another one are refused.
+    /// Web origins allowed to call the API, such as `https://console.example`.
+    ///
+    /// Requests from any other foreign origin are rejected. Requests without an `Origin` header are not affected.
     pub origins: Vec<String>,
-    /// The folder for submissions over TAXII; it is made when the first one comes.
+    /// Directory for TAXII submissions, created on first use.
     pub inbox: PathBuf,
-    /// Longest time for a request that is no stream. Too low refuses writes while the disk is busy.
+    /// Timeout for non-streaming requests. If too low, writes fail while the disk is busy.
     pub request_timeout: Duration,
-    /// Longest silence of a caller in the middle of a body.
+    /// Timeout for receiving a request body. For bulk requests and bundle imports, the maximum idle time between
+    /// chunks.
     pub body_timeout: Duration,
-    /// Connections with a valid token. Of these and of all that follows, a caller gets a share: at most half, and less
-    /// the more others have. Who wants more gets 503.
+    /// Maximum number of authenticated connections.
     pub connections_max: usize,
-    /// Requests under way that are no streams. A request whose body still comes takes no place.
+    /// Maximum number of concurrent non-streaming requests. A request counts only once its body has been received.
     pub requests_max: usize,
-    /// Searches under way that have to read records.
+    /// Maximum number of concurrent searches that must read records.
     pub searches_max: usize,
-    /// Bulk requests under way.
+    /// Maximum number of concurrent bulk requests.
     pub bulk_max: usize,
-    /// Bundles that are written or read.
+    /// Maximum number of concurrent bundle imports and exports.
     pub bundles_max: usize,
-    /// Bytes of bodies that come in, and of answers that wait for their callers to take them.
+    /// Maximum bytes of buffered request bodies and unsent responses.
     pub memory_max: usize,
-    /// Largest bundle that is taken, in bytes.
+    /// Maximum size of an imported bundle, in bytes.
     pub bundle_bytes_max: u64,
-    /// Requests per second of one token; more get 429.
+    /// Sustained request rate per token, in requests per second. Excess requests receive 429.
     pub token_requests_per_second: u32,
-    /// Requests that one token may make at once.
+    /// Burst size of the per-token rate limit, in requests.
     pub token_requests_burst: u32,
 }
 
@@ -96,7 +103,7 @@ impl Default for ApiConfig {
     }
 }
 
-/// The local HTTP interface of one node. Clones are the same.
+/// The HTTP API of one node. Clones share the same state.
 pub struct Api<S> {
     pub(crate) shared: Arc<ApiState<S>>,
 }
@@ -110,7 +117,7 @@ impl<S> Clone for Api<S> {
 pub(crate) struct ApiState<S> {
     pub(crate) service: S,
     pub(crate) hub: Hub,
-    /// Without what may change while the API serves.
+    /// Startup configuration, without the tokens and origins. Reloadable settings are stored in their own fields.
     pub(crate) config: ApiConfig,
     pub(crate) bundle_bytes_max: AtomicU64,
     pub(crate) metrics: ApiMetrics,
@@ -118,17 +125,17 @@ pub(crate) struct ApiState<S> {
     pub(crate) openapi: Bytes,
     pub(crate) readiness: ReadinessCache,
     pub(crate) pools: Pools,
-    /// Turns of groups with very large lines.
+    /// Limits how many bulk groups with very large lines are processed concurrently.
     pub(crate) large_groups: Semaphore,
     pub(crate) authenticator: Authenticator,
     pub(crate) logins: LoginCodes,
     pub(crate) inbox: Arc<inbox::InboxStorage>,
-    /// Turns of those who release or reject a submission.
+    /// Serialises the release and rejection of inbox submissions.
     pub(crate) decisions: Arc<Semaphore>,
     origins: AllowedOrigins,
 }
 
-/// What callers share.
+/// Resource pools that are shared fairly between clients.
 pub(crate) struct Pools {
     connections: Arc<Pool>,
     subscribers: Arc<Pool>,
@@ -139,18 +146,21 @@ pub(crate) struct Pools {
     pub(crate) memory: Arc<Pool>,
 }
 
-/// One admitted request.
+/// An authenticated request, as passed to a handler.
 pub(crate) struct Call<S> {
     pub(crate) api: Api<S>,
     pub(crate) caller: Caller,
     pub(crate) params: Vec<(String, String)>,
     pub(crate) request: Request,
-    /// The whole body, once it has come, and the memory that it takes.
+    /// The buffered request body and its memory reservation, once received.
     pub(crate) body: Option<(Bytes, Reservation)>,
 }
 
 impl<S: Service> Api<S> {
-    /// An API over a node. `metrics` are those that were registered in `registry`, beside the node's own.
+    /// Creates an API backed by `service`, with event streams served from `hub`.
+    ///
+    /// `metrics` must have been registered in `registry`, which also holds the node's metrics and is served at
+    /// `/metrics`.
     #[must_use]
     pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
         let (tokens, origins) = (config.tokens, config.origins);
@@ -186,8 +196,10 @@ impl<S: Service> Api<S> {
         }
     }
 
-    /// Takes over while it serves what a configuration says of tokens, origins and the size of bundles, and the
-    /// hub's bound on subscribers. Streams of tokens that are gone or changed end; all else stays as it was.
+    /// Applies the tokens, origins and bundle size limit of `config`, and the hub's current subscriber limit, without a
+    /// restart.
+    ///
+    /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
     pub fn reconfigure(&self, config: ApiConfig) {
         let shared = &self.shared;
         shared.authenticator.set_tokens(&config.tokens);
@@ -196,7 +208,8 @@ impl<S: Service> Api<S> {
         shared.pools.subscribers.set_max(shared.hub.subscribers_max());
     }
 
-    /// The router: every route of the table, and problems for all else.
+    /// Builds the router from the route table and the console files. Unknown paths and methods return problem
+    /// documents.
     pub(crate) fn router(&self) -> Router {
         let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
         let handler = |index| {
@@ -227,7 +240,7 @@ impl<S: Service> Api<S> {
         router.merge(console::router()).fallback(no_such_route).with_state(self.clone())
     }
 
-    /// Answers a request to a route, whatever happens.
+    /// Handles a request to the route at `index`, converting errors and panics into responses.
     async fn handle(
         self,
         index: usize,
@@ -255,7 +268,7 @@ impl<S: Service> Api<S> {
                 }
             }
             Err(_panic) => {
-                // The panic hook has logged what and where.
+                // The panic hook has already logged the message and location.
                 shared.metrics.panics.inc();
                 Problem::fault("internal error while handling the request").into_response()
             }
@@ -270,6 +283,7 @@ impl<S: Service> Api<S> {
         response
     }
 
+    /// Checks the origin, authenticates the client and executes the request, recording it in the audit log.
     async fn authenticate_and_execute(
         self,
         route: &'static Route,
@@ -293,6 +307,7 @@ impl<S: Service> Api<S> {
         result
     }
 
+    /// Checks the client's role, applies the route's concurrency limit and timeout, and runs the handler.
     async fn execute(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
         let caller = call.caller.clone();
         if let Access::Role(role) = route.access
@@ -304,7 +319,7 @@ impl<S: Service> Api<S> {
         let _slot = match route.operation.request_class() {
             RequestClass::Probe => None,
             RequestClass::Standard => {
-                // Only what has come whole takes a place.
+                // Read the whole body before taking a request slot, so that slow uploads cannot exhaust the pool.
                 call.receive_body().await?;
                 Some(shared.pools.requests.acquire(&caller, 1)?)
             }
@@ -312,7 +327,7 @@ impl<S: Service> Api<S> {
             RequestClass::Subscription => {
                 let slot = shared.pools.subscribers.acquire(&caller, 1)?;
                 let response = call.dispatch(route.operation).await?;
-                // The place is held as long as the body is there.
+                // The body owns the slot, so the slot is released when the stream ends.
                 return Ok(response.map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
             }
         };
@@ -328,7 +343,9 @@ impl<S: Service> Api<S> {
 }
 
 impl<S> ApiState<S> {
-    /// The caller of a request that needs a role. Callers without a valid token are slowed down.
+    /// Authenticates a request and counts its connection against the client's share.
+    ///
+    /// Failed attempts are delayed to slow down token guessing.
     async fn authenticate_client(
         &self,
         headers: &HeaderMap,
@@ -352,7 +369,7 @@ impl<S> ApiState<S> {
 }
 
 impl Pools {
-    /// Counts a large answer to its caller's share of memory until it has been taken.
+    /// Charges a large buffered response to the client's memory share until it has been sent.
     async fn charge_response(&self, caller: &Caller, response: Response) -> Result<Response, Problem> {
         let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
         let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else { return Ok(response) };
@@ -364,7 +381,10 @@ impl Pools {
 }
 
 impl<S: Service> Call<S> {
-    /// Each operation is boxed by itself: a future for any of them would be as large as the largest, and is moved several times.
+    /// Calls the handler for `operation`.
+    ///
+    /// Each handler future is boxed separately. A combined future would be as large as the largest handler and is moved
+    /// several times.
     fn dispatch(self, operation: Operation) -> BoxFuture<'static, Result<Response, Problem>> {
         match operation {
             Operation::CreateAlert => alerts::create(self).boxed(),
@@ -435,19 +455,19 @@ impl<S: Service> Call<S> {
         }
     }
 
-    /// The node.
+    /// Returns the service behind the API.
     pub(crate) fn service(&self) -> &S {
         &self.api.shared.service
     }
 
-    /// A parameter of the path.
+    /// Returns the value of a path parameter, or an empty string if the route has no such parameter.
     pub(crate) fn path_parameter(&self, name: &str) -> &str {
-        // The router matched the table's path, so its parameters are there.
+        // The router has matched the route's path, so all of its parameters are present.
         self.params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 }
 
-/// A JSON answer from bytes that are JSON.
+/// Builds an uncacheable response from serialised JSON.
 pub(crate) fn json_response(status: StatusCode, json: impl Into<Body>) -> Response {
     let mut response = Response::new(json.into());
     *response.status_mut() = status;
@@ -457,7 +477,7 @@ pub(crate) fn json_response(status: StatusCode, json: impl Into<Body>) -> Respon
     response
 }
 
-/// A JSON answer from a value with text keys.
+/// Serialises `value` into a JSON response. All map keys in `value` must be strings.
 pub(crate) fn to_json_response(status: StatusCode, value: &impl serde::Serialize) -> Response {
     let json = serde_json::to_vec(value).expect("responses have string keys, so serialisation cannot fail");
     json_response(status, json)

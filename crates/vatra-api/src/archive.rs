@@ -1,4 +1,4 @@
-//! What TAXII and the feeds need of the node: its records by the time of their last change here.
+//! Read access to records in order of last modification, for TAXII and the feeds.
 
 use std::sync::Arc;
 
@@ -9,62 +9,67 @@ use vatra_model::{RecordId, RecordKind, WallMs};
 
 use crate::{Problem, ServiceError};
 
-/// The records of a node. Methods read the disk, and are called where blocking is allowed.
+/// A node's records, ordered by the time of their last change on this node.
+///
+/// Methods perform blocking disk I/O and must not be called on an async worker thread.
 pub trait Archive: Send + Sync {
-    /// Who serves them.
+    /// Returns the identity under which this node publishes records.
     fn publisher(&self) -> Publisher;
 
-    /// Records that a reader may see or may have seen, in the order of their last changes.
+    /// Lists the records that the client may read, or may previously have read, in order of last change.
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
 
-    /// A record for a reader. One that it may see no longer is a tombstone: ended, and without any of its contents.
+    /// Reads a record for export.
+    ///
+    /// A record that now exceeds `clearance` is returned as a tombstone: ended and without content. Returns `None` for
+    /// a corrupt record, which is listed again once it has been repaired.
     ///
     /// # Errors
-    /// The disk fails. A damaged record is `None`; it is listed anew once it is repaired.
+    /// Returns an error if the disk read fails.
     fn read(&self, entry: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError>;
 }
 
-/// Which records are wanted.
+/// Query for [`Archive::select`].
 pub struct ArchiveQuery<'a> {
-    /// Alerts or contacts.
+    /// Record kind: alerts or contacts.
     pub kind: RecordKind,
-    /// Those of exercises instead of the real ones.
+    /// Whether to list exercise records instead of operational records.
     pub is_exercise: bool,
-    /// What the reader may see.
+    /// TLP clearance of the client.
     pub clearance: Tlp,
-    /// Any further condition.
+    /// Additional predicate that entries must satisfy.
     pub predicate: &'a dyn Fn(&ArchiveEntry) -> bool,
-    /// The latest change first, instead of last.
+    /// Whether to list the most recently changed record first.
     pub newest_first: bool,
-    /// Records at most.
+    /// Maximum number of entries to return.
     pub limit: usize,
 }
 
-/// A record before it is read.
+/// Index entry for a record, available without reading the record.
 #[derive(Clone, Copy, Debug)]
 pub struct ArchiveEntry {
-    /// The record.
+    /// Record id.
     pub record: RecordId,
-    /// When it changed last. No two have the same time, and a later change has a later one.
+    /// Time of the record's last change. Unique and strictly increasing across changes.
     pub added: WallMs,
-    /// Whether anything has happened to it since it came.
+    /// Whether the record has changed since it was first stored.
     pub is_edited: bool,
-    /// What filters see of it.
+    /// Fields that filters can match.
     pub summary: Summary,
 }
 
 impl ArchiveEntry {
-    /// Whether an object with this UUID may be one of the record's.
+    /// Returns whether an exported object with this UUID could belong to the record, judging by the id prefix.
     pub(crate) fn may_contain(&self, uuid: &uuid::Uuid) -> bool {
         self.record.0.starts_with(&uuid.as_bytes()[..RECORD_PREFIX_BYTES])
     }
 }
 
-/// A record as it is exported.
+/// A record loaded for export.
 pub struct ExportedRecord {
-    /// Its view; that of an alert has all indicators.
+    /// The record's view. For an alert, it includes all indicators.
     pub view: View,
-    /// Its past at this node.
+    /// The record's history on this node.
     pub history: History,
 }
 
@@ -74,7 +79,7 @@ impl ExportedRecord {
     }
 }
 
-/// Does work that blocks off the runtime's threads.
+/// Runs `work` on the blocking thread pool. A panic becomes a 500 problem.
 pub(crate) async fn blocking<W: Send + Sync + ?Sized + 'static, T: Send + 'static>(
     state: Arc<W>,
     work: impl FnOnce(&W) -> Result<T, Problem> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Who can read what: previews, alerts that get other readers, and the audiences that this node reads.
+//! Audience routes: previewing an alert's recipients, readdressing an alert and listing audiences.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -18,75 +18,76 @@ use crate::error::{ServiceError, ServiceErrorKind};
 use crate::problem::Problem;
 use crate::service::{Receipt, Service};
 
-/// Who would be able to read an alert. Nothing was written.
+/// The members that would be able to read an alert. A preview writes nothing.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Preview {
-    /// The audience with its groups resolved; null for the whole federation.
+    /// The audience with groups expanded. Null for the whole federation.
     pub audience: Option<Audience>,
-    /// Those who could open it.
+    /// Members that could read the alert.
     pub readers: Vec<PreviewReader>,
-    /// How many members the federation has, observers included.
+    /// Number of members in the federation, including observers.
     pub members: usize,
-    /// Those who are named and could not.
+    /// Members of the audience that could not decrypt the alert.
     pub without_key: Vec<MemberCode>,
-    /// What the writer should know, in sentences.
+    /// Human-readable warnings for the author.
     pub warnings: Vec<String>,
 }
 
 /// A member that would be able to read an alert.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct PreviewReader {
-    /// Its code.
+    /// Member code.
     pub code: MemberCode,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// `member` or `observer`.
+    /// Role in the charter: `member` or `observer`.
     pub role: &'static str,
-    /// Whether the alert would get there now.
+    /// Whether the member is currently reachable.
     pub reachable: bool,
 }
 
-/// Who is to read an alert from now on.
+/// Request to replace an alert with a copy for a different audience.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReaddressRequest {
-    /// Codes, `@group` or `@all`; or `@federation` alone, to publish it unsealed.
+    /// Member codes, `@group` or `@all`. Use `@federation` alone to publish the alert unsealed.
     #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Vec<String>,
-    /// Its label from now on; the same when absent.
+    /// New TLP label. Unchanged if absent.
     pub tlp: Option<Tlp>,
-    /// Why; only the new audience reads it.
+    /// Reason, visible only to the new audience.
     #[schemars(with = "Option<Line>")]
     pub reason: Option<String>,
 }
 
-/// The alert that has taken the place of another.
+/// Result of readdressing an alert.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ReaddressResult {
-    /// The new alert.
+    /// Receipt for the replacement alert.
     #[serde(flatten)]
     pub receipt: Receipt,
-    /// Members that are left out now. They keep the old alert, or still get it: nothing is recalled.
+    /// Members excluded from the new audience. They keep, or will still receive, the original alert, which is not
+    /// recalled.
     pub already_delivered_to: Vec<MemberCode>,
 }
 
-/// What the caller may read of one audience.
+/// Summary of the records of one audience that the client may read.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct AudienceStatus {
-    /// Its members.
+    /// Members of the audience.
     pub audience: Audience,
-    /// Its alerts.
+    /// Number of alerts.
     pub alerts: u64,
-    /// Its contacts.
+    /// Number of contacts.
     pub contacts: u64,
-    /// Sum over their views: equal at all of its members for callers with the same clearance.
+    /// Digest of the records' views. Identical at every member of the audience for clients with the same clearance.
     pub digest: Digest,
 }
 
-/// All audiences that are read here.
+/// The audiences whose records this node can read.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Audiences {
-    /// By their members.
+    /// Audiences, sorted by their members.
     items: Vec<AudienceStatus>,
 }
 
@@ -106,7 +107,8 @@ pub(crate) async fn readdress<S: Service>(mut call: Call<S>) -> Result<Response,
     Ok(with_audit_detail(to_json_response(status, &result), format!("replaced by {}", result.receipt.id)))
 }
 
-/// A patch that names an audience is well formed, but a record keeps its audience for ever.
+/// Converts a patch error into a problem. A patch of `audience` is well formed but the audience is immutable, so it
+/// returns 409 instead of 422.
 pub(crate) fn patch_problem(error: DraftError) -> Problem {
     if error.field != "audience" {
         return error.into();

@@ -1,4 +1,4 @@
-//! Which requests go into the audit log.
+//! Audit logging of API requests.
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -7,38 +7,41 @@ use crate::problem::Problem;
 use crate::routes::{Access, Operation, Route};
 use crate::{Caller, Role, Service};
 
-/// Something that was done with authority.
+/// An audit log entry for a privileged or state-changing action.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AuditEvent {
-    /// Who: `token NAME`, `user NAME`, `member CODE` or `node`.
+    /// Actor: `token NAME`, `user NAME`, `member CODE` or `node`.
     pub actor: String,
-    /// What: an operation of the API, or a command.
+    /// Name of the API operation or command.
     pub action: String,
-    /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the caller did not get its answer.
+    /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the client did not receive a result.
     pub outcome: &'static str,
-    /// Ids, names and arguments; never the contents of a record.
+    /// Ids, names and arguments. Never includes record contents.
     pub subjects: Vec<String>,
 }
 
 impl AuditEvent {
-    /// An act that was carried out.
+    /// Creates an event with the outcome `done`.
     #[must_use]
     pub fn done(actor: String, action: &str, subjects: Vec<String>) -> AuditEvent {
         AuditEvent { actor, action: action.to_owned(), outcome: "done", subjects }
     }
 }
 
-/// The act of a request under way. It is logged when this is dropped, so also if the caller hangs up.
+/// Guard that audits a request in progress.
+///
+/// If dropped before `end`, for example because the client disconnected, it logs the event with the outcome `unknown`.
 pub(crate) struct AuditGuard<'s, S: Service> {
     service: &'s S,
     route: &'static Route,
     event: Option<AuditEvent>,
 }
 
-/// What a handler has to add to the subjects of its act.
+/// Response extension with which a handler adds a subject to the audit event.
 #[derive(Clone)]
 struct Detail(String);
 
+/// Attaches `detail` to the response as an additional subject of the request's audit event.
 pub(crate) fn with_audit_detail(mut response: Response, detail: String) -> Response {
     response.extensions_mut().insert(Detail(detail));
     response
@@ -53,12 +56,12 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         params: &[(String, String)],
     ) -> Self {
         let name = match route.operation {
-            // However the console got its token, it asks this first.
+            // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => Some("signIn".to_owned()),
             Operation::Login | Operation::AcknowledgeStream => None,
             operation => (!method.is_safe()).then(|| operation.id()),
         };
-        // An external id may say what a sealed alert is about.
+        // Omit external ids, which could reveal the subject of a sealed alert.
         let subjects =
             params.iter().filter(|_| route.operation != Operation::PutAlert).map(|(_, value)| format!("{value:.64}"));
         let event = name.map(|event| AuditEvent {
@@ -70,11 +73,14 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         AuditGuard { service, route, event }
     }
 
-    /// Acts of operators are on the disk before they are answered. Alerts do not wait for that.
+    /// Logs the event with the outcome of the request. Client errors other than 403 are not logged.
+    ///
+    /// Successful operator and admin actions are flushed to disk before the response is sent. Other requests do not
+    /// wait for the flush.
     pub(crate) async fn end(mut self, result: &mut Result<Response, Problem>) {
         let Some(mut event) = self.event.take() else { return };
         match result {
-            // The node logs these with their ids.
+            // The node audits these itself, with the record ids.
             Ok(_) if matches!(self.route.operation, Operation::CreateAlert | Operation::PutAlert) => return,
             Ok(response) if !response.status().is_success() => return,
             Ok(response) => {
@@ -87,7 +93,7 @@ impl<'s, S: Service> AuditGuard<'s, S> {
                 );
                 event.subjects.extend(response.extensions_mut().remove().map(|Detail(detail)| detail));
             }
-            // Without subjects, any number of attempts make few lines.
+            // Omit the subjects so that repeated attempts collapse into a few lines.
             Err(problem) if problem.status() == StatusCode::FORBIDDEN => {
                 (event.outcome, event.subjects) = ("forbidden", Vec::new())
             }

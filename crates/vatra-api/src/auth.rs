@@ -1,4 +1,6 @@
-//! Who calls: bearer tokens of which only hashes are kept, with a role and a clearance.
+//! Bearer token authentication, roles and per-token rate limiting.
+//!
+//! Only the SHA-256 hash of each token is stored. A token has a role and a TLP clearance.
 
 use std::fmt;
 use std::future::pending;
@@ -17,27 +19,27 @@ use vatra_model::schema::enums::Tlp;
 
 use crate::problem::Problem;
 
-/// Longest token.
+/// Maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
 
-/// What a caller may do; each role includes those before it.
+/// Permission level of a token. Each role includes the permissions of the preceding roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Reads and follows streams.
+    /// May read records and subscribe to streams.
     Subscriber,
-    /// Publishes and answers alerts, keeps contacts.
+    /// May also publish alerts, respond to alerts and manage contacts.
     Contributor,
-    /// Cuts and heals links in drills.
+    /// May also run operational tasks, such as drills, erasures and bundle transfers.
     Operator,
-    /// Everything.
+    /// May call every route.
     Admin,
 }
 
 impl Role {
-    /// All roles, the least first.
+    /// All roles, in ascending order of privilege.
     pub const ALL: [Role; 4] = [Role::Subscriber, Role::Contributor, Role::Operator, Role::Admin];
 
-    /// The role's word.
+    /// Returns the role's name as used in configuration and JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -55,7 +57,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// A text names no role.
+/// Error returned when parsing an unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid role: expected subscriber, contributor, operator or admin")]
 pub struct ParseRoleError;
@@ -68,18 +70,18 @@ impl FromStr for Role {
     }
 }
 
-/// A caller as the configuration knows it.
+/// An API token as defined in the configuration.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// Name of the caller, for logs.
+    /// Name that identifies the client in logs.
     pub name: String,
-    /// SHA-256 of the token's text.
+    /// SHA-256 hash of the token string.
     pub sha256: [u8; 32],
-    /// What the caller may do.
+    /// Permission level.
     pub role: Role,
-    /// The strictest label that the caller may read.
+    /// Most restrictive TLP label that the client may read.
     pub clearance: Tlp,
-    /// The only members for which the caller may make records; all when `None`.
+    /// Members to which the client may address records. `None` means unrestricted.
     pub may_address: Option<Vec<MemberCode>>,
 }
 
@@ -89,25 +91,25 @@ impl fmt::Debug for Token {
     }
 }
 
-/// An admitted caller.
+/// The identity and permissions of an authenticated API client.
 #[derive(Clone, Debug)]
 pub struct Caller {
     name: Arc<str>,
     role: Role,
     clearance: Tlp,
     may_address: Option<Arc<[MemberCode]>>,
-    /// Closed when the token is taken back or changed.
+    /// Channel that closes when the token is removed or changed.
     token: Option<watch::Receiver<()>>,
 }
 
 impl Caller {
-    /// A caller that the API need not ask for a token, such as a test's.
+    /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
         Caller { name: name.into(), role, clearance, may_address: None, token: None }
     }
 
-    /// Its name in the configuration.
+    /// Returns the token's configured name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -123,30 +125,30 @@ impl Caller {
         )))
     }
 
-    /// Its name, to be kept.
+    /// Returns a shared copy of the token's name.
     pub(crate) fn shared_name(&self) -> Arc<str> {
         Arc::clone(&self.name)
     }
 
-    /// What it may do.
+    /// Returns the client's role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// The strictest label that it may read.
+    /// Returns the most restrictive TLP label that the client may read.
     #[must_use]
     pub fn clearance(&self) -> Tlp {
         self.clearance
     }
 
-    /// The only members for which it may make records; all when `None`.
+    /// Returns the members to which the client may address records, or `None` if unrestricted.
     #[must_use]
     pub fn may_address(&self) -> Option<&[MemberCode]> {
         self.may_address.as_deref()
     }
 
-    /// Resolves when the caller's token is taken back or changed: what it was admitted to then ends.
+    /// Resolves when the client's token is removed or changed. Used to close the client's streams.
     pub(crate) async fn revoked(self) {
         match self.token {
             Some(mut token) => while token.changed().await.is_ok() {},
@@ -155,21 +157,21 @@ impl Caller {
     }
 }
 
-/// Requests per second that a caller may keep up, and the number it may make at once.
+/// Token bucket parameters: sustained requests per second and burst size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     pub(crate) per_second: u32,
     pub(crate) burst: u32,
 }
 
-/// Requests without a valid token that are answered at once, all callers together.
+/// Rate of failed authentications, across all clients, that are rejected without delay.
 const AUTH_FAILURE_RATE: Rate = Rate { per_second: 10, burst: 100 };
-/// How long each further one waits for its answer.
+/// Delay applied to each failed authentication beyond that rate.
 const AUTH_FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// Time between two lines of the log about them.
+/// Minimum interval between log messages about failed authentications.
 const AUTH_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The callers that are known.
+/// Verifies bearer tokens and enforces their rate limits.
 #[derive(Debug)]
 pub(crate) struct Authenticator {
     entries: RwLock<Vec<Arc<TokenEntry>>>,
@@ -177,11 +179,11 @@ pub(crate) struct Authenticator {
     failures: Mutex<AuthFailures>,
 }
 
-/// Requests without a valid token.
+/// Throttling state for failed authentications.
 #[derive(Debug)]
 struct AuthFailures {
     bucket: TokenBucket,
-    /// Those since the last line of the log.
+    /// Number of failures since the last log message.
     count: u64,
     logged_at: Option<Instant>,
 }
@@ -191,11 +193,11 @@ struct TokenEntry {
     sha256: [u8; 32],
     caller: Caller,
     bucket: Mutex<TokenBucket>,
-    /// Tells the caller's streams, by being dropped, that the token is gone.
+    /// Dropped with the entry, which notifies the client's streams that the token was revoked.
     _token: watch::Sender<()>,
 }
 
-/// A token bucket.
+/// Token bucket rate limiter.
 #[derive(Debug)]
 struct TokenBucket {
     available: f64,
@@ -207,7 +209,7 @@ impl TokenBucket {
         TokenBucket { available: f64::from(rate.burst), refilled_at: Instant::now() }
     }
 
-    /// Takes one, or says how long it is until there is one.
+    /// Takes one token from the bucket, or returns the time until one is available.
     fn try_acquire(&mut self, rate: Rate) -> Result<(), Duration> {
         let now = Instant::now();
         let earned = now.saturating_duration_since(self.refilled_at).as_secs_f64() * f64::from(rate.per_second);
@@ -228,7 +230,7 @@ impl Authenticator {
         Authenticator { entries: RwLock::new(entries), rate, failures: Mutex::new(failures) }
     }
 
-    /// Knows these tokens and no others from now on. One that was known just so keeps its streams and its allowance.
+    /// Replaces the set of accepted tokens. Unchanged tokens keep their open streams and rate limit state.
     pub(crate) fn set_tokens(&self, tokens: &[Token]) {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         let entry = |token: &Token| match entries.iter().find(|entry| entry.is_for(token)) {
@@ -238,7 +240,7 @@ impl Authenticator {
         *entries = tokens.iter().map(entry).collect();
     }
 
-    /// Notes a request without a valid token; says how long its answer has to wait, so that nobody tries many.
+    /// Records a failed authentication and returns how long to delay its response, to limit brute-force attempts.
     pub(crate) fn throttle_failure(&self) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.count += 1;
@@ -249,14 +251,15 @@ impl Authenticator {
         failures.bucket.try_acquire(AUTH_FAILURE_RATE).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
     }
 
-    /// The caller of a request, if its token is known and within its rate.
+    /// Authenticates a request. Fails with 401 if the token is missing or unknown, and 429 if it exceeds its rate
+    /// limit.
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let entry = self.entry(bearer(headers)?).ok_or_else(|| Problem::unauthorized("unknown token"))?;
         entry.check_rate(self.rate)?;
         Ok(entry.caller.clone())
     }
 
-    /// The guest with this token. Takes the same time whether and where it is found.
+    /// Looks up a token. The comparison takes the same time whether and where the token is found.
     fn entry(&self, token: &[u8]) -> Option<Arc<TokenEntry>> {
         let presented: [u8; 32] = Sha256::digest(token).into();
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
@@ -285,7 +288,7 @@ impl TokenEntry {
         }
     }
 
-    /// Whether it was made of just this token.
+    /// Returns whether this entry has the same hash, name and permissions as `token`.
     fn is_for(&self, token: &Token) -> bool {
         let Caller { name, role, clearance, .. } = &self.caller;
         (self.sha256, &**name, *role, *clearance) == (token.sha256, &*token.name, token.role, token.clearance)
@@ -307,7 +310,9 @@ impl TokenEntry {
     }
 }
 
-/// Takes the password of Basic authentication (RFC 7617) for a token: many clients of TAXII and of feeds know nothing else.
+/// Rewrites HTTP Basic credentials (RFC 7617) as a bearer token, using the password as the token.
+///
+/// Many TAXII and feed clients support only Basic authentication. Returns `None` if the header was left unchanged.
 pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
     let value = headers.get_mut(AUTHORIZATION)?;
     let (_, encoded) =

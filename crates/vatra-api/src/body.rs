@@ -1,4 +1,4 @@
-//! Reading the body of a request: bounded in bytes, time and depth.
+//! Request body handling, with limits on size, read time and JSON nesting depth.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -17,13 +17,13 @@ use crate::problem::Problem;
 use crate::service::Service;
 
 impl<S: Service> Call<S> {
-    /// The whole body, which must be JSON. An absent body is refused.
+    /// Returns the request body, which must have the content type `application/json`.
     pub(crate) async fn json_body(&mut self) -> Result<Bytes, Problem> {
         check_content_type(self.request.headers(), &["application/json"])?;
         self.bounded_body().await
     }
 
-    /// The whole body, which may be absent; if it is there it must be JSON.
+    /// Returns the request body, which may be empty. A non-empty body must have the content type `application/json`.
     pub(crate) async fn optional_json_body(&mut self) -> Result<Bytes, Problem> {
         let body = self.bounded_body().await?;
         if !body.is_empty() {
@@ -32,7 +32,7 @@ impl<S: Service> Call<S> {
         Ok(body)
     }
 
-    /// Refuses a body that says anything: none and `{}` are the same.
+    /// Rejects any body other than an empty one or `{}`.
     pub(crate) async fn require_empty_body(&mut self) -> Result<(), Problem> {
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
@@ -54,13 +54,13 @@ impl<S: Service> Call<S> {
         Ok(bytes)
     }
 
-    /// The whole body, whatever it is.
+    /// Returns the request body without checking its content type.
     pub(crate) async fn raw_body(&mut self) -> Result<Bytes, Problem> {
         self.receive_body().await?;
         Ok(self.body.as_ref().map(|(bytes, _memory)| bytes.clone()).unwrap_or_default())
     }
 
-    /// Waits until the whole body is there, if that has not happened yet.
+    /// Buffers the whole request body. Does nothing if it is already buffered.
     pub(crate) async fn receive_body(&mut self) -> Result<(), Problem> {
         if self.body.is_some() || self.request.body().is_end_stream() {
             return Ok(());
@@ -79,7 +79,7 @@ impl<S: Service> Call<S> {
     }
 }
 
-/// Takes memory as the body comes, not as its head announces it.
+/// Reads `body` to the end, reserving memory for the bytes actually received rather than for the declared length.
 async fn collect(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Reservation), Problem> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -94,7 +94,7 @@ async fn collect(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Rese
     Ok((bytes.freeze(), memory))
 }
 
-/// Refuses a body that says itself that it is too large, before any of it is read.
+/// Rejects a request whose `Content-Length` exceeds `bytes_max`, before any of the body is read.
 pub(crate) fn check_content_length(request: &Request, bytes_max: u64) -> Result<(), Problem> {
     let declared = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
     match declared.and_then(|text| text.parse::<u64>().ok()) {
@@ -103,7 +103,7 @@ pub(crate) fn check_content_length(request: &Request, bytes_max: u64) -> Result<
     }
 }
 
-/// Refuses compressed bodies: a small one can become a huge one.
+/// Rejects compressed bodies, to prevent decompression bombs.
 pub(crate) fn check_content_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     match headers.get(CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => Err(Problem::new(
@@ -117,7 +117,7 @@ pub(crate) fn check_content_encoding(headers: &HeaderMap) -> Result<(), Problem>
     }
 }
 
-/// Refuses bodies of another media type.
+/// Rejects a request whose `Content-Type` is not in `allowed`. Media type parameters are ignored.
 pub(crate) fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), Problem> {
     let actual = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let essence = actual.split(';').next().unwrap_or_default().trim();
@@ -130,9 +130,9 @@ pub(crate) fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Resul
         .with_field("Content-Type"))
 }
 
-/// Whether JSON nests deeper than a bound; a text that is no JSON may say anything.
+/// Returns whether `json` nests deeper than `depth_max`. The result is unspecified for invalid JSON.
 pub(crate) fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
-    // Most bodies have too few brackets to begin with, and counting them is vector code.
+    // Fast path: most bodies have too few brackets to reach the limit, and counting them vectorises well.
     if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() <= depth_max {
         return false;
     }

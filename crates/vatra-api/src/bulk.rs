@@ -1,8 +1,8 @@
-//! The bulk route: alerts as NDJSON in, one answer per line out, both streamed.
+//! Bulk publishing: a streamed NDJSON request of alerts, and a streamed response with one result per line.
 //!
-//! Lines are handed to the node in groups, several at a time, and answered in order. Reading never waits for the
-//! caller to take answers: a caller that sends everything before it reads gets everything afterwards. What bounds
-//! memory instead is the number of lines of a request and the bytes of answers that wait.
+//! Lines are submitted to the node in groups, several groups at a time, and results are returned in order. Reading the
+//! request never waits for the client to read results, so a client that sends everything before reading does not
+//! deadlock. Memory is bounded instead by the line limit and by the client's share of buffered response bytes.
 
 mod lines;
 mod results;
@@ -73,7 +73,7 @@ pub(crate) fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem>
     Ok(response)
 }
 
-/// Lines on their way to the node.
+/// A batch of numbered lines that is submitted to the node together.
 #[derive(Debug, Default)]
 struct Group {
     lines: Vec<(u64, Line)>,
@@ -93,19 +93,19 @@ impl Group {
     }
 }
 
-/// Where the reading of a body stands.
+/// State of the request body reader.
 #[derive(Debug)]
 enum State {
-    /// Lines are taken.
+    /// Lines are being accepted.
     Reading,
-    /// The rest is read and dropped, so that a caller that only sends comes to its end; then the problem is told
-    /// under the number of a line.
+    /// The rest of the body is read and discarded, so that a client that is still sending can finish. The problem is
+    /// then reported for the given line number.
     Discarding(u64, Problem),
-    /// The body is over.
+    /// The body has ended, optionally with a problem to report for the given line number.
     Ended(Option<(u64, Problem)>),
 }
 
-/// One request at work.
+/// The task that drives one bulk request.
 struct BulkTask<S> {
     publisher: GroupPublisher<S>,
     body: Body,
@@ -114,7 +114,7 @@ struct BulkTask<S> {
     splitter: LineSplitter,
     body_bytes: u64,
     group: Group,
-    /// Answers of groups, in the order of their lines.
+    /// Pending results of submitted groups, in line order.
     in_flight: FuturesOrdered<BoxFuture<'static, Bytes>>,
     state: State,
 }
@@ -123,10 +123,10 @@ impl<S: Service> BulkTask<S> {
     async fn run(mut self) {
         loop {
             self.fill_group();
-            // One very large line is enough at a time.
+            // A group with a very large line waits until no other group of this request is in flight.
             let in_flight_max = if self.group.bytes > BULK_GROUP_BYTES_MAX { 1 } else { BULK_GROUPS_IN_FLIGHT };
             let may_launch = self.in_flight.len() < in_flight_max;
-            // A group that is not full waits for more lines only while the node is busy with others anyway.
+            // Submit a partial group only if the node is idle or the body has ended. Otherwise let it fill up.
             let is_due = self.group.is_full() || self.in_flight.is_empty() || matches!(self.state, State::Ended(_));
             if !self.group.lines.is_empty() && is_due && may_launch {
                 let group = std::mem::take(&mut self.group);
@@ -150,7 +150,7 @@ impl<S: Service> BulkTask<S> {
         }
     }
 
-    /// Moves whole lines into the group.
+    /// Moves complete lines into the current group until it is full.
     fn fill_group(&mut self) {
         while !self.group.is_full() {
             if matches!(self.state, State::Discarding(..) | State::Ended(Some(_))) {
@@ -171,7 +171,8 @@ impl<S: Service> BulkTask<S> {
         }
     }
 
-    /// Takes what came of the body; `None` when nothing came for too long.
+    /// Handles the result of reading the next body frame. The outer `None` is a timeout and the inner `None` is the end
+    /// of the body.
     fn handle_frame(&mut self, frame: Option<Option<Result<hyper::body::Frame<Bytes>, axum::Error>>>) {
         let next_line = self.splitter.next_number();
         match frame {
@@ -206,6 +207,7 @@ impl<S: Service> BulkTask<S> {
         }
     }
 
+    /// Queues the results of a group. If the queue is over its limit, discards all lines not yet submitted.
     fn send_results(&mut self, chunk: Bytes) {
         if let Err(problem) = self.results.push(chunk) {
             let line = self.group.lines.first().map_or(self.splitter.next_number(), |(number, _)| *number);
@@ -224,7 +226,7 @@ impl<S: Service> BulkTask<S> {
     }
 }
 
-/// What hands groups to the node.
+/// Submits groups of lines to the node.
 struct GroupPublisher<S> {
     api: Api<S>,
     caller: Caller,
@@ -233,14 +235,15 @@ struct GroupPublisher<S> {
 }
 
 impl<S: Service> GroupPublisher<S> {
-    /// Begins the work on a group on a task of its own, so that both processors parse.
+    /// Parses and publishes a group on its own task, so that parsing can use several CPUs.
     fn spawn(&self, group: Group) -> BoxFuture<'static, Bytes> {
         let numbers: Vec<u64> = group.lines.iter().map(|(number, _)| *number).collect();
         let (api, caller, key, on_existing) =
             (self.api.clone(), self.caller.clone(), self.key.clone(), self.on_existing);
         let metrics = api.shared.metrics.clone();
         let task = tokio::spawn(async move {
-            // Parsed, a large line takes several times its bytes, so a few of them have their turn at a time.
+            // A parsed line takes several times its size in memory, so limit the number of large groups across all
+            // requests.
             let is_large = group.bytes > BULK_GROUP_BYTES_MAX;
             let _permit = if is_large { api.shared.large_groups.acquire().await.ok() } else { None };
             publish(&api, &caller, key.as_deref(), on_existing, group).await
@@ -255,7 +258,7 @@ impl<S: Service> GroupPublisher<S> {
     }
 }
 
-/// Parses a group, hands the good lines to the node, and gives the answers in order.
+/// Parses a group, submits the valid lines to the node, and returns one serialised result per line, in order.
 async fn publish<S: Service>(
     api: &Api<S>,
     caller: &Caller,
@@ -316,28 +319,28 @@ fn parse_line(line: &Line) -> Result<AlertDraft, Problem> {
     }
 }
 
-/// What became of a line: the record's id, or the problem.
+/// Result for one line of a bulk request: either the record id or a problem.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BulkLine")]
 pub(crate) struct BulkLine<'a> {
-    /// Number of the line, from 1.
+    /// Line number in the request, starting at 1.
     line: u64,
-    /// The record.
+    /// Record id.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<RecordId>,
-    /// Whether the record is new.
+    /// Whether the record was newly created.
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<bool>,
-    /// With `update`: whether anything was written.
+    /// Whether anything was written. Present only with `update`.
     #[serde(skip_serializing_if = "Option::is_none")]
     changed: Option<bool>,
-    /// With `update`: fields that stayed as people here wrote them.
+    /// Fields whose local edits were preserved. Present only with `update`.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     kept: &'a [String],
-    /// Members of the audience that cannot open it.
+    /// Members of the audience that cannot decrypt the alert.
     #[serde(skip_serializing_if = "<[MemberCode]>::is_empty")]
     without_key: &'a [MemberCode],
-    /// Why the line was refused.
+    /// The reason why the line was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<&'a Problem>,
 }
@@ -347,7 +350,7 @@ impl BulkLine<'_> {
         BulkLine { line, id: None, created: None, changed: None, kept: &[], without_key: &[], problem: Some(problem) }
     }
 
-    /// Short, as there may be many.
+    /// Builds a success result. It omits most of the receipt, because a response can have many lines.
     fn accepted(line: u64, receipt: &Receipt, on_existing: OnExisting) -> BulkLine<'_> {
         BulkLine {
             line,

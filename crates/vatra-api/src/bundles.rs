@@ -1,5 +1,6 @@
-//! Routes of bundles: entries as a file, out and in, both streamed. Here they are bytes; what they say, the node
-//! knows.
+//! Streaming export and import of bundles (files of log entries for offline transfer).
+//!
+//! This module treats bundles as opaque bytes. The node encodes and verifies them.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,134 +27,134 @@ use crate::limits::BUNDLE_CHUNKS_BUFFERED;
 use crate::problem::Problem;
 use crate::service::Service;
 
-/// Media type of a bundle.
+/// Media type of a bundle file.
 pub(crate) const BUNDLE_TYPE: &str = "application/vnd.vatra.bundle";
 /// Media type of a receipt or frontier file.
 pub(crate) const RECEIPT_TYPE: &str = "application/vnd.vatra.receipt";
-/// Header of an export that says how many entries it has at most.
+/// Response header that gives an upper bound on the number of entries in an exported bundle.
 pub(crate) const ENTRIES_HEADER: &str = "vatra-bundle-entries";
-/// What bounds a bundle, and what to do about it.
+/// Configuration key that limits the size of imported bundles.
 const LIMIT_FIELD: &str = "limits.bundle_mib";
 const LIMIT_REMEDY: &str = "raise limits.bundle_mib in the importing node's node.toml and restart it, or export a smaller bundle with \
      --since or --for";
-/// Time between two lines of progress; also tells the caller that the node is alive.
+/// Interval between progress lines, which also act as a keep-alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A piece of a file on its way, or why there is no more.
+/// A chunk of a bundle in transit, or the error that ended the transfer.
 pub type BundleChunk = Result<Bytes, ServiceError>;
 
-/// What to write.
+/// Selects the entries to export in a bundle.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BundleRequest {
-    /// Leave out what this receipt or frontier file covers.
+    /// A receipt or frontier file. Entries that it covers are omitted.
     pub since: Option<Bytes>,
-    /// Leave out what every node of this member is known to hold.
+    /// The receiving member. Entries that all of its nodes are known to have are omitted.
     pub receiver: Option<MemberCode>,
 }
 
-/// A bundle being written. It is whole only if its pieces end without a refusal.
+/// A bundle export in progress. The bundle is complete only if the channel closes without yielding an error.
 #[derive(Debug)]
 pub struct BundleDownload {
-    /// Entries in it at most.
+    /// Upper bound on the number of entries in the bundle.
     pub entries_max: u64,
-    /// Its bytes.
+    /// The bundle's bytes.
     pub chunks: mpsc::Receiver<BundleChunk>,
 }
 
-/// A bundle being sent. The pieces end when all came, or with a refusal.
+/// A bundle upload in progress. The channel closes at the end of the bundle, or after yielding an error.
 #[derive(Debug)]
 pub struct BundleUpload {
-    /// Its bytes.
+    /// The bundle's bytes.
     pub chunks: mpsc::Receiver<BundleChunk>,
 }
 
-/// Where the node tells how far it is with an import; the caller sees the latest.
+/// Channel on which the node reports import progress. The client receives only the latest value.
 pub type BundleProgressSender = watch::Sender<Option<BundleImportProgress>>;
 
-/// How far an import is.
+/// Progress of a bundle import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct BundleImportProgress {
-    /// What is being done.
+    /// Current stage.
     pub stage: BundleStage,
-    /// How much of it is done, in bytes.
+    /// Bytes processed in this stage.
     pub done: u64,
-    /// How much there is, in bytes; 0 while it is not known.
+    /// Total bytes, or 0 if not yet known.
     pub total: u64,
 }
 
-/// A part of an import.
+/// Stage of a bundle import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BundleStage {
-    /// The file comes in.
+    /// The file is being uploaded.
     Receive,
-    /// All of it is checked; nothing is applied yet.
+    /// The whole file is being verified. Nothing has been applied yet.
     Check,
-    /// It is applied.
+    /// The entries are being applied.
     Apply,
 }
 
-/// What became of a bundle.
+/// Result of a bundle import.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct BundleImportResult {
-    /// The bundle's name, hexadecimal.
+    /// Bundle id, in hexadecimal.
     pub bundle: String,
-    /// Who made it.
+    /// The node that created the bundle.
     pub maker: BundleCreator,
-    /// When it was made, by its maker's clock.
+    /// Creation time, by the clock of the node that created the bundle.
     pub created: WallMs,
-    /// Epoch of the charter in force after the import.
+    /// Epoch of the current charter after the import.
     pub charter_epoch: u64,
-    /// Whether the bundle brought a newer charter.
+    /// Whether the bundle contained a newer charter.
     pub charter_advanced: bool,
-    /// Entries in it.
+    /// Number of entries in the bundle.
     pub entries: u64,
-    /// Those that were new.
+    /// Number of entries that were new to this node.
     pub new: u64,
-    /// Those that were held already.
+    /// Number of entries that this node already had.
     pub held: u64,
-    /// Those that were refused.
+    /// Number of entries that were rejected.
     pub refused: u64,
-    /// Why.
+    /// Rejected entries, grouped by reason.
     pub reasons: Vec<BundleRejection>,
-    /// The receipt to carry back: a file.
+    /// Receipt file to return to the sender.
     #[serde(serialize_with = "base64")]
     #[schemars(with = "String", extend("contentEncoding" = "base64"))]
     pub receipt: Vec<u8>,
 }
 
-/// The node that made a bundle.
+/// The node that created a bundle.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct BundleCreator {
-    /// Its member.
+    /// Member that runs the node.
     pub member: MemberCode,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Its key.
+    /// Node key.
     pub node: NodeKey,
 }
 
-/// Why entries were refused.
+/// Entries of a bundle that were rejected for the same reason.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct BundleRejection {
-    /// Short name of the reason, as in the metric `vatra_rejects`.
+    /// Reason code, as used in the `vatra_rejects` metric.
     pub reason: String,
-    /// How many.
+    /// Number of entries rejected for this reason.
     pub entries: u64,
-    /// One of them, in words.
+    /// Human-readable description of one rejected entry.
     pub example: String,
 }
 
-/// A line of the answer to an import: one of its fields.
+/// One line of an import response. Exactly one field is present.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct BundleLine {
-    /// How far the import is.
+    /// Progress of the import.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<BundleImportProgress>,
-    /// What became of the bundle; the last line.
+    /// Result of a successful import. This is the last line.
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<BundleImportResult>,
-    /// Why nothing of it was taken; the last line.
+    /// The reason why the whole bundle was rejected. This is the last line.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Problem>,
 }
@@ -205,10 +206,11 @@ pub(crate) async fn import<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     let (sender, chunks) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
     let (started_tx, started_rx) = oneshot::channel();
     tokio::spawn(receive(body, sender, started_tx, bytes_max, api.shared.config.body_timeout));
-    // A caller that waits to be told to go on takes an answer before that for a refusal, and sends nothing.
+    // Wait for the first body frame before responding. A client that sent `Expect: 100-continue` treats an earlier
+    // response as a rejection and never sends the body.
     let _ = started_rx.await;
     let (sender, lines) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
-    // On a task of its own: an import that has begun is finished also when its caller goes away.
+    // Import on a separate task, so that it completes even if the client disconnects.
     tokio::spawn(async move {
         run_import(&api, &caller, BundleUpload { chunks }, &sender).await;
         drop(slot);
@@ -226,7 +228,7 @@ pub(crate) async fn frontier<S: Service>(call: Call<S>) -> Result<Response, Prob
     Ok(response_with_type(bytes.into(), RECEIPT_TYPE))
 }
 
-/// The bundle is larger than the node takes in; it says which bound that is.
+/// Returns the error for a bundle larger than `bytes_max`, naming the configuration key that sets the limit.
 #[must_use]
 pub fn too_large(bytes_max: u64) -> ServiceError {
     ServiceError::new(ServiceErrorKind::Invalid, format!("bundle is larger than {bytes_max} bytes"))
@@ -242,8 +244,10 @@ fn response_with_type(body: Body, content_type: &'static str) -> Response {
     response
 }
 
-/// Hands the body on piece by piece. When the node wants no more of it, the rest is read and dropped, so that a
-/// caller that only sends comes to its end and reads why.
+/// Forwards the request body to the node in chunks, and signals `started` after the first read.
+///
+/// If the node stops reading, the rest of the body is discarded, so that a client that is still sending can finish and
+/// read the error.
 async fn receive(
     mut body: Body,
     chunks: mpsc::Sender<BundleChunk>,
@@ -254,7 +258,7 @@ async fn receive(
     let (mut bytes, mut started) = (0, Some(started));
     let error = loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
-        // Nobody waits for it if the caller has gone.
+        // The receiver is gone if the client has disconnected.
         started.take().map(|started| started.send(()));
         match frame {
             Ok(None) => return,
@@ -264,7 +268,7 @@ async fn receive(
                 if bytes > bytes_max {
                     break too_large(bytes_max);
                 }
-                // An error says that the node has refused it already.
+                // Sending fails if the node has already rejected the bundle. Keep draining the body.
                 let _ = chunks.send(Ok(data)).await;
             }
             Ok(Some(Err(_broken))) => break ServiceError::new(ServiceErrorKind::Invalid, "request body was truncated"),
@@ -277,7 +281,7 @@ async fn receive(
     let _ = chunks.send(Err(error)).await;
 }
 
-/// Has the node take the bundle in, and tells how far it is and what came of it.
+/// Runs the import and sends progress lines, followed by the result or the problem.
 async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpload, lines: &mpsc::Sender<Bytes>) {
     let (progress, latest) = watch::channel(None);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
@@ -290,7 +294,7 @@ async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpl
             _ = ticks.tick() => {
                 let step: Option<BundleImportProgress> = *latest.borrow();
                 if let Some(step) = step {
-                    // A caller that does not read misses some of them.
+                    // Drop the progress line if the client is not reading.
                     let _ = lines.try_send(encode_line(&BundleLine { progress: Some(step), ..BundleLine::default() }));
                 }
             }
@@ -307,7 +311,7 @@ async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpl
             encode_line(&BundleLine { problem: Some(error.into()), ..BundleLine::default() })
         }
     };
-    // A caller that went away needs no answer.
+    // Sending fails only if the client has disconnected.
     let _ = lines.send(last).await;
 }
 

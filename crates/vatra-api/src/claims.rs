@@ -1,4 +1,4 @@
-//! Who of this site has which alert.
+//! Alert claims: expiring leases that assign an alert to one person or desk within a site.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -13,66 +13,66 @@ use crate::api::{Call, to_json_response};
 use crate::problem::Problem;
 use crate::service::Service;
 
-/// Bytes of the name of whoever has an alert.
+/// Maximum length of a claimant's name, in bytes.
 pub const CLAIMANT_BYTES_MAX: usize = 64;
 
-/// Who has an alert at this site.
+/// The assignment of an alert to a person or desk at this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Claim {
-    /// The person or desk.
+    /// Name of the person or desk.
     pub by: String,
-    /// The node at which it was claimed.
+    /// Name of the node on which the claim was made.
     pub node: String,
-    /// Since when.
+    /// Start time of the claim.
     pub since: WallMs,
-    /// Until when, unless it is claimed again.
+    /// Expiry time, unless the claim is renewed.
     pub until: WallMs,
-    /// Grows with every new claim of the site: whoever acts on one can tell that it is over.
+    /// Fencing token. It increases with every new claim at the site, so a superseded claim can be detected.
     pub token: u64,
 }
 
-/// An alert that somebody of this site has.
+/// An alert that is claimed at this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ClaimedAlert {
-    /// The alert.
+    /// Alert id.
     pub alert: RecordId,
-    /// Who has it.
+    /// The current claim.
     #[serde(flatten)]
     pub claim: Claim,
 }
 
-/// All claims of the site.
+/// All current claims at this site.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Claims {
-    /// By alert.
+    /// Claims, sorted by alert id.
     items: Vec<ClaimedAlert>,
 }
 
-/// What a claim says.
+/// Request to claim an alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimRequest {
-    /// Who takes the alert.
+    /// Name of the claimant.
     pub by: String,
-    /// The claim of somebody else that may be ended for it, by its token.
+    /// Fencing token of another claimant's claim that this request may replace.
     pub takes_over: Option<u64>,
 }
 
-/// The body of a claim, which may be absent.
+/// Optional request body for claiming an alert.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ClaimDraft")]
 pub(crate) struct ClaimBody {
-    /// Who takes the alert; the name of the caller's token unless it is given.
+    /// Name of the claimant. Defaults to the name of the API token.
     #[schemars(with = "Option<Line>", length(max = 64), extend("x-max-bytes" = CLAIMANT_BYTES_MAX))]
     by: Option<String>,
-    /// The token of the present claim, to take the alert over from whoever has it.
+    /// The `token` of the current claim, to take the alert over from another claimant.
     takes_over: Option<u64>,
 }
 
-/// The end of a claim.
+/// Result of releasing a claim.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ClaimReleaseResult {
-    /// The claim that is over.
+    /// The `token` of the released claim.
     released: u64,
 }
 

@@ -1,5 +1,7 @@
-//! The operators' console: the files of `console/`, embedded in the program. They tell nothing of the node; what the page
-//! shows it asks for with the token of whoever signs in.
+//! Static files of the web console, embedded from `console/`.
+//!
+//! The files contain no node data and are served without authentication. The page fetches its data with the signed-in
+//! user's token.
 
 use axum::Router;
 use axum::http::header::{
@@ -10,7 +12,7 @@ use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-/// The page runs its own files alone, talks to its own node alone, and makes no markup of text.
+/// Content Security Policy: allows only same-origin resources and requests, and forbids building markup from strings.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
                       trusted-types 'none'";
@@ -19,54 +21,57 @@ macro_rules! files {
     ($($name:literal),+ $(,)?) => { &[$(($name, include_bytes!(concat!("../console/", $name)))),+] };
 }
 
-/// Each file with its path below `/`; the page itself is `/`.
+/// Path (relative to `/`) and content of each file. `index.html` is served at `/`.
 const FILES: &[(&str, &[u8])] = files![
     "index.html",
     "mark.svg",
     "style.css",
     "js/alarm.js",
+    "js/alert-dialogs.js",
+    "js/alert-header.js",
+    "js/alert-sidebar.js",
     "js/alert.js",
-    "js/alerthead.js",
-    "js/answer.js",
     "js/api.js",
     "js/app.js",
+    "js/board-row.js",
     "js/board.js",
-    "js/choices.js",
-    "js/conditions.js",
+    "js/conflicts.js",
     "js/dialog.js",
     "js/dom.js",
     "js/draft.js",
     "js/drill.js",
-    "js/facts.js",
-    "js/feed.js",
+    "js/enums.js",
     "js/fields.js",
     "js/filters.js",
     "js/form.js",
     "js/help.js",
+    "js/i18n.js",
+    "js/icons.js",
     "js/language.js",
-    "js/longtable.js",
+    "js/live-updates.js",
     "js/mesh.js",
-    "js/notice.js",
+    "js/messages.js",
     "js/peers.js",
+    "js/preferences.js",
     "js/radar.js",
-    "js/readers.js",
-    "js/replies.js",
+    "js/recipients.js",
+    "js/response-form.js",
+    "js/response-table.js",
     "js/roster.js",
-    "js/row.js",
-    "js/saymore.js",
+    "js/session-storage.js",
     "js/session.js",
-    "js/settle.js",
     "js/state.js",
-    "js/tab.js",
+    "js/status-bar.js",
     "js/time.js",
-    "js/words.js",
+    "js/toast.js",
+    "js/virtual-table.js",
 ];
 
-/// A version of all files together: browsers ask whether they have it.
+/// Hash of all files, used as the `ETag` of each.
 const VERSION: u64 = version();
 
 const fn version() -> u64 {
-    // FNV-1a, which can be worked out while compiling.
+    // FNV-1a, which is simple enough to evaluate at compile time.
     let (mut hash, mut file) = (0xcbf2_9ce4_8422_2325_u64, 0);
     while file < FILES.len() {
         let (bytes, mut offset) = (FILES[file].1, 0);
@@ -79,7 +84,7 @@ const fn version() -> u64 {
     hash
 }
 
-/// The routes of all files.
+/// Returns a router that serves every console file.
 pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
     FILES.iter().fold(Router::new(), |router, (name, bytes)| {
         let path = if *name == "index.html" { "/".to_owned() } else { format!("/{name}") };
@@ -104,7 +109,7 @@ fn file(name: &str, bytes: &'static [u8], request_headers: &HeaderMap) -> Respon
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-        // After an upgrade no page runs with old modules.
+        // Revalidate on every load, so that a page never uses stale modules after an upgrade.
         (CACHE_CONTROL, "no-cache"),
     ];
     for (name, value) in fixed {

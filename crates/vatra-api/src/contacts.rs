@@ -1,4 +1,4 @@
-//! Routes of contacts and rosters.
+//! Handlers for the contact and roster routes.
 
 use axum::response::Response;
 use serde_json::json;
@@ -65,7 +65,8 @@ pub(crate) async fn roster<S: Service>(call: Call<S>) -> Result<Response, Proble
 }
 
 impl<S: Service> Call<S> {
-    /// As for any list; contacts that have left are shown only when a status is asked for.
+    /// Parses a list query for contacts. Contacts with the status `left` are excluded unless the client filters by
+    /// status.
     fn contact_query(&self) -> Result<ListQuery, Problem> {
         let mut query = self.list_query()?;
         if !query.filter.has("status") {

@@ -1,5 +1,6 @@
-//! Web pages that may call this API: its own, and those of the origins that the configuration names. To these it says so
-//! in the headers that browsers look for (CORS, Fetch Standard, section 3.2).
+//! Origin checks and CORS (Fetch Standard, section 3.2).
+//!
+//! Browsers may call the API only from its own origin or from an origin listed in the configuration.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -13,15 +14,15 @@ use axum::response::Response;
 
 use crate::problem::Problem;
 
-/// Headers that pages may send.
+/// Request headers that cross-origin pages may send.
 const REQUEST_HEADERS: HeaderValue =
     HeaderValue::from_static("authorization, content-type, idempotency-key, if-match, last-event-id");
-/// Headers that pages may read.
+/// Response headers that cross-origin pages may read.
 const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static("etag, location, retry-after, vatra-bundle-entries");
-/// Seconds for which a browser need not ask again.
+/// Time for which a browser may cache a preflight result, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
-/// Origins of pages elsewhere that may call, such as `https://console.example`.
+/// Allowlist of foreign origins, such as `https://console.example`.
 pub(crate) struct AllowedOrigins(RwLock<Vec<String>>);
 
 impl AllowedOrigins {
@@ -29,12 +30,13 @@ impl AllowedOrigins {
         AllowedOrigins(RwLock::new(origins))
     }
 
-    /// These and no others may call from now on.
+    /// Replaces the allowlist.
     pub(crate) fn set(&self, origins: Vec<String>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = origins;
     }
 
-    /// Refuses requests that a page of another origin makes in its reader's name.
+    /// Rejects a request whose `Origin` is neither the API's own nor allowlisted, to prevent cross-site request
+    /// forgery.
     pub(crate) fn check(&self, headers: &HeaderMap, is_encrypted: bool) -> Result<(), Problem> {
         let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
         if self.allowed_origin(headers).is_some()
@@ -47,7 +49,7 @@ impl AllowedOrigins {
             .with_remedy("add the origin to api.origins in the node's node.toml"))
     }
 
-    /// What lets a page of a named origin read the answer.
+    /// Returns the CORS headers for the response. Empty unless the request's origin is allowlisted.
     pub(crate) fn response_headers(&self, headers: &HeaderMap) -> HeaderMap {
         let mut cors = HeaderMap::new();
         if let Some(origin) = self.allowed_origin(headers) {
@@ -58,7 +60,7 @@ impl AllowedOrigins {
         cors
     }
 
-    /// The answer to a browser that asks what a page may send; `None` for pages of other origins.
+    /// Returns the response to a preflight request, or `None` if its origin is not allowlisted.
     pub(crate) fn preflight(&self, headers: &HeaderMap, methods: &str) -> Option<Response> {
         self.allowed_origin(headers)?;
         let mut response = Response::new(Body::empty());
@@ -71,7 +73,7 @@ impl AllowedOrigins {
         Some(response)
     }
 
-    /// The origin of a request, if the configuration names it.
+    /// Returns the request's origin if it is allowlisted.
     fn allowed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
         let origin = headers.get(ORIGIN)?;
         let origins = self.0.read().unwrap_or_else(PoisonError::into_inner);
@@ -79,9 +81,11 @@ impl AllowedOrigins {
     }
 }
 
-/// Whether the origin is this API: over TLS under the name that its certificate has proved to the browser, else under an
-/// address or as `localhost`. Without TLS another name is not trusted even when it is the host's: a page can make its own
-/// name resolve to this machine (DNS rebinding).
+/// Returns whether `origin` is the API's own origin.
+///
+/// Over TLS, the origin must match the `Host` header, which the browser has verified against the certificate. Without
+/// TLS, the host must also be an IP address or `localhost`, because an attacker's page can make its own name resolve to
+/// this host (DNS rebinding).
 fn is_own_origin(origin: &str, headers: &HeaderMap, is_encrypted: bool) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
     if is_encrypted {

@@ -1,4 +1,4 @@
-//! What a desk asks: who am I here, who has which alert, how is the mesh linked, what needs us now.
+//! Routes for the duty desk: client identity, charter, alert board, mesh topology and shift report.
 
 use std::collections::BTreeMap;
 
@@ -18,197 +18,198 @@ use crate::pages::{self, Chunk, ReadChunk};
 use crate::problem::Problem;
 use crate::service::{ListQuery, Service};
 
-/// Which node answers.
+/// Identity of the node that serves the API.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Identity {
-    /// Its name.
+    /// Node name.
     pub node: String,
-    /// Its member.
+    /// Member that runs the node.
     pub member: MemberCode,
 }
 
-/// Who calls, as the node knows the token.
+/// Identity and permissions of the authenticated client.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Me<'a> {
-    /// Name of the person, desk or program that has the token.
+    /// Name of the token: a person, desk or application.
     name: &'a str,
-    /// `subscriber`, `contributor`, `operator` or `admin`.
+    /// Role: `subscriber`, `contributor`, `operator` or `admin`.
     role: &'static str,
-    /// The strictest label that it may read.
+    /// Most restrictive TLP label that the client may read.
     clearance: Tlp,
     #[serde(flatten)]
     identity: Identity,
 }
 
-/// The charter in force.
+/// The current charter.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct CharterStatus {
-    /// Name of the federation.
+    /// Federation name.
     pub federation: String,
-    /// Number of the epoch.
+    /// Epoch number.
     pub epoch: u64,
-    /// Hash of the epoch.
+    /// Hash of this epoch.
     pub hash: String,
-    /// Its members, by code.
+    /// Members, sorted by code.
     pub members: Vec<MemberInfo>,
-    /// Sets of members that an audience can name as `@name`.
+    /// Named groups of members, which an audience can refer to as `@name`.
     pub groups: BTreeMap<String, Audience>,
-    /// Hash of the first epoch: what tells federations apart.
+    /// Hash of the first epoch, which uniquely identifies the federation.
     pub founding_hash: String,
 }
 
-/// A member as the charter names it.
+/// A member as listed in the charter.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MemberInfo {
-    /// Its code.
+    /// Member code.
     pub code: MemberCode,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// `member`, or `observer`: reads and relays only.
+    /// Role: `member` or `observer`. An observer only reads and relays.
     pub role: &'static str,
-    /// The public key to which records for it are sealed now, hexadecimal.
+    /// Current public key for sealing records to this member, in hexadecimal.
     pub sealing_key: String,
 }
 
-/// How far an alert has come at a member.
+/// Delivery and acknowledgement state of an alert at one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AlertProgress {
-    /// No node of it is known to hold the alert as it is now; it may have an earlier version.
+    /// No node of the member is known to have the current version of the alert. It may have an earlier version.
     Missing,
-    /// A node of it holds the alert.
+    /// At least one node of the member has the alert.
     Received,
-    /// Somebody there has opened it.
+    /// A user at the member has opened the alert.
     Seen,
-    /// Somebody there has acknowledged it as grave as it is.
+    /// The member has acknowledged the alert at its current severity.
     Acknowledged,
 }
 
-/// What is known of a member about an alert.
+/// One member's progress on an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct MemberProgress {
-    /// How far the alert has come.
+    /// Delivery and acknowledgement state.
     pub mark: AlertProgress,
-    /// How the member is affected, if it says so.
+    /// The member's assessment of how it is affected, if given.
     pub assessment: Option<Assessment>,
-    /// When it answered last.
+    /// Time of the member's latest response.
     pub at: Option<WallMs>,
 }
 
-/// How the nodes are linked, as far as this one knows.
+/// Mesh topology as known to this node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MeshStatus {
-    /// All admitted nodes, this one included, by key.
+    /// All admitted nodes, including this one, sorted by key.
     pub nodes: Vec<MeshNode>,
-    /// Live links, each once, as an end of it told last.
+    /// Live links as last reported by either endpoint. Each link appears once.
     pub links: Vec<MeshLink>,
 }
 
-/// A node of the mesh.
+/// A node in the mesh.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MeshNode {
-    /// Its key.
+    /// Node key.
     pub key: NodeKey,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Its member.
+    /// Member that runs the node.
     pub member: MemberCode,
-    /// Its site.
+    /// Site of the node.
     pub site: String,
-    /// Whether it is this node.
+    /// Whether this is the local node.
     pub own: bool,
-    /// When it was last heard.
+    /// Time at which the node was last seen.
     pub heard_at: Option<WallMs>,
-    /// Entries that this node holds and it does not, as it told last; null if it never told.
+    /// Number of entries stored locally that the node was missing at its last report. Null if it has never reported.
     pub lacks: Option<u64>,
 }
 
-/// A live link.
+/// A live link between two nodes.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MeshLink {
-    /// One end.
+    /// Key of one endpoint.
     pub from: NodeKey,
-    /// The other end.
+    /// Key of the other endpoint.
     pub to: NodeKey,
-    /// Round trip in milliseconds.
+    /// Round-trip time, in milliseconds.
     pub rtt_ms: u32,
-    /// `lan`, `wan` or `metered`.
+    /// Link cost class: `lan`, `wan` or `metered`.
     pub cost: &'static str,
 }
 
-/// Who wrote the values that nobody has settled yet, by field; the value that is shown now comes first.
+/// The values of each field that has an unresolved conflict, with their authors. The currently displayed value comes
+/// first.
 pub type ConflictWriters = BTreeMap<String, Vec<ConflictingValue>>;
 
-/// One of several values of a field that were written apart from each other.
+/// One of several values that were written to a field concurrently.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ConflictingValue {
-    /// The value; null if the field was cleared.
+    /// The value. Null if the field was cleared.
     pub value: serde_json::Value,
-    /// The member that wrote it, if the history tells.
+    /// Member that wrote the value, if found in the history.
     pub member: Option<MemberCode>,
-    /// When, by the writer's clock.
+    /// Time of the write, by the writer's clock.
     pub at: Option<WallMs>,
 }
 
-/// What a duty desk has to know at the change of a shift.
+/// Shift handover report for a duty desk.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct DutyReport {
-    /// When it was put together.
+    /// Time at which the report was generated.
     pub at: WallMs,
-    /// Since when alerts count as new.
+    /// Start of the period in which alerts count as new.
     pub since: WallMs,
-    /// Alerts that came here since then, the gravest first.
+    /// Alerts received since `since`, most severe first.
     pub new: Vec<DutyAlert>,
-    /// Alerts in force that have not reached every member.
+    /// Active alerts that have not reached every member.
     pub not_reached: Vec<DutyAlert>,
-    /// Alerts of others that this member has not acknowledged.
+    /// Other members' alerts that this member has not acknowledged.
     pub unanswered: Vec<DutyAlert>,
-    /// Alerts that became graver after this member acknowledged them.
+    /// Alerts whose severity was raised after this member acknowledged them.
     pub changed_since_answer: Vec<DutyAlert>,
-    /// Whom to call in each country.
+    /// On-call contact of each member.
     pub on_call: Vec<OnCall>,
 }
 
-/// An alert as a duty desk lists it.
+/// An alert in a duty report.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct DutyAlert {
-    /// The alert.
+    /// Alert id.
     pub id: RecordId,
-    /// Its code for the telephone.
+    /// Short reference code, for use on the telephone.
     pub code: String,
-    /// The member that made it.
+    /// Member that owns the alert.
     pub owner: MemberCode,
-    /// How grave it is.
+    /// Alert severity.
     pub severity: Severity,
-    /// Its headline.
+    /// Alert title.
     pub title: String,
-    /// When this node stored it.
+    /// Time at which this node stored the alert.
     pub received_at: WallMs,
-    /// Members that do not have it, as far as is known.
+    /// Members that are not known to have received the alert.
     pub missing: Vec<MemberCode>,
-    /// Who of this site has it.
+    /// This site's current claim on the alert.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
 }
 
-/// Whom to call in a country now.
+/// The current on-call contact of a member.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct OnCall {
-    /// The country.
+    /// Member code.
     pub member: MemberCode,
-    /// The contact; null if the member has none with a telephone.
+    /// Contact id. Null if the member has no contact with a telephone number.
     pub contact: Option<RecordId>,
-    /// Its name.
+    /// Contact name.
     pub name: Option<String>,
-    /// The person on shift, if one is entered.
+    /// Person on shift, if specified.
     pub person: Option<String>,
-    /// Its telephone numbers, the first to be tried first.
+    /// Telephone numbers, in the order in which to try them.
     pub phones: Vec<Phone>,
-    /// The hour there, as `04:12`, if the contact has a time zone.
+    /// The contact's local time, such as `04:12`, if it has a time zone.
     pub local_time: Option<String>,
-    /// When somebody last checked or changed the entry.
+    /// Time at which the contact was last verified or changed.
     pub as_of: Option<WallMs>,
-    /// Whether the member is out of reach: then it has to be told by telephone.
+    /// Whether the member is unreachable over the mesh and must be notified by telephone.
     pub unreachable: bool,
 }
 
@@ -230,7 +231,7 @@ pub(crate) async fn mesh<S: Service>(call: Call<S>) -> Result<Response, Problem>
     Ok(to_json_response(StatusCode::OK, &call.service().mesh().await?))
 }
 
-/// Alerts in force with what is known of each member.
+/// Lists active alerts with their progress at each member.
 pub(crate) async fn board<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     let mut query = call.list_query()?;
     if query.filter.has("status") {
@@ -243,7 +244,7 @@ pub(crate) async fn board<S: Service>(call: Call<S>) -> Result<Response, Problem
     let first = read_board(&call.api, &call.caller, query.clone()).await?;
     let (api, caller, limit) = (call.api.clone(), call.caller.clone(), query.limit);
     let more: ReadChunk = Box::new(move |before, limit| {
-        // A grouped list must know which items it has given already.
+        // A grouped list needs a full scan to know which items it has already returned.
         let query = ListQuery { before: Some(before), limit, wants_total: query.is_grouped, ..query.clone() };
         let (api, caller) = (api.clone(), caller.clone());
         async move { read_board(&api, &caller, query).await }.boxed()
@@ -265,7 +266,7 @@ pub(crate) async fn duty<S: Service>(call: Call<S>) -> Result<Response, Problem>
             .ok_or_else(|| Problem::parameter("since", "since must be a timestamp such as 2026-12-17T22:00:00Z"))
     };
     let since = since.map(time).transpose()?;
-    // It looks into as many alerts as a search.
+    // The report reads as many alerts as a search, so it takes a search slot.
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     Ok(to_json_response(StatusCode::OK, &call.service().duty(&call.caller, since).await?))
 }

@@ -1,6 +1,4 @@
-//! What is wrong with a node and what to do about it: what `GET /api/v1/doctor` tells.
-//!
-//! The node finds it; here is only the form in which it is told.
+//! Response types and handler for `GET /api/v1/doctor`. The health checks themselves run in the node.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -13,27 +11,28 @@ use crate::problem::Problem;
 use crate::service::Service;
 use crate::status::Issue;
 
-/// A node's state as far as a person must know it.
+/// Results of a node's health checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Diagnosis {
-    /// The node's key.
+    /// Node key.
     pub node: NodeKey,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Its member.
+    /// Member that runs the node.
     pub member: MemberCode,
-    /// When the node was looked at.
+    /// Time at which the checks ran.
     pub at: WallMs,
-    /// Whether it runs.
+    /// Run state of the node.
     pub state: RunState,
-    /// It runs, and nothing needs a person: there are notes at most.
+    /// Whether the node is running and has no critical or warning findings.
     pub healthy: bool,
-    /// What was found, the gravest first.
+    /// Findings, most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Diagnosis {
-    /// Findings in order of gravity; of the same gravity as they were found.
+    /// Creates a diagnosis and derives `healthy`. Findings are sorted by severity, keeping their order within a
+    /// severity.
     #[must_use]
     pub fn new(
         (node, name, member): (NodeKey, String, MemberCode),
@@ -47,7 +46,7 @@ impl Diagnosis {
         Diagnosis { node, name, member, at, state, healthy, findings }
     }
 
-    /// What needs a person, as the status tells it.
+    /// Returns the critical and warning findings, in the form used by the status response.
     #[must_use]
     pub fn issues(self) -> Vec<Issue> {
         let actionable = self.findings.into_iter().filter(|finding| finding.severity != IssueSeverity::Note);
@@ -57,32 +56,32 @@ impl Diagnosis {
     }
 }
 
-/// Whether a node runs.
+/// Run state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RunState {
-    /// It was started a moment ago and has no link yet: neither well nor broken.
+    /// The node has just started and has no link yet. Its health is undetermined.
     Starting,
-    /// It runs.
+    /// The node is running.
     Running,
-    /// It does not run: nothing is taken, kept or passed on.
+    /// The node is not running, so it does not accept, store or relay alerts.
     Stopped,
 }
 
-/// How grave a finding is.
+/// Severity of a health check finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum IssueSeverity {
-    /// Alerts are not taken, not kept or not passed on, or soon will not be.
+    /// The node is failing to accept, store or relay alerts, or soon will be.
     Critical,
-    /// A person should act; alerts flow meanwhile.
+    /// Operator action is needed, but alerts are still being delivered.
     Warning,
-    /// Worth knowing; nothing to do now.
+    /// Informational. No action is needed.
     Note,
 }
 
 impl IssueSeverity {
-    /// Its word.
+    /// Returns the severity's name as used in JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -93,24 +92,24 @@ impl IssueSeverity {
     }
 }
 
-/// One thing found.
+/// A condition detected by a health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Finding {
-    /// How grave it is.
+    /// Severity of the finding.
     pub severity: IssueSeverity,
-    /// Its kind, for programs, such as `member-unreachable`.
+    /// Machine-readable code, such as `member-unreachable`.
     pub code: &'static str,
-    /// Whom or what it is about, such as `LT` or a log, if not the node itself.
+    /// The affected member (such as `LT`), log or other object. Absent if the finding concerns the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// What is, in a sentence.
+    /// Human-readable description.
     pub message: String,
-    /// What to do, in a sentence.
+    /// Suggested fix.
     pub remedy: String,
-    /// Since when, if known.
+    /// Time at which the condition began, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<WallMs>,
-    /// All records that it is about, where the sentence names but some.
+    /// All affected records. The message may name only some of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<RecordId>,
 }

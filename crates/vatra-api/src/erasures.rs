@@ -1,4 +1,4 @@
-//! Erasing a record at every node, and the members' receipts for it.
+//! Routes for erasing a record on every node and tracking the members' confirmations.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -14,42 +14,43 @@ use crate::audit::with_audit_detail;
 use crate::problem::Problem;
 use crate::{NodeReach, Service};
 
-/// The order to erase a record.
+/// Request to erase a record.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EraseBody {
-    /// Why. All members read it, unless the record is sealed: then it stays in this node's audit log.
+    /// Reason for the erasure, visible to all members. For a sealed record it is written only to this node's audit log.
     #[schemars(with = "Line")]
     reason: String,
 }
 
-/// How far an erasure has come.
+/// Progress of an erasure across the federation.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Erasure {
-    /// The record.
+    /// Id of the erased record.
     pub id: RecordId,
-    /// The member whose statement is the first, and gives time and reason.
+    /// Member that issued the first erasure statement, from which `at` and `reason` are taken.
     pub by: Option<MemberCode>,
-    /// When it was ordered; null until the statement is held here.
+    /// Time at which the erasure was requested. Null until this node has the statement.
     pub at: Option<WallMs>,
-    /// Why; empty for a sealed record.
+    /// Reason for the erasure. Empty for a sealed record.
     pub reason: String,
-    /// How many members have confirmed it.
+    /// Number of members that have confirmed the erasure.
     pub confirmed: usize,
-    /// Every member of the federation.
+    /// Confirmation state of every member of the federation.
     pub members: Vec<ErasureReceipt>,
 }
 
-/// What is known of a member about an erasure.
+/// One member's confirmation state for an erasure.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ErasureReceipt {
-    /// The member.
+    /// Member code.
     pub member: MemberCode,
-    /// All its nodes have said that they hold the statements, and it has erased its own answers.
+    /// Whether all of the member's nodes report having the erasure statements, and the member has erased its own
+    /// responses.
     pub confirmed: bool,
-    /// The same for people, as `PL out of reach since 14:02`; times are UTC.
+    /// Human-readable state, such as the time since which the member has been unreachable. Times are in UTC.
     pub text: String,
-    /// How far the statements have come to each of its nodes.
+    /// Delivery state of the erasure statements at each of the member's nodes.
     pub nodes: Vec<NodeReach>,
 }
 

@@ -1,71 +1,74 @@
-//! Why the node refuses a call.
+//! Errors that a [`Service`](crate::Service) returns to the API.
 
 use thiserror::Error;
 use vatra_model::draft::DraftError;
 
-/// What kind of refusal it is.
+/// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceErrorKind {
-    /// The content is not acceptable; the caller corrects it.
+    /// The request content is invalid and must be corrected (422).
     Invalid,
-    /// The record or member is not known here; it may arrive later.
+    /// The record or member is unknown to this node, but may replicate here later (404).
     NotFound,
-    /// The caller's clearance does not cover what it asks for.
+    /// The client's TLP clearance is too low for the request (403).
     NotCleared,
-    /// The record belongs to another member.
+    /// The record is owned by another member (403).
     NotOwner,
-    /// It does not fit the state of the record; the caller reads it again.
+    /// The request conflicts with the record's current state; the client should read it again (409).
     Conflict,
-    /// The record was changed since the caller read it; the caller reads it again.
+    /// The record changed after the client read it; the client should read it again (412).
     Stale,
-    /// The disk is full; an operator makes room, then the same call succeeds.
+    /// The disk is full. The request can be retried once an operator frees space (507).
     StoreFull,
-    /// A queue is full; the same call succeeds soon.
+    /// A queue is full. The request can be retried shortly (503).
     Busy,
-    /// The node cannot do this now, such as write while its store is read-only; an operator looks.
+    /// The node cannot perform the operation until an operator intervenes, for example because its store is read-only
+    /// (503).
     Unavailable,
-    /// A fault of the node. Whether a write was taken is unknown.
+    /// An internal error. A write may or may not have been committed (500).
     Fault,
 }
 
-/// The node refuses a call. Except for a [`RefusalKind::Fault`], nothing was changed.
+/// An error from a service operation.
+///
+/// The operation had no effect, unless the kind is [`ServiceErrorKind::Fault`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{detail}")]
 pub struct ServiceError {
-    /// What kind it is.
+    /// Error category.
     pub kind: ServiceErrorKind,
-    /// The field at fault.
+    /// Name of the request field that caused the error.
     pub field: Option<String>,
-    /// What is wrong, for people.
+    /// Human-readable description.
     pub detail: String,
-    /// The bound that was exceeded.
+    /// The limit that was exceeded.
     pub limit: Option<u64>,
-    /// What to do.
+    /// Suggested fix.
     pub remedy: Option<String>,
 }
 
 impl ServiceError {
-    /// A refusal of a kind.
+    /// Creates an error with no field, limit or remedy.
     #[must_use]
     pub fn new(kind: ServiceErrorKind, detail: impl Into<String>) -> ServiceError {
         ServiceError { kind, field: None, detail: detail.into(), limit: None, remedy: None }
     }
 
-    /// Names the field at fault.
+    /// Sets the request field that caused the error.
     #[must_use]
     pub fn with_field(mut self, field: impl Into<String>) -> ServiceError {
         self.field = Some(field.into());
         self
     }
 
-    /// Names the bound that was exceeded.
+    /// Sets the limit that was exceeded.
     #[must_use]
     pub fn with_limit(mut self, limit: u64) -> ServiceError {
         self.limit = Some(limit);
         self
     }
 
-    /// Says what to do.
+    /// Sets the suggested fix.
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> ServiceError {
         self.remedy = Some(remedy.into());

@@ -1,4 +1,7 @@
-//! Exercises. All that members share about one stands in the alert that announces it, the controller's orders in its timeline.
+//! Exercise routes.
+//!
+//! The shared state of an exercise is stored in the alert that announces it. The controller's commands are entries in
+//! that alert's timeline.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,42 +27,43 @@ use crate::{IfMatch, NewAlert, OnExisting, Service, ServiceError, ServiceErrorKi
 
 const SPEED_MAX: u32 = 100_000;
 
-/// An exercise that is to begin.
+/// Request to start an exercise.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StartBody {
-    /// A name that no exercise known here has.
+    /// Exercise name. It must differ from every exercise known to this node.
     #[schemars(regex(pattern = NAME_PATTERN))]
     name: String,
-    /// Who takes part beside the controller: codes, `@group` or `@all`.
+    /// Participants in addition to the controller: member codes, `@group` or `@all`.
     #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
     members: Vec<String>,
-    /// When it ends by itself, and its alerts expire.
+    /// Time at which the exercise ends automatically and its alerts expire.
     until: WallMs,
 }
 
-/// An order of an exercise's controller.
+/// A command from the controller of an exercise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "order", rename_all = "lowercase", deny_unknown_fields)]
 pub enum ControlCommand {
-    /// The script's clock runs.
+    /// Runs the script clock.
     Run {
-        /// So many times as fast as real time.
+        /// Clock speed, as a multiple of real time.
         #[schemars(range(min = 1, max = SPEED_MAX))]
         speed: u32,
     },
-    /// It stands still.
+    /// Pauses the script clock.
     Pause {},
-    /// A step of the script is not played.
+    /// Skips a step of the script.
     Skip {
-        /// Its id.
+        /// Step id.
         #[schemars(regex(pattern = NAME_PATTERN))]
         step: String,
     },
-    /// The exercise is over.
+    /// Ends the exercise.
     Stop {},
 }
 
+// This text is stored in the announcement's timeline and parsed by other nodes, so it must not change.
 impl fmt::Display for ControlCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -85,35 +89,35 @@ impl ControlCommand {
     }
 }
 
-/// An exercise as this node knows it.
+/// State of an exercise as known to this node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExerciseStatus {
-    /// Its name.
+    /// Exercise name.
     pub name: String,
-    /// The alert that announces it.
+    /// Id of the alert that announces the exercise.
     pub announcement: RecordId,
-    /// The member that started it.
+    /// Member that started the exercise.
     pub controller: MemberCode,
-    /// Who takes part.
+    /// Participating members.
     pub members: Audience,
-    /// When it started.
+    /// Start time.
     pub since: WallMs,
-    /// When it ends by itself.
+    /// Time at which the exercise ends automatically.
     pub until: WallMs,
-    /// Whether it takes new alerts.
+    /// Whether the exercise accepts new alerts.
     pub running: bool,
-    /// The controller's orders, by time.
+    /// The controller's commands, in chronological order.
     pub orders: Vec<(WallMs, ControlCommand)>,
 }
 
 impl ExerciseStatus {
-    /// The exercise that an alert announces, if it does.
+    /// Returns the exercise that `alert` announces, or `None` if the alert is not an announcement.
     #[must_use]
     pub fn announced_by(alert: &AlertView, now: WallMs) -> Option<ExerciseStatus> {
         let mut orders = Vec::from_iter(
             alert.timeline.iter().filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
         );
-        // It was ended like any other alert.
+        // The announcement was closed like an ordinary alert, which implies a stop command.
         if alert.status != AlertStatus::Active && orders.iter().all(|(_, order)| *order != ControlCommand::Stop {}) {
             orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
@@ -129,11 +133,13 @@ impl ExerciseStatus {
         })
     }
 
-    /// The one that a name means, of all with the latest arrival first. It is the first that came here: whoever announces the same
-    /// name later does not get its alerts.
+    /// Finds an exercise by name, ignoring case. `all` must be sorted by arrival, newest first.
+    ///
+    /// If several exercises share the name, returns the one that arrived first, so that a later announcement cannot
+    /// capture its alerts.
     ///
     /// # Errors
-    /// There is none.
+    /// Returns [`ServiceErrorKind::NotFound`] if no exercise has this name.
     pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, ServiceError> {
         let unknown = || {
             ServiceError::new(ServiceErrorKind::NotFound, format!("exercise {name:.32} not found on this node"))
@@ -143,7 +149,7 @@ impl ExerciseStatus {
         all.iter().rfind(|exercise| exercise.name.eq_ignore_ascii_case(name)).ok_or_else(unknown)
     }
 
-    /// When it was stopped, or else ends by itself.
+    /// Returns the time of the first stop command or the scheduled end, whichever is earlier.
     #[must_use]
     pub fn end(&self) -> WallMs {
         self.orders
@@ -153,7 +159,7 @@ impl ExerciseStatus {
             .fold(self.until, WallMs::min)
     }
 
-    /// What the script's clock shows at a moment, in milliseconds, and its speed then; 0 while it stands.
+    /// Returns the script clock at time `at` in milliseconds, and its speed at that time (0 while paused).
     #[must_use]
     pub fn clock(&self, at: WallMs) -> (u64, u32) {
         let (at, mut clock_ms, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
@@ -170,10 +176,10 @@ impl ExerciseStatus {
     }
 }
 
-/// The exercises in which this member takes part, or took.
+/// Exercises in which this member participates or has participated.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Exercises {
-    /// The latest first.
+    /// Exercises, newest first.
     items: Vec<ExerciseStatus>,
 }
 
@@ -219,6 +225,7 @@ pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, P
     let exercise = controlled_exercise(call.service(), call.path_parameter("exercise")).await?;
     let now =
         WallMs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(0));
+    // Keep command times strictly increasing, even if this node's clock is behind the previous command.
     let at = exercise.orders.last().map_or(now, |(last, _)| now.max(last.plus(1)));
     let mut patch = if command == (ControlCommand::Stop {}) {
         AlertPatch::status(AlertStatus::Resolved)
@@ -236,7 +243,7 @@ pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, P
     ))
 }
 
-/// The exercise of a name that this member has started.
+/// Returns the exercise with this name that this member controls, preferring a running one.
 async fn controlled_exercise(service: &impl Service, name: &str) -> Result<ExerciseStatus, Problem> {
     let all = service.exercises(Tlp::Red).await?;
     let own = all.iter().filter(|exercise| {

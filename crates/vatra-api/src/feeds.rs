@@ -1,4 +1,4 @@
-//! Feeds that other programs poll: MISP, CAP, CSAF, vCard.
+//! Pollable feeds in MISP, CAP, CSAF and vCard formats.
 
 use std::sync::Arc;
 
@@ -17,17 +17,18 @@ use crate::api::Call;
 use crate::archive::{ArchiveEntry, ArchiveQuery, ExportedRecord, blocking};
 use crate::{Problem, Service};
 
-/// Entries of a page of the Atom feed.
+/// Maximum number of entries per page of the CAP Atom feed.
 const ATOM_ENTRIES_MAX: usize = 500;
-/// Records of a list that are read at a time.
+/// Number of records read per batch when streaming a feed file.
 const READ_BATCH_RECORDS: usize = 64;
 
+/// A file served under `/feeds/`.
 #[derive(Clone, Copy)]
 enum FeedFile {
     MispManifest,
     MispHashes,
     MispEvent(Uuid),
-    /// With what changed before a time.
+    /// A page of the Atom feed, with the alerts that last changed before the given time.
     CapFeed(WallMs),
     CapMessage(RecordId),
     CsafIndex,
@@ -78,7 +79,7 @@ impl FeedFile {
         }
     }
 
-    /// What one record adds to the file.
+    /// Renders one record's contribution to the file, or returns `None` if the record does not belong in it.
     fn chunk(self, exported: &ExportedRecord, publisher: &Publisher, base_path: &str) -> Option<String> {
         let alert = exported.alert(publisher);
         Some(match self {
@@ -118,7 +119,8 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         return Err(Problem::method_not_allowed("GET"));
     }
     call.no_parameters()?;
-    // MISP passes on what it fetches, whatever an event says. A token cleared for AMBER is the operator's word that this one does not.
+    // MISP redistributes fetched events regardless of their markings, so cap the clearance at AMBER. By issuing an
+    // AMBER token, the operator asserts that this MISP instance does not redistribute.
     let is_misp = matches!(file, FeedFile::MispManifest | FeedFile::MispHashes | FeedFile::MispEvent(_));
     let clearance = call.caller.clearance().min(if is_misp { Tlp::Amber } else { Tlp::Red });
     let predicate = move |entry: &ArchiveEntry| {
@@ -179,13 +181,13 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             let next = records.get(limit - 1).map(|last| format!("{base_path}.{}.atom", last.added.0));
             cap::feed(&publisher, newest, next.as_deref(), &read(records).await?).into()
         }
-        // These name every record, so they are never held whole.
+        // These files cover every record, so stream them instead of buffering them.
         _ => {
             let is_object = matches!(file, FeedFile::MispManifest);
             let mut is_first = is_object;
             let chunks = stream::iter(records).chunks(READ_BATCH_RECORDS).then(read).map(move |piece| {
                 let mut piece = slot.while_held(piece).map_err(|problem| problem.to_string())?;
-                // No comma stands before the first member.
+                // Remove the comma before the first member of the JSON object.
                 if !piece.is_empty() && std::mem::take(&mut is_first) {
                     piece.remove(0);
                 }

@@ -1,4 +1,4 @@
-//! Routes that tell about the node itself.
+//! Handlers for node status, metrics, the OpenAPI document, and liveness and readiness probes.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ use crate::problem::Problem;
 use crate::responses::{StatusResponse, StreamsStatus};
 use crate::service::{Readiness, Service};
 
-/// Longest time that a probe waits for the node.
+/// Maximum time that a readiness probe waits for the node.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long its answer is good for other probes.
+/// Time for which a readiness result is cached.
 const READINESS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn status<S: Service>(call: Call<S>) -> Result<Response, Problem> {
@@ -38,7 +38,7 @@ pub(crate) async fn metrics<S: Service>(call: Call<S>) -> Result<Response, Probl
     call.no_parameters()?;
     let shared = &call.api.shared;
     shared.metrics.update_stream_stats(shared.hub.stats());
-    // A node that cannot tell how it is has its counters still.
+    // Serve the registered metrics even if the node cannot report its status.
     let status =
         call.service().status(&call.caller).await.map(|status| text::status_metrics(&status)).unwrap_or_default();
     let format = Format::negotiate(call.request.headers());
@@ -71,8 +71,9 @@ pub(crate) async fn ready<S: Service>(call: Call<S>) -> Result<Response, Problem
     }
 }
 
-/// What the node last said of its readiness. Probes come from anybody and as often as they like, so the node is asked
-/// once a second at most.
+/// Cache of the latest readiness check.
+///
+/// Probes are unauthenticated and not rate limited, so the node is queried at most once per second.
 #[derive(Default)]
 pub(crate) struct ReadinessCache(Mutex<Option<(Instant, Shared<BoxFuture<'static, Readiness>>)>>);
 

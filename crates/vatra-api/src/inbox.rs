@@ -1,4 +1,4 @@
-//! What tools submit over TAXII: drafts that stay at this node until a person releases or rejects them.
+//! The TAXII inbox: submitted STIX envelopes stay on this node as drafts until a user releases or rejects them.
 
 mod storage;
 
@@ -29,10 +29,10 @@ use crate::{
     ServiceErrorKind,
 };
 
-/// Alerts of one submission.
+/// Maximum number of alerts in one submission.
 const DRAFTS_MAX: usize = 1_000;
 
-/// Whether a person has decided.
+/// Review state of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum SubmissionState {
@@ -41,66 +41,66 @@ enum SubmissionState {
     Rejected,
 }
 
-/// An envelope that a tool has submitted.
+/// A STIX envelope submitted over TAXII.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Submission {
-    /// Also the id of its TAXII status.
+    /// Submission id, which is also the id of its TAXII status resource.
     id: String,
-    /// The name of the tool's token.
+    /// Name of the token that submitted the envelope.
     by: String,
-    /// When it came.
+    /// Time of submission.
     at: WallMs,
-    /// Its size.
+    /// Size of the envelope, in bytes.
     bytes: usize,
-    /// The strictest label in it; what has none counts as green.
+    /// Most restrictive TLP label in the envelope. Unlabelled objects count as green.
     tlp: Tlp,
-    /// That of its first draft.
+    /// Title of the first draft.
     title: String,
-    /// Alerts that it would make, change or cancel.
+    /// Number of alerts that a release would create, update or cancel.
     drafts: usize,
     state: SubmissionState,
-    /// When a person decided.
+    /// Time at which the submission was released or rejected.
     decided_at: Option<WallMs>,
-    /// Who decided, and why.
+    /// The decision, the user who made it and, for a rejection, the reason.
     decision: Option<String>,
-    /// The alerts that its release made, changed or cancelled.
+    /// Alerts that the release created, updated or cancelled.
     alerts: Vec<RecordId>,
 }
 
-/// The inbox.
+/// The submissions in the inbox.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Submissions {
-    /// The oldest first.
+    /// Submissions, oldest first.
     items: Vec<Submission>,
 }
 
-/// What a release would do.
+/// The changes that releasing a submission would make.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Drafts {
-    /// Alerts that it would publish, or bring up to date.
+    /// Alerts that would be created or updated.
     #[schemars(with = "Vec<serde_json::Map<String, Value>>")]
     drafts: Vec<Value>,
-    /// External ids of alerts that it would cancel.
+    /// External ids of the alerts that would be cancelled.
     withdrawn: Vec<String>,
-    /// Objects that no alert holds, by type.
+    /// Number of STIX objects that are not part of any alert, by type.
     left_out: BTreeMap<String, usize>,
 }
 
-/// For whom a submission is released.
+/// Request to release a submission.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReleaseBody {
-    /// Members or groups for which its alerts are sealed; AMBER and RED need them.
+    /// Members or groups for which the alerts are sealed. Required for AMBER and RED.
     audience: Option<Vec<String>>,
-    /// The label of what has none.
+    /// TLP label for objects that have none.
     unlabelled_tlp: Option<Tlp>,
 }
 
-/// Why a submission is rejected.
+/// Request to reject a submission.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RejectBody {
-    /// The tool is told this.
+    /// Reason, reported to the submitter in the TAXII status resource.
     #[schemars(with = "Line")]
     reason: String,
 }
@@ -109,7 +109,8 @@ fn now() -> WallMs {
     WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// The alerts of an envelope by their external ids, or the first reason why one cannot be made.
+/// Collects the imported items with their external ids. Fails on the first invalid item, or unless there are 1 to
+/// `DRAFTS_MAX` items.
 fn collect_items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String, ImportedItem)>, Problem> {
     let items = imported.take(DRAFTS_MAX + 1).map(|Imported { location: place, external_id, result, .. }| {
         let item = result.map_err(|problem| {
@@ -126,7 +127,7 @@ fn collect_items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String
         .with_remedy("send each report together with the objects that it references"))
 }
 
-/// What an envelope says, before anybody has chosen its readers.
+/// Parses an envelope into drafts without an audience. The audience is chosen on release.
 fn parse_drafts(envelope: &[u8]) -> Result<Drafts, Problem> {
     let defaults = ImportDefaults {
         unlabelled_tlp: Some(Tlp::Green),
@@ -146,7 +147,7 @@ fn parse_drafts(envelope: &[u8]) -> Result<Drafts, Problem> {
     Ok(Drafts { left_out: importer.skipped().clone(), ..parsed })
 }
 
-/// Id and version of each object.
+/// Returns the id and version of each object in the envelope. The version defaults to `at`.
 fn object_versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
     #[derive(Deserialize)]
     struct Envelope {
@@ -167,7 +168,8 @@ fn object_versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
     Ok(envelope.objects.into_iter().map(version).collect())
 }
 
-/// Keeps an envelope and gives its status. The same bytes from the same token are the same submission.
+/// Stores an envelope and returns its TAXII status resource. Resubmitting the same bytes with the same token is
+/// idempotent.
 pub(crate) async fn submit<S>(api: &Api<S>, caller: &Caller, envelope: Bytes) -> Result<Value, Problem> {
     let (by, at) = (caller.name().to_owned(), now());
     blocking(api.shared.inbox.clone(), move |storage| {
@@ -199,7 +201,7 @@ pub(crate) async fn status<S>(api: &Api<S>, caller: &Caller, id: &str) -> Result
     .await
 }
 
-/// The status resource of TAXII (section 4.3.1).
+/// Builds the status resource of a submission (TAXII 2.1, section 4.3.1).
 fn status_of(storage: &InboxStorage, submission: &Submission) -> Result<Value, Problem> {
     let mut objects: Vec<Value> = serde_json::from_slice(&storage.read(submission, "versions")?).unwrap_or_default();
     objects.iter_mut().for_each(|object| {
@@ -229,7 +231,7 @@ pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem>
     Ok(to_json_response(StatusCode::OK, &Submissions { items: readable_submissions(&call.api, &call.caller).await? }))
 }
 
-/// The submission that the path names, if nobody has decided on it.
+/// Returns the submission named in the path. Fails with 409 if it has already been released or rejected.
 async fn pending_submission<S: Service>(call: &mut Call<S>) -> Result<Submission, Problem> {
     call.no_parameters()?;
     let id: uuid::Uuid = call
@@ -257,7 +259,10 @@ pub(crate) async fn read<S: Service>(mut call: Call<S>) -> Result<Response, Prob
     Ok(to_json_response(StatusCode::OK, &parsed))
 }
 
-/// One that fails halfway leaves the submission pending; repeated, it finds what it has made by the external ids.
+/// Publishes the drafts of a submission.
+///
+/// If this fails partway, the submission stays pending. A retry is safe, because it finds the alerts already created by
+/// their external ids.
 pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let ReleaseBody { audience, unlabelled_tlp } = json::parse(&call.json_body().await?, &[])?;
     let _permit = call.api.shared.decisions.clone().acquire_owned().await;
@@ -278,7 +283,7 @@ pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, P
             withdrawn.extend(previous);
             continue;
         };
-        // For other readers it would be another alert, not a new version.
+        // With a different audience, the draft would become a separate alert instead of a new version.
         if !previous.is_empty() {
             let audience = service.preview_alert(&call.caller, (*draft).clone()).await?.audience;
             if previous.iter().all(|alert| alert.audience != audience) {
@@ -288,7 +293,7 @@ pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, P
                 );
             }
         }
-        // A person has looked at it: it travels as its severity says, not as a catalogue does.
+        // The draft has been reviewed, so derive its class from its severity instead of treating it as a bulk import.
         draft.class = None;
         alerts.push(NewAlert { draft: *draft, nonce: None, on_existing: OnExisting::Update });
     }
@@ -310,8 +315,9 @@ pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, P
     decide(&call.api, submission, SubmissionState::Released, format!("released by {}", call.caller.name())).await
 }
 
-/// This member's alerts with one of these external ids, whatever their label.
+/// Returns this member's alerts that have one of the given external ids, regardless of TLP label.
 async fn earlier_alerts(service: &impl Service, ids: BTreeSet<&str>) -> Result<Vec<AlertView>, Problem> {
+    // Query by the longest common prefix of the sorted ids, then keep only exact matches.
     let [first, last] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or_default().chars());
     let common: String = first.zip(last).map_while(|(one, other)| (one == other).then_some(one)).chain(['*']).collect();
     let filter = Filter::parse([("external_id", &*common), ("owner", service.identity().member.as_str())])?;
@@ -353,7 +359,7 @@ async fn decide<S>(
     state: SubmissionState,
     decision: String,
 ) -> Result<Response, Problem> {
-    // Nothing that is restricted stays in clear.
+    // Do not keep the title of a restricted submission on disk in plaintext.
     let title = if submission.tlp > Tlp::Green { String::new() } else { submission.title };
     let decided = Submission { state, title, decided_at: Some(now()), decision: Some(decision), ..submission };
     blocking(api.shared.inbox.clone(), move |storage| {

@@ -1,4 +1,4 @@
-//! The indicators of an alert, page by page: an alert may have thousands, of which its view has the first.
+//! Paginated access to an alert's indicators. An alert can have thousands, and its view includes only the first ones.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,42 +16,42 @@ use crate::api::{Call, to_json_response};
 use crate::problem::Problem;
 use crate::service::Service;
 
-/// Which indicators of an alert to read.
+/// Query for a page of an alert's indicators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndicatorsQuery {
-    /// Only those after this place.
+    /// Position after which the page starts. `None` for the first page.
     pub after: Option<IndicatorCursor>,
-    /// Items at most, 1 to [`crate::limits::PAGE_ITEMS_MAX`].
+    /// Maximum number of items, from 1 to [`crate::limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// An alert with a stricter label is not there for the caller.
+    /// TLP clearance of the client. An alert with a more restrictive label is treated as not found.
     pub clearance: Tlp,
 }
 
-/// A part of an alert's indicators.
+/// One page of an alert's indicators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "IndicatorPage")]
 pub struct IndicatorPage {
-    /// The indicators.
+    /// Indicators of this page.
     pub items: Vec<Indicator>,
-    /// Where the next page begins: give it as `cursor`. Null at the end.
+    /// Cursor of the next page, to be passed as `cursor`. Null on the last page.
     #[schemars(with = "Option<IndicatorCursorText>")]
     pub next: Option<IndicatorCursor>,
-    /// How many the alert has.
+    /// Total number of indicators in the alert.
     pub total: u64,
-    /// How many of them have not arrived here yet.
+    /// Number of indicators that have not replicated to this node yet.
     pub missing: u64,
 }
 
-/// Where an indicator stands among those of its alert: it stays the same whatever is added or taken out before it.
+/// Position of an indicator within its alert. It remains valid when other indicators are added or removed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndicatorCursor {
-    /// The part of the alert by owner and number; `None` for its core.
+    /// Owner and number of the part that contains the indicator. `None` for the alert's core.
     pub part: Option<(MemberCode, u16)>,
-    /// The indicator's id.
+    /// Indicator id.
     pub iid: String,
 }
 
-/// Such a place as a text.
+/// Position of an indicator within its alert.
 #[derive(JsonSchema)]
 #[schemars(inline)]
 #[expect(dead_code, reason = "schema only: cursors are formatted by IndicatorCursor")]
@@ -74,7 +74,7 @@ impl Serialize for IndicatorCursor {
     }
 }
 
-/// A text is no place of an indicator.
+/// Error returned when parsing a malformed [`IndicatorCursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseIndicatorCursorError;
 
@@ -90,7 +90,7 @@ impl FromStr for IndicatorCursor {
                 (Some((owner, number.parse().map_err(|_| ParseIndicatorCursorError)?)), iid)
             }
         };
-        // A character takes up to four bytes, each of which is two digits.
+        // A character takes up to four bytes in UTF-8, and each byte takes two hex digits.
         if iid.len() > 8 * ID_CHARS_MAX {
             return Err(ParseIndicatorCursorError);
         }

@@ -1,8 +1,60 @@
-//! The local HTTP interface: alerts, contacts, streams, status, metrics.
+//! The HTTP API of a Vatra node: alerts, contacts, event streams, TAXII, feeds, status, metrics and the web console.
 //!
-//! [`Api`] answers requests by asking a [`Service`], which the node implements, and [`serve`] runs it on a
-//! listener. Every route stands in [`ROUTES`] with the role it needs; every refusal is a problem document
-//! (RFC 9457). Nothing here knows of entries, links or the store.
+//! This crate handles HTTP, authentication, validation and resource limits. It has no access to the log, the links or
+//! the store, and delegates every operation to a [`Service`], which the node implements.
+//!
+//! # Main types
+//!
+//! - [`Service`] is the interface to the node. Its methods fail with a [`ServiceError`].
+//! - [`Api`] combines a service with an [`ApiConfig`], and [`serve`] runs it on a TCP listener.
+//! - [`ROUTES`] lists each route with its required [`Role`]. The router and the [`openapi_document`] are generated from
+//!   it.
+//! - [`Token`] configures a client, and [`Caller`] is the authenticated client that a service method receives.
+//! - [`Problem`] is the error response format (RFC 9457).
+//!
+//! # Usage
+//!
+//! 1. Register the metrics with [`ApiMetrics::register`].
+//! 2. Call [`Api::new`] with the service, the event hub from `vatra-stream` and the configuration.
+//! 3. Call [`serve`] with a bound listener and, optionally, a [`Tls`] configuration.
+//! 4. Call [`Api::reconfigure`] on a clone to apply new tokens or origins while serving.
+//!
+//! # Example
+//!
+//! Serve a node with one read-only token until Ctrl-C is pressed:
+//!
+//! ```no_run
+//! use std::net::TcpListener;
+//! use std::sync::Arc;
+//!
+//! use prometheus_client::registry::Registry;
+//! use sha2::{Digest, Sha256};
+//! use vatra_api::{Api, ApiConfig, ApiMetrics, Role, ServerConfig, Service, Token, serve};
+//! use vatra_model::schema::enums::Tlp;
+//! use vatra_stream::Hub;
+//!
+//! async fn run(node: impl Service, hub: Hub, secret: &str) -> Result<(), Box<dyn std::error::Error>> {
+//!     let token = Token {
+//!         name: "siem".to_owned(),
+//!         sha256: Sha256::digest(secret).into(),
+//!         role: Role::Subscriber,
+//!         clearance: Tlp::Green,
+//!         may_address: None,
+//!     };
+//!     let config = ApiConfig { tokens: vec![token], ..ApiConfig::default() };
+//!
+//!     let mut registry = Registry::default();
+//!     let metrics = ApiMetrics::register(&mut registry);
+//!     let api = Api::new(node, hub, config, metrics, Arc::new(registry));
+//!
+//!     let listener = TcpListener::bind("127.0.0.1:4101")?;
+//!     let stop = async {
+//!         let _ = tokio::signal::ctrl_c().await;
+//!     };
+//!     serve(api, listener, None, ServerConfig::default(), stop).await?;
+//!     Ok(())
+//! }
+//! ```
 
 mod routes;
 

@@ -1,50 +1,50 @@
-//! Bounds on what callers may send and get. Sizes are bytes.
+//! Limits on requests and responses. Sizes are in bytes.
 
-/// Body of a request, the bulk route apart: an alert with 20,000 indicators.
+/// Maximum size of a buffered request body. Sufficient for an alert with 20,000 indicators.
 pub const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Body of a bulk request; it is streamed, never held whole.
+/// Maximum size of a bulk request body, which is streamed rather than buffered.
 pub const BULK_BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// One line of a bulk request.
+/// Maximum size of one line of a bulk request.
 pub const BULK_LINE_BYTES_MAX: usize = BODY_BYTES_MAX;
-/// Lines of a bulk request.
+/// Maximum number of lines in a bulk request.
 pub const BULK_LINES_MAX: u64 = 200_000;
-/// Lines that are handed to the node at once, to be committed together.
+/// Maximum number of bulk lines that are submitted to the node as one group and committed together.
 pub const BULK_GROUP_LINES: usize = 256;
-/// Bytes of lines that are handed to the node at once, unless a single line is larger.
+/// Size at which a group of bulk lines is full. The group's last line may take it past this size.
 pub const BULK_GROUP_BYTES_MAX: usize = 512 * 1024;
-/// Groups of one bulk request that are parsed or committed at the same time.
+/// Maximum number of groups of one bulk request that are parsed or committed concurrently.
 pub const BULK_GROUPS_IN_FLIGHT: usize = 4;
-/// Groups with a larger line that all bulk requests together parse or commit at the same time.
+/// Maximum number of oversized groups that are parsed or committed concurrently, across all bulk requests.
 pub const BULK_LARGE_GROUPS_IN_FLIGHT: usize = 2;
-/// Pieces of a bundle on their way between a caller and the node, in each direction.
+/// Maximum number of bundle chunks buffered between a client and the node, in each direction.
 pub const BUNDLE_CHUNKS_BUFFERED: usize = 8;
-/// Head of a request: request line and headers.
+/// Maximum combined size of the request line and headers.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;
-/// Headers of a request.
+/// Maximum number of request headers.
 pub const HEADERS_MAX: usize = 64;
-/// Buffer of a connection, in each direction.
+/// Size of a connection's buffer, in each direction.
 pub const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
-/// Nesting of objects and lists in a JSON body.
+/// Maximum nesting depth of objects and arrays in a JSON body.
 pub const JSON_DEPTH_MAX: usize = 16;
-/// Parameters of a query string.
+/// Maximum number of query parameters.
 pub const PARAMETERS_MAX: usize = 48;
-/// Items of a page unless the caller asks for another number.
+/// Default number of items per page.
 pub const PAGE_ITEMS_DEFAULT: usize = 100;
-/// Items of a page.
+/// Maximum number of items per page.
 pub const PAGE_ITEMS_MAX: usize = 1000;
-/// Alerts of each list of a duty report.
+/// Maximum number of alerts in each list of a duty report.
 pub const DUTY_ALERTS_MAX: usize = 500;
-/// Bytes of a page, one item more or less; what is left is on the next one.
+/// Size at which a page ends. The page's last item may take it past this size.
 pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes of a page that are read from the store at a time, at least one item.
+/// Target size of the chunks in which a page is read from the store. A chunk has at least one item.
 pub const PAGE_CHUNK_BYTES: usize = 64 * 1024;
-/// Answers of at most so many bytes are never refused for lack of memory: a caller must hear what became of a write.
+/// Responses up to this size are exempt from the memory limit, so that a client always learns the outcome of a write.
 pub const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
-/// Length of a drill's cut, in seconds.
+/// Maximum duration of a link cut in a drill, in seconds.
 pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
-/// Members that one drill names.
+/// Maximum number of members in one link cut.
 pub const CUT_MEMBERS_MAX: usize = vatra_model::limits::MEMBERS_MAX;
-/// Characters of a reason.
+/// Maximum length of a reason, in characters.
 pub const REASON_CHARS_MAX: usize = 256;
-/// Bytes that a stream sends in one piece when several events wait.
+/// Target size of the chunks into which a stream coalesces queued events.
 pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;

@@ -1,4 +1,4 @@
-//! Routes of drills: cutting links on purpose, and healing them.
+//! Handlers for partition drills: cutting links deliberately and restoring them.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -17,18 +17,18 @@ use crate::problem::Problem;
 use crate::responses::HealResult;
 use crate::service::{CutRequest, CutTarget, Service};
 
-/// A drill that cuts links.
+/// A link cut for a partition drill.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Cut")]
 pub(crate) struct CutBody {
-    /// Whom to cut off.
+    /// Members to disconnect from.
     #[schemars(with = "Members")]
     members: Value,
-    /// For how long.
+    /// Duration of the cut, in seconds.
     #[schemars(with = "u64", range(min = 1, max = CUT_SECONDS_MAX))]
     seconds: Value,
-    /// Why; shown in the status.
+    /// Reason, displayed in the node status.
     #[schemars(with = "Line")]
     reason: String,
 }
@@ -37,10 +37,10 @@ pub(crate) struct CutBody {
 #[schemars(untagged, inline)]
 #[expect(dead_code, reason = "schema only: parsed by hand for better error messages")]
 enum Members {
-    /// Every other member.
+    /// All other members.
     #[schemars(extend("const" = "all"))]
     All(String),
-    /// These members.
+    /// The listed members.
     Some(#[schemars(length(min = 1, max = CUT_MEMBERS_MAX))] Vec<MemberCode>),
 }
 

@@ -1,5 +1,7 @@
-//! How a browser signs in without anybody copying a token: a caller gets a code, opens the console with it, and the page
-//! changes it for the caller's token. A code works once and for a minute; nothing of it is written anywhere.
+//! One-time login codes, which sign a browser in without the user copying a token.
+//!
+//! An authenticated client requests a code and opens the console with it. The page then exchanges the code for that
+//! client's token. A code is single-use, expires after a minute and is kept only in memory.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,13 +19,13 @@ use crate::auth::bearer;
 use crate::problem::Problem;
 use crate::service::Service;
 
-/// How long a code works.
+/// Lifetime of a login code.
 const CODE_TTL: Duration = Duration::from_secs(60);
-/// Codes that wait; the oldest makes room.
+/// Maximum number of outstanding codes. The oldest is evicted when the limit is reached.
 const CODES_MAX: usize = 64;
 const CODE_BYTES: usize = 16;
 
-/// Codes that wait for their browsers.
+/// Outstanding login codes.
 #[derive(Default)]
 pub(crate) struct LoginCodes(Mutex<Vec<PendingLogin>>);
 
@@ -33,28 +35,28 @@ struct PendingLogin {
     expires_at: Instant,
 }
 
-/// A code with which a browser signs in.
+/// A one-time code that signs a browser in to the console.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LoginCode {
-    /// The code: open the console at `/#login=CODE`.
+    /// The login code. Open the console at `/#login=CODE` to use it.
     code: String,
-    /// For how many seconds it works.
+    /// Lifetime of the code, in seconds.
     valid_for_seconds: u64,
 }
 
-/// A code that was got before.
+/// Request to exchange a login code for a token.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LoginBody {
-    /// The code.
+    /// The login code.
     #[schemars(length(min = 1, max = 64))]
     code: String,
 }
 
-/// What a browser signs in with.
+/// Result of a successful login.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LoginToken {
-    /// The token.
+    /// Bearer token of the client that requested the code.
     token: String,
 }
 
@@ -97,7 +99,7 @@ pub(crate) async fn exchange_code<S: Service>(mut call: Call<S>) -> Result<Respo
     let LoginBody { code } = json::parse(&call.json_body().await?, &[])?;
     let token = call.api.shared.logins.redeem(&code, Instant::now());
     let Some(token) = token.and_then(|token| String::from_utf8(token.to_vec()).ok()) else {
-        // As for wrong tokens: nobody tries many.
+        // Throttle like a failed token authentication, to limit guessing.
         tokio::time::sleep(call.api.shared.authenticator.throttle_failure()).await;
         return Err(Problem::unauthorized("login code is unknown, already used or expired"));
     };

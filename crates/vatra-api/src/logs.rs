@@ -1,4 +1,4 @@
-//! How far this node holds the logs: what `GET /api/v1/logs` tells, and what a revocation is drafted from.
+//! Log heads, served by `GET /api/v1/logs`. Revocations are drafted from this data.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -11,50 +11,50 @@ use crate::problem::Problem;
 use crate::service::Service;
 use crate::status::incarnation_hex;
 
-/// Which logs are asked for.
+/// Query for log heads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogsQuery {
-    /// Those of this node alone.
+    /// Restricts the result to the logs of this node.
     pub node: Option<NodeKey>,
-    /// This log alone, and its entry in this place instead of its last one.
+    /// Restricts the result to this log, and reports the entry with this sequence number instead of the last one.
     pub entry: Option<(LogId, Seq)>,
 }
 
-/// A log as far as this node holds it without a gap.
+/// The contiguous prefix of a log that this node stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct LogHead {
-    /// The log.
+    /// Log id.
     pub log: LogId,
-    /// The key of the node whose log it is.
+    /// Key of the node that writes the log.
     pub node: NodeKey,
-    /// Its name.
+    /// Name of that node.
     pub name: String,
-    /// Its member.
+    /// Member that runs that node.
     pub member: MemberCode,
-    /// The incarnation of its store in which it wrote the log.
+    /// Store incarnation in which the log was written.
     #[serde(serialize_with = "incarnation_hex")]
     #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
     pub incarnation: Incarnation,
-    /// Contiguous entries held; where the log is forked or ended, those before that place.
+    /// Number of contiguous entries stored. For a forked or ended log, only the entries before that point.
     pub entries: u64,
-    /// The last of them, or the one that was asked for; none of a log without entries.
+    /// The last contiguous entry, or the requested entry. Null if the log has no entries.
     pub last: Option<LogEntry>,
-    /// The place from which a revocation has ended the log.
+    /// Sequence number from which a revocation has ended the log.
     pub ended: Option<u64>,
 }
 
-/// An entry by place and hash.
+/// Sequence number and hash of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct LogEntry {
-    /// Its place in its log, from 0.
+    /// Sequence number in the log, starting at 0.
     pub seq: Seq,
-    /// Its hash.
+    /// Entry hash.
     pub hash: EntryHash,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Logs {
-    /// The logs, by id.
+    /// Logs, sorted by id.
     logs: Vec<LogHead>,
 }
 

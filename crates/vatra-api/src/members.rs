@@ -1,4 +1,4 @@
-//! What a node knows of the other members and their nodes: parts of the status, and of who holds a record.
+//! Response types that describe other members and their nodes, used in the node status and in delivery reports.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -6,176 +6,177 @@ use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs
 
 use crate::status::{ReplicationLag, incarnation_hex};
 
-/// How a member or a node can be reached from here.
+/// Reachability of a member or node from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Reachability {
-    /// It is not heard of, neither over a link nor through others.
+    /// Not reachable, either directly or through other nodes.
     Unreachable,
-    /// Others pass on what it says and what it is told; no link of ours leads to it.
+    /// Reachable only through other nodes, which relay traffic in both directions.
     Relayed,
-    /// A link is up.
+    /// Directly connected by a live link.
     Linked,
-    /// It is this node, or this node's member.
+    /// This node itself, or its own member.
     Own,
 }
 
-/// A member as this node sees it.
+/// Status of a member as seen by this node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MemberStatus {
-    /// The member.
+    /// Member code.
     pub member: MemberCode,
-    /// The best standing of its nodes.
+    /// Best reachability among the member's nodes.
     pub reachability: Reachability,
-    /// Since when: the oldest live link, the end of the last link, or the last word of it. `None` when nothing
-    /// was heard of it since the process started.
+    /// Start of the current state: when the oldest live link came up, when the last link went down, or when the member
+    /// was last seen. Null if it has not been seen since the process started.
     pub since: Option<WallMs>,
-    /// Why it is not linked, if known.
+    /// Reason why there is no direct link, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// When this node last heard of any of its nodes.
+    /// Time at which any of the member's nodes was last seen.
     pub heard_at: Option<WallMs>,
-    /// What its logs have and this node lacks.
+    /// Replication lag of this node behind the member's logs.
     pub behind: ReplicationLag,
-    /// Logs of its nodes that are forked.
+    /// Number of the member's logs that are forked.
     pub forks: u64,
-    /// Entries past those forks, all of them held and shown.
+    /// Number of entries past those forks. All of them are stored and visible.
     pub strays: u64,
-    /// Changes of its nodes that have no effect.
+    /// Number of quarantined changes from the member's nodes.
     pub quarantined: u64,
-    /// Its nodes, by key.
+    /// The member's nodes, sorted by key.
     pub nodes: Vec<NodeStatus>,
 }
 
-/// Another node, or this one, as this node sees it.
+/// Status of a node, possibly the local one, as seen by this node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct NodeStatus {
-    /// The node's key.
+    /// Node key.
     pub node: NodeKey,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// How it can be reached.
+    /// Reachability of the node.
     pub reachability: Reachability,
-    /// As for a member.
+    /// Start of the current reachability state. Null if the node has not been seen since the process started.
     pub since: Option<WallMs>,
-    /// Why it is not linked, if known.
+    /// Reason why there is no direct link, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// When its last announcement came.
+    /// Time at which the node's last announcement was received.
     pub heard_at: Option<WallMs>,
-    /// Its store takes writes, as it says; `None` when it was not heard.
+    /// Whether the node reports that its store accepts writes. Null if it has not been seen.
     pub writable: Option<bool>,
-    /// Its clock minus ours, in milliseconds, where a link tells.
+    /// The node's clock minus the local clock, in milliseconds, if measured on a link.
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// A log in which one place has two entries.
+/// A forked log: its node signed two different entries with the same sequence number (equivocation).
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ForkStatus {
-    /// The log.
+    /// Log id.
     pub log: LogId,
-    /// The node that signed both.
+    /// Key of the node that signed both entries.
     pub node: NodeKey,
-    /// Its name.
+    /// Name of that node.
     pub name: String,
-    /// Its member.
+    /// Member that runs that node.
     pub member: MemberCode,
-    /// The place of the two entries.
+    /// Sequence number of the two entries.
     pub seq: u64,
-    /// Entries at and past that place that are held.
+    /// Number of stored entries at or after that sequence number.
     pub strays: u64,
-    /// Whether the node writes another log by now, as far as this node has heard.
+    /// Whether the node is known to have switched to a new log.
     pub settled: bool,
 }
 
-/// A change that has no effect.
+/// A quarantined change, which is stored but not applied.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct QuarantineStatus {
-    /// The log of its entry.
+    /// Log that contains the entry.
     pub log: LogId,
-    /// The entry's place in the log.
+    /// Sequence number of the entry.
     pub seq: Seq,
-    /// The change's place in the entry; `None` when the whole entry is held back.
+    /// Index of the change within the entry. Null if the whole entry is quarantined.
     pub index: Option<u16>,
-    /// The member of the node that signed it.
+    /// Member whose node signed the entry.
     pub member: MemberCode,
-    /// That node.
+    /// Key of the node that signed the entry.
     pub node: NodeKey,
-    /// Why, in a word of a fixed set.
+    /// Machine-readable reason code.
     pub reason: &'static str,
-    /// Whether this program is at fault, so that another version may take the change.
+    /// Whether the cause is an internal error, in which case another software version may be able to apply the change.
     pub is_fault: bool,
-    /// When this node found out.
+    /// Time at which this node quarantined the change.
     pub at: WallMs,
 }
 
-/// One incarnation of a node's store: what was written between its opening and the next is numbered without a break.
+/// One incarnation of a node's store. Entries written within an incarnation are numbered without gaps.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct IncarnationStatus {
-    /// The incarnation, hexadecimal.
+    /// Incarnation id, in hexadecimal.
     #[serde(serialize_with = "incarnation_hex")]
     #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
     pub incarnation: Incarnation,
-    /// When it was opened.
+    /// Time at which the incarnation began.
     pub opened: WallMs,
-    /// Why; `None` for the first incarnation of a store, and where an older version did not note it.
+    /// Reason for starting the incarnation. Null for a store's first incarnation, or if an older version did not record
+    /// it.
     pub reason: Option<String>,
 }
 
-/// Who holds a record.
+/// Delivery state of a record across the federation.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Reach {
-    /// The record.
+    /// Record id.
     pub id: RecordId,
-    /// Every member of the federation, by code.
+    /// Delivery state at every member of the federation.
     pub members: Vec<MemberReach>,
 }
 
-/// Whether a member holds a record.
+/// Delivery state of a record at one member.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct MemberReach {
-    /// The member.
+    /// Member code.
     pub member: MemberCode,
-    /// Whether it can read the record; else it only relays it. Readers are listed first.
+    /// Whether the member can read the record, as opposed to only relaying it. Readers are listed first.
     pub reads: bool,
-    /// Whether a node of it has said that it holds everything of the record that this node holds.
+    /// Whether at least one of the member's nodes reports having every change of the record that this node has.
     pub holds: bool,
-    /// Its nodes that said so.
+    /// The member's nodes that report having the record.
     pub nodes: Vec<NodeKey>,
-    /// When this node last heard of it.
+    /// Time at which the member was last seen.
     pub heard_at: Option<WallMs>,
-    /// Each of its nodes that this node knows, by key.
+    /// Delivery state at each known node of the member, sorted by key.
     pub delivery: Vec<NodeReach>,
 }
 
-/// How far a record has come to a node, as far as this node knows.
+/// Delivery state of a record at one node, as known to this node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct NodeReach {
-    /// The node.
+    /// Node key.
     pub node: NodeKey,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// How far the record has come.
+    /// Delivery state.
     pub state: Delivery,
-    /// Entries that it lacks of the logs that the record stands in, up to the record's last; 0 when it holds it.
-    /// `None` when it was never heard.
+    /// Number of entries that the node is missing from the logs that contain the record, up to the record's last entry.
+    /// 0 if it has the record. Null if the node has never been seen.
     pub missing: Option<u64>,
-    /// How it can be reached.
+    /// Reachability of the node.
     pub reachability: Reachability,
-    /// Since when it is so; `None` when nothing was heard of it since the process started.
+    /// Start of the current reachability state. Null if the node has not been seen since the process started.
     pub since: Option<WallMs>,
-    /// When its last announcement came.
+    /// Time at which the node's last announcement was received.
     pub heard_at: Option<WallMs>,
 }
 
-/// How far a record has come to a node.
+/// Whether a record has been delivered to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Delivery {
-    /// It said that it holds everything of the record that this node holds.
+    /// The node reports having every change of the record that this node has.
     Holds,
-    /// It was heard lately and did not say so yet.
+    /// The node was seen recently, but has not yet reported having the record.
     Behind,
-    /// It is not heard, so it may hold the record or not.
+    /// The node has not been seen recently, so it may or may not have the record.
     Unknown,
 }

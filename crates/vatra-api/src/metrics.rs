@@ -1,4 +1,4 @@
-//! What the API counts. Labels come from the route table, so their number is fixed.
+//! Prometheus metrics of the API. Labels come from the route table, so their cardinality is bounded.
 
 pub(crate) mod text;
 
@@ -15,14 +15,14 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use vatra_stream::HubStats;
 
-/// Upper bounds of the buckets of request times, in seconds.
+/// Upper bounds of the latency histogram buckets, in seconds.
 const LATENCY_BUCKETS: [f64; 12] = [0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
 
-/// Labels of a count of answers.
+/// Labels of the per-route metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct RouteLabels {
     route: usize,
-    /// First digit of the status; 0 for a metric of all statuses.
+    /// First digit of the HTTP status, or 0 to omit the `status` label.
     status_class: u16,
 }
 
@@ -46,7 +46,7 @@ impl EncodeLabelSet for RouteLabels {
 
 type LatencyFamily = Family<RouteLabels, Histogram, fn() -> Histogram>;
 
-/// The API's metrics. Clones count into the same.
+/// Metrics of the API. Clones update the same metrics.
 #[derive(Clone, Debug)]
 pub struct ApiMetrics {
     responses: Family<RouteLabels, Counter>,
@@ -63,7 +63,7 @@ pub struct ApiMetrics {
     stream_reads_failed: Counter<u64, AtomicU64>,
 }
 
-/// A new counter with its name in a registry.
+/// Creates a metric and registers it under `name`.
 fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
@@ -71,7 +71,7 @@ fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &
 }
 
 impl ApiMetrics {
-    /// Registers the API's metrics, all of them beginning with `vatra_api_`.
+    /// Creates the metrics and registers them with the prefix `vatra_api_`.
     #[must_use]
     pub fn register(registry: &mut Registry) -> ApiMetrics {
         let sub_registry = registry.sub_registry_with_prefix("vatra_api");
@@ -117,14 +117,14 @@ impl ApiMetrics {
         }
     }
 
-    /// Counts an answer of a route of the table.
+    /// Records the status and latency of a response. `route` is an index into the route table.
     pub(crate) fn observe(&self, route: usize, status: StatusCode, elapsed: Duration) {
         let status_class = status.as_u16() / 100;
         self.responses.get_or_create(&RouteLabels { route, status_class }).inc();
         self.latency.get_or_create(&RouteLabels { route, status_class: 0 }).observe(elapsed.as_secs_f64());
     }
 
-    /// Takes over what the hub counts itself.
+    /// Copies the hub's own statistics into the stream metrics.
     pub(crate) fn update_stream_stats(&self, stats: HubStats) {
         self.subscribers.set(i64::try_from(stats.subscribers).unwrap_or(i64::MAX));
         for (counter, count) in [

@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 description: routes from the table, schemas from the types that are read and written.
+//! Generation of the OpenAPI 3.1 document from the route table and the request and response types.
 
 mod operations;
 mod schemas;
@@ -15,7 +15,7 @@ const DESCRIPTION: &str = "The HTTP API of a Vatra node. Errors are returned as 
      parameters are rejected with an error that names them. Each operation gives its minimum required role in \
      `x-vatra-role`. Strings are UTF-8: `maxLength` counts characters and `x-max-bytes` counts bytes.";
 
-/// The OpenAPI document, as every node serves it.
+/// Returns the OpenAPI document that nodes serve at `/api/v1/openapi.json`.
 #[must_use]
 pub fn document() -> Value {
     let mut schemas = Schemas::new();

@@ -1,5 +1,7 @@
-//! Pages that are written piece by piece: the next is read from the store when the caller has taken the one before, so
-//! that a page which nobody reads costs a piece. A page ends after so many items or bytes, whichever comes first.
+//! Streaming of list pages with backpressure.
+//!
+//! A page is read from the store in chunks, each after the client has consumed the previous one, so an unread page
+//! holds only one chunk in memory. A page ends at its item limit or its size limit, whichever is reached first.
 
 use std::convert::Infallible;
 
@@ -19,27 +21,29 @@ use crate::parameters::page_cursor;
 use crate::problem::Problem;
 use crate::service::{ListQuery, Page, Service, ViewJson};
 
-/// A part of a page: JSON texts of items.
+/// A chunk of a page, with each item serialised as JSON.
 pub(crate) type Chunk = Page<Bytes>;
 
-/// Reads the piece after a position, of so many items at most.
+/// Callback that reads the chunk following a position, with at most the given number of items.
 pub(crate) type ReadChunk = Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Chunk, Problem>> + Send>;
 
-/// A page on its way to its caller.
+/// State of a page that is being streamed to a client.
 struct PageWriter<S> {
     api: Api<S>,
     caller: Caller,
     read: ReadChunk,
     total: u64,
-    /// Where the page goes on.
+    /// Position from which to read the next chunk. `None` at the end of the list.
     next: Option<Position>,
     items_left: usize,
     bytes_left: usize,
     has_items: bool,
 }
 
-/// Answers with a page of `limit` items at most, of which the first piece was read already. `start` is what stands
-/// before the items: `{` and fields.
+/// Builds the response for a page of at most `limit` items, given its first chunk.
+///
+/// `start` is the JSON text that precedes `"items"`: the opening brace and any other fields. A page that fits in one
+/// chunk is not streamed.
 pub(crate) fn page_response<S: Service>(
     (api, caller): (&Api<S>, &Caller),
     start: &str,
@@ -93,8 +97,10 @@ impl<S: Service> PageWriter<S> {
         self.next = chunk.next;
     }
 
-    /// The next piece, with the end of the page if it is the last. What cannot be had now ends the page: the caller asks
-    /// for the next one and is told why.
+    /// Returns the next chunk, followed by the page trailer if it is the last.
+    ///
+    /// The status line has already been sent, so an error ends the page early with a valid `next` cursor. The client
+    /// sees the error when it requests the next page.
     async fn next_chunk(&mut self) -> Bytes {
         let begin = self.next.unwrap_or_default();
         let chunk = match (self.read)(begin, self.items_left).await {
@@ -122,13 +128,13 @@ impl<S: Service> PageWriter<S> {
         text.extend_from_slice(format!("],\"next\":{next},\"total\":{}}}", self.total).as_bytes());
     }
 
-    /// Counts a piece to the caller's share of memory until it is taken.
+    /// Charges a chunk to the client's memory share until it has been sent.
     fn charge(&self, text: Vec<u8>) -> Result<Bytes, Problem> {
         Ok(self.api.shared.pools.memory.acquire(&self.caller, text.len())?.attach(text.into()))
     }
 }
 
-/// Answers with a page of records.
+/// Builds the response for a page of alerts or contacts.
 pub(crate) async fn records<S: Service>(
     from @ (api, caller): (&Api<S>, &Caller),
     kind: RecordKind,
@@ -138,7 +144,7 @@ pub(crate) async fn records<S: Service>(
     page_response(from, "{", query.limit, first, more_records(from, kind, query))
 }
 
-/// Reads the pieces of a page of records after the first.
+/// Returns the callback that reads the remaining chunks of a page of records.
 pub(crate) fn more_records<S: Service>(
     (api, caller): (&Api<S>, &Caller),
     kind: RecordKind,
@@ -146,7 +152,7 @@ pub(crate) fn more_records<S: Service>(
 ) -> ReadChunk {
     let (api, caller) = (api.clone(), caller.clone());
     Box::new(move |before, limit| {
-        // A grouped list must know which items it has given already.
+        // A grouped list needs a full scan to know which items it has already returned.
         let query = ListQuery { before: Some(before), limit, wants_total: query.is_grouped, ..query.clone() };
         let (api, caller) = (api.clone(), caller.clone());
         async move { read_records(&api, &caller, kind, query).await }.boxed()
@@ -166,7 +172,7 @@ async fn read_records<S: Service>(
     Ok(to_chunk(page))
 }
 
-/// The bytes of views as a piece.
+/// Converts a page of views into a chunk without copying their JSON.
 pub(crate) fn to_chunk(page: Page<ViewJson>) -> Chunk {
     let items = page.items.into_iter().map(|view| Bytes::from_owner(view.json)).collect();
     Page { items, next: page.next, total: page.total }

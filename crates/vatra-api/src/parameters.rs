@@ -1,4 +1,4 @@
-//! Query strings and path parameters: each name known and given once, or refused by its name.
+//! Strict parsing of query and path parameters. Unknown or repeated parameters are rejected by name.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, PARAMETERS_MAX};
 use crate::problem::Problem;
 use crate::service::{Service, Since};
 
-/// The parameters of a query string that nobody has taken yet.
+/// The query parameters that the handler has not consumed yet.
 #[derive(Debug)]
 pub(crate) struct Parameters {
     pairs: Vec<(String, String)>,
@@ -31,7 +31,7 @@ impl Parameters {
         Ok(Parameters { pairs })
     }
 
-    /// Takes a parameter that may be given once.
+    /// Removes and returns a parameter. Fails if it appears more than once.
     pub(crate) fn take(&mut self, name: &str) -> Result<Option<String>, Problem> {
         let mut found = self.pairs.extract_if(.., |(key, _)| key == name).map(|(_, value)| value);
         let first = found.next();
@@ -41,7 +41,8 @@ impl Parameters {
         }
     }
 
-    /// Takes a parameter that is a whole number, which fits the integers of all languages.
+    /// Takes a non-negative integer parameter. The maximum is `i64::MAX`, so that clients in any language can represent
+    /// it.
     pub(crate) fn take_number(&mut self, name: &str) -> Result<Option<u64>, Problem> {
         let Some(text) = self.take(name)? else { return Ok(None) };
         let excerpt: String = text.chars().take(80).collect();
@@ -51,7 +52,7 @@ impl Parameters {
         }
     }
 
-    /// Takes `since` of a list: a position, or a time.
+    /// Takes the `since` parameter of a list, which is a position or a timestamp.
     pub(crate) fn take_since(&mut self) -> Result<Option<Since>, Problem> {
         let Some(text) = self.take("since")? else { return Ok(None) };
         let position = text.parse().ok().filter(|position| *position <= i64::MAX as u64);
@@ -61,7 +62,7 @@ impl Parameters {
         since.map(Some).ok_or_else(|| Problem::parameter("since", detail))
     }
 
-    /// Takes a parameter that is `true` or `false`, which it is when absent.
+    /// Takes a boolean parameter, which defaults to `false`.
     pub(crate) fn take_flag(&mut self, name: &str) -> Result<bool, Problem> {
         match self.take(name)?.as_deref() {
             None | Some("false") => Ok(false),
@@ -70,13 +71,13 @@ impl Parameters {
         }
     }
 
-    /// Takes a parameter that is an identifier, or the beginning of one.
+    /// Takes a parameter that is an id or an id prefix.
     pub(crate) fn take_id<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
         let Some(text) = self.take(name)? else { return Ok(None) };
         text.parse().map(Some).map_err(|error: T::Err| Problem::parameter(name, error.to_string()))
     }
 
-    /// Takes the number of items of a page.
+    /// Takes the `limit` parameter, which defaults to `PAGE_ITEMS_DEFAULT`.
     pub(crate) fn take_limit(&mut self) -> Result<usize, Problem> {
         match self.take_number("limit")?.map(|limit| (limit, usize::try_from(limit))) {
             None => Ok(PAGE_ITEMS_DEFAULT),
@@ -88,20 +89,20 @@ impl Parameters {
         }
     }
 
-    /// Takes the cursor of a page of this store.
+    /// Takes the `cursor` parameter of a list. Fails if the cursor was issued by a different store.
     pub(crate) fn take_page_cursor(&mut self, store: StoreId) -> Result<Option<Position>, Problem> {
         let Some(text) = self.take("cursor")? else { return Ok(None) };
-        // A page may lie anywhere in the store, so only the store's name is checked.
+        // Any position is valid for a page, so check only the store id.
         Ok(Some(text.parse::<Cursor>()?.resolve(store, Position(u64::MAX))?))
     }
 
-    /// Takes all conditions of a filter.
+    /// Takes all filter parameters.
     pub(crate) fn take_filter(&mut self) -> Result<Filter, Problem> {
         let taken: Vec<_> = self.pairs.extract_if(.., |(name, _)| Filter::is_key(name)).collect();
         Ok(Filter::parse(taken.iter().map(|(name, value)| (name.as_str(), value.as_str())))?)
     }
 
-    /// Ends the reading: what nobody took is unknown here.
+    /// Rejects the first parameter that was not consumed. The error lists the `known` parameter names.
     pub(crate) fn finish(self, known: &[&str]) -> Result<(), Problem> {
         let Some((name, _)) = self.pairs.into_iter().next() else { return Ok(()) };
         let excerpt: String = name.chars().take(80).collect();
@@ -115,28 +116,28 @@ impl Parameters {
     }
 }
 
-/// The cursor of the page after a position.
+/// Formats the `next` cursor of a page.
 pub(crate) fn page_cursor(store: StoreId, next: Option<Position>) -> Option<String> {
     next.map(|position| Cursor { store, position }.to_string())
 }
 
 impl<S: Service> Call<S> {
-    /// The query string's parameters.
+    /// Parses the query string.
     pub(crate) fn parameters(&self) -> Result<Parameters, Problem> {
         Parameters::from_uri(self.request.uri())
     }
 
-    /// Refuses any query parameter.
+    /// Fails if the request has any query parameter.
     pub(crate) fn no_parameters(&self) -> Result<(), Problem> {
         if self.request.uri().query().is_none() { Ok(()) } else { self.parameters()?.finish(&[]) }
     }
 
-    /// The record that the path names.
+    /// Parses the record id in the path.
     pub(crate) fn record_id(&self) -> Result<RecordId, Problem> {
         self.path_parameter("id").parse().map_err(|error: ParseIdError| Problem::parameter("id", error.to_string()))
     }
 
-    /// The member that the path names.
+    /// Parses the member code in the path.
     pub(crate) fn member_code(&self) -> Result<MemberCode, Problem> {
         self.path_parameter("member")
             .parse()

@@ -1,8 +1,8 @@
-//! Places and memory are shared between callers, so that none can take all.
+//! Fair sharing of request slots and memory between clients, using dynamic thresholds.
 //!
-//! A caller may take more as long as it then has no more than was free before. So one caller gets half, two get a third
-//! each, and the next finds something (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet
-//! switches", 1998).
+//! An allocation succeeds if the client's total afterwards does not exceed the capacity that was free before it. One
+//! busy client therefore gets half of a pool, two get a third each, and capacity remains for the next client (Choudhury
+//! and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +13,10 @@ use bytes::Bytes;
 use crate::auth::Caller;
 use crate::problem::Problem;
 
-/// Something of which there is only so much.
+/// A limited resource that is shared between clients.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    /// What it has, in the plural.
+    /// Plural name of the resource, for error messages.
     resource: &'static str,
     max: AtomicUsize,
     usage: Mutex<Usage>,
@@ -33,12 +33,12 @@ impl Pool {
         Arc::new(Pool { resource, max: AtomicUsize::new(max), usage: Mutex::default() })
     }
 
-    /// Has so much of it from now on; what is taken stays taken.
+    /// Changes the pool's capacity. Existing reservations are unaffected.
     pub(crate) fn set_max(&self, max: usize) {
         self.max.store(max, Ordering::Relaxed);
     }
 
-    /// Gives a caller some of it, or says that it has its share.
+    /// Reserves `amount` units for a client. Fails with 503 if that would exceed the client's fair share.
     pub(crate) fn acquire(self: &Arc<Pool>, caller: &Caller, amount: usize) -> Result<Reservation, Problem> {
         let mut share = Reservation { pool: Arc::clone(self), caller: caller.shared_name(), amount: 0 };
         share.grow(amount)?;
@@ -46,12 +46,12 @@ impl Pool {
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
-        // Nothing that holds the lock can panic half-way.
+        // No code can panic partway through an update while holding this lock, so poisoning is harmless.
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a caller has of a pool; given back in the end.
+/// A client's reservation in a pool, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pool: Arc<Pool>,
@@ -60,12 +60,12 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Whose it is.
+    /// Returns whether this reservation belongs to `caller`.
     pub(crate) fn belongs_to(&self, caller: &Caller) -> bool {
         *self.caller == *caller.name()
     }
 
-    /// Takes more.
+    /// Reserves `amount` more units. Fails with 503 if that would exceed the client's fair share.
     pub(crate) fn grow(&mut self, amount: usize) -> Result<(), Problem> {
         let (resource, max) = (self.pool.resource, self.pool.max.load(Ordering::Relaxed));
         let mut usage = self.pool.usage();
@@ -86,12 +86,12 @@ impl Reservation {
 }
 
 impl Reservation {
-    /// Gives a value back, for a closure that is to hold the share.
+    /// Returns `value` unchanged. Calling this in a `move` closure keeps the reservation alive as long as the closure.
     pub(crate) fn while_held<T>(&self, value: T) -> T {
         value
     }
 
-    /// Bytes that hold the share as long as any of them are there.
+    /// Ties the reservation to `bytes`, so that it is released when the last reference to them is dropped.
     pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(ReservedBytes { bytes, _share: self })
     }

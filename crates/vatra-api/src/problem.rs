@@ -1,4 +1,4 @@
-//! Refusals as problem documents (RFC 9457).
+//! Error responses in the problem details format (RFC 9457).
 
 use std::fmt;
 
@@ -20,37 +20,37 @@ use crate::error::{ServiceError, ServiceErrorKind};
 /// Media type of a problem document.
 const PROBLEM_TYPE: &str = "application/problem+json";
 
-/// Why a request was refused. Unless it says otherwise, nothing was changed.
+/// An error response (RFC 9457). Unless it states otherwise, the request had no effect.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
 pub struct Problem(Box<ProblemDetails>);
 
-/// Why a request was refused (RFC 9457). Unless it says otherwise, nothing was changed.
+/// An error response (RFC 9457). Unless it states otherwise, the request had no effect.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Problem")]
 struct ProblemDetails {
     #[serde(rename = "type", serialize_with = "write_type")]
     #[schemars(transform = describe_kinds)]
     slug: &'static str,
-    /// Its kind, for people.
+    /// Human-readable summary of the problem type.
     title: &'static str,
-    /// The HTTP status.
+    /// HTTP status code.
     #[serde(serialize_with = "write_status")]
     #[schemars(with = "u16")]
     status: StatusCode,
-    /// What is wrong.
+    /// Human-readable description of this occurrence.
     detail: String,
-    /// The field or parameter at fault.
+    /// Name of the field, parameter or header that caused the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<String>,
-    /// The bound that was exceeded.
+    /// The limit that was exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u64>,
-    /// What to do.
+    /// Suggested fix.
     #[serde(skip_serializing_if = "Option::is_none")]
     remedy: Option<String>,
-    /// With 412: the record as it is now.
+    /// Current state of the record. Present only with status 412.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "View")]
     current: Option<Box<RawValue>>,
@@ -59,7 +59,8 @@ struct ProblemDetails {
 }
 
 impl Problem {
-    /// A problem of a kind. `slug` names the kind in its `type` for programs, `title` for people.
+    /// Creates a problem. `slug` is the last segment of the machine-readable `type` URI, and `title` is its
+    /// human-readable summary.
     #[must_use]
     pub fn new(status: StatusCode, slug: &'static str, title: &'static str, detail: impl Into<String>) -> Problem {
         Problem(Box::new(ProblemDetails {
@@ -75,38 +76,38 @@ impl Problem {
         }))
     }
 
-    /// The request cannot be read.
+    /// Creates a 400 problem for a malformed request.
     #[must_use]
     pub fn bad_request(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::BAD_REQUEST, "bad-request", "Malformed request", detail)
     }
 
-    /// A part of the address is wrong: a query parameter, an id, a cursor.
+    /// Creates a 400 problem for an invalid query parameter, path parameter or header.
     #[must_use]
     pub fn parameter(name: &str, detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::BAD_REQUEST, "bad-parameter", "Invalid parameter", detail).with_field(name)
     }
 
-    /// A field of the body is wrong.
+    /// Creates a 422 problem for an invalid field in the request body.
     #[must_use]
     pub fn field(name: &str, detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content", detail).with_field(name)
     }
 
-    /// There is nothing under this name.
+    /// Creates a 404 problem.
     #[must_use]
     pub fn not_found(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
     }
 
-    /// The body is too large.
+    /// Creates a 413 problem stating that `subject` is larger than `limit` bytes.
     #[must_use]
     pub fn too_large(subject: &str, limit: u64) -> Problem {
         let detail = format!("{subject} is larger than {limit} bytes");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail).with_limit(limit)
     }
 
-    /// The caller is unknown.
+    /// Creates a 401 problem with a `Bearer` challenge.
     #[must_use]
     pub fn unauthorized(detail: impl Into<String>) -> Problem {
         let challenge = HeaderValue::from_static("Bearer realm=\"vatra\"");
@@ -114,26 +115,26 @@ impl Problem {
             .with_header(WWW_AUTHENTICATE, challenge)
     }
 
-    /// The caller may not do this.
+    /// Creates a 403 problem.
     #[must_use]
     pub fn forbidden(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::FORBIDDEN, "forbidden", "Forbidden", detail)
     }
 
-    /// There is no room now; later there will be.
+    /// Creates a 503 problem for temporary overload, with `Retry-After: 1`.
     #[must_use]
     pub fn busy(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy", detail).with_retry_after(1)
     }
 
-    /// Our own fault. Whether a write was taken is unknown.
+    /// Creates a 500 problem for an internal error. A write may or may not have been committed.
     #[must_use]
     pub fn fault(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error", detail)
             .with_remedy("retry with the same Idempotency-Key; if the error persists, contact the node's operator")
     }
 
-    /// No such method here.
+    /// Creates a 405 problem. `allowed` is the comma-separated value of the `Allow` header.
     #[must_use]
     pub fn method_not_allowed(allowed: &str) -> Problem {
         let detail = format!("allowed methods: {allowed}");
@@ -144,28 +145,28 @@ impl Problem {
         }
     }
 
-    /// Names the field at fault.
+    /// Sets the field, parameter or header that caused the error.
     #[must_use]
     pub fn with_field(mut self, field: &str) -> Problem {
         self.0.field = Some(field.to_owned());
         self
     }
 
-    /// Names the bound that was exceeded.
+    /// Sets the limit that was exceeded.
     #[must_use]
     pub fn with_limit(mut self, limit: u64) -> Problem {
         self.0.limit = Some(limit);
         self
     }
 
-    /// Says what to do.
+    /// Sets the suggested fix.
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> Problem {
         self.0.remedy = Some(remedy.into());
         self
     }
 
-    /// Shows the record as it is now; `json` is a view's.
+    /// Attaches the record's current view, given as JSON, and its `ETag`.
     #[must_use]
     pub(crate) fn with_current(mut self, json: &[u8], version: &str) -> Problem {
         self.0.current = serde_json::from_slice(json).ok();
@@ -173,7 +174,7 @@ impl Problem {
         self
     }
 
-    /// Says when to come back.
+    /// Adds a `Retry-After` header.
     #[must_use]
     pub fn with_retry_after(self, seconds: u64) -> Problem {
         self.with_header(RETRY_AFTER, HeaderValue::from(seconds))
@@ -184,13 +185,13 @@ impl Problem {
         self
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status.
     #[must_use]
     pub fn status(&self) -> StatusCode {
         self.0.status
     }
 
-    /// The field at fault.
+    /// Returns the field, parameter or header that caused the error.
     #[must_use]
     pub fn field_name(&self) -> Option<&str> {
         self.0.field.as_deref()
@@ -203,7 +204,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Kinds of problems: the last part of `type`, and when it is met.
+/// Problem types for the OpenAPI document: the last segment of `type`, and when it occurs.
 const KINDS: &[(&str, &str)] = &[
     ("bad-request", "400: the request is malformed"),
     ("bad-parameter", "400: the parameter or header named in `field` is invalid"),
@@ -239,7 +240,8 @@ fn write_status<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S::
     serializer.serialize_u16(status.as_u16())
 }
 
-/// Newer versions may know more kinds, so they are examples.
+/// Documents the `type` field. The types are listed as examples rather than as an enum, because newer versions may add
+/// more.
 fn describe_kinds(schema: &mut Schema) {
     let kinds = KINDS.iter().map(|(kind, when)| format!("\n- `{}`: {when}", type_uri(kind)));
     schema.insert(
@@ -251,7 +253,8 @@ fn describe_kinds(schema: &mut Schema) {
 }
 
 impl Problem {
-    /// All bytes of an answer after which the connection is closed.
+    /// Serialises the problem as a complete HTTP/1.1 response with `Connection: close`, for writing directly to a
+    /// socket.
     pub(crate) fn into_raw_response(self) -> Bytes {
         let body = serde_json::to_string(&self).expect("problems have string keys, so serialisation cannot fail");
         let (status, length) = (self.status(), body.len());
@@ -302,7 +305,7 @@ impl From<ServiceError> for Problem {
 
 impl From<DraftError> for Problem {
     fn from(error: DraftError) -> Problem {
-        // An error of the whole is one of JSON, before any field was looked at.
+        // An error without a field is a JSON error in the body as a whole.
         let problem = if error.field.is_empty() {
             Problem::bad_request(format!("the body {}", error.problem))
         } else {

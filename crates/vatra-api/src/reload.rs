@@ -1,4 +1,4 @@
-//! Upkeep of a node that runs: taking over a changed configuration, and snapshots of its store.
+//! Handlers for maintaining a running node: configuration reload and store snapshots.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -9,14 +9,14 @@ use crate::api::{Call, to_json_response};
 use crate::problem::Problem;
 use crate::service::Service;
 
-/// What became of a changed configuration. Keys are named as in `node.toml`, such as `limits.subscribers`.
+/// Result of a configuration reload. Keys are named as in `node.toml`, such as `limits.subscribers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ReloadResult {
-    /// Keys whose new values are in force now.
+    /// Changed keys whose new values have been applied.
     pub changed: Vec<String>,
-    /// Keys whose new values are taken at the next start only.
+    /// Changed keys whose new values take effect after a restart.
     pub needs_restart: Vec<String>,
-    /// What is odd in the configuration but does not keep it from being used.
+    /// Non-fatal problems in the configuration.
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,7 @@
-//! Answers that the API itself puts together. Those of which only bytes pass through here are described all the same.
+//! Response bodies that the API assembles, and schema-only types.
+//!
+//! Views and events arrive already serialised. The types marked `dead_code` exist only to describe those bytes in the
+//! OpenAPI document.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +15,30 @@ use crate::claims::Claim;
 use crate::desk::{ConflictWriters, MemberProgress};
 use crate::status::Status;
 
-/// A part of a list.
+/// One page of a list.
 #[derive(JsonSchema)]
 #[schemars(rename = "{T}Page")]
 #[expect(dead_code, reason = "schema only: pages are streamed in chunks")]
 pub(crate) struct PageResponse<T> {
-    /// The items; fewer than were asked for where they are large.
+    /// Items of this page. May be fewer than `limit` if the items are large.
     pub(crate) items: Vec<T>,
-    /// Where the next page begins: give it as `cursor`. Null at the end.
+    /// Cursor of the next page, to be passed as `cursor`. Null on the last page.
     #[schemars(with = "Option<CursorText>")]
     pub(crate) next: Option<String>,
-    /// Items of all pages.
+    /// Total number of items across all pages.
     pub(crate) total: u64,
 }
 
-/// A record as it is at the moment of the answer.
+/// A record's current state, with metadata from this node.
 #[derive(JsonSchema)]
 #[schemars(rename = "Stored{T}")]
 #[expect(dead_code, reason = "schema only: serialised by the node")]
 pub(crate) struct Stored<T> {
     #[schemars(flatten)]
     view: T,
-    /// When this node stored it, by its own clock.
+    /// Time at which this node stored the record, by its own clock.
     received_at: WallMs,
-    /// Its time has passed by this node's clock, though its status is active.
+    /// Whether the record is past its expiry time by this node's clock, although its status is still active.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     expired: bool,
 }
@@ -46,36 +49,36 @@ pub(crate) struct Stored<T> {
 pub(crate) struct AlertListItem {
     #[schemars(flatten)]
     alert: Stored<AlertView>,
-    /// With `grouped`: alerts of other owners about the same item.
+    /// Alerts of other owners about the same item. Present only with `grouped`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     same_item: Vec<SameItem>,
 }
 
-/// An alert on a board.
+/// An alert on the board, with its progress at each member.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only: serialised by the node")]
 pub(crate) struct BoardAlert {
     #[schemars(flatten)]
     alert: Stored<AlertView>,
-    /// Every member of the charter, with how far the alert has come there.
+    /// Delivery and acknowledgement state of the alert for every member of the charter.
     members: BTreeMap<MemberCode, MemberProgress>,
 }
 
-/// An alert with who wrote what is still to be settled.
+/// An alert with its conflict details and claim.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only: serialised by the node")]
 pub(crate) struct AlertDetail {
     #[schemars(flatten)]
     alert: Stored<AlertView>,
-    /// With `conflicts`: who wrote these values, and when.
+    /// Author and time of each value in `conflicts`. Absent if there are no conflicts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     conflict_writers: ConflictWriters,
-    /// Who of this site has it.
+    /// This site's current claim on the alert.
     #[serde(skip_serializing_if = "Option::is_none")]
     claim: Option<Claim>,
 }
 
-/// What is told of an alert that another one stands for.
+/// Summary of an alert that is grouped under another alert about the same item.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only: serialised by the node")]
 struct SameItem {
@@ -87,82 +90,82 @@ struct SameItem {
     issued_at: WallMs,
 }
 
-/// A page of a member's contacts.
+/// One page of a member's contacts.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only: assembled from serialised views")]
 pub(crate) struct RosterPage {
-    /// The member.
+    /// Member code.
     member: MemberCode,
-    /// When this node last heard of the member; null if it never did.
+    /// Time at which this node last saw the member. Null if never.
     heard_at: Option<WallMs>,
     #[schemars(flatten)]
     page: PageResponse<Stored<ContactView>>,
 }
 
-/// A place in this node's store.
+/// A position in this node's store.
 #[derive(JsonSchema)]
 #[schemars(inline)]
 #[expect(dead_code, reason = "schema only: cursors are formatted by vatra-stream")]
 pub(crate) struct CursorText(#[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] String);
 
-/// How a node is.
+/// Node status.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Status")]
 pub(crate) struct StatusResponse<'a> {
     #[serde(flatten)]
     pub(crate) status: &'a Status,
-    /// Subscribers of streams.
+    /// Event stream statistics.
     pub(crate) streams: StreamsStatus,
 }
 
-/// Subscribers of this node's streams.
+/// Subscriber statistics for this node's event streams.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct StreamsStatus {
-    /// Those that follow now.
+    /// Number of connected subscribers.
     pub(crate) subscribers: usize,
-    /// Those that were cut off because they were too slow.
+    /// Number of subscribers disconnected for reading too slowly.
     pub(crate) lagged: u64,
-    /// Those that were refused for lack of room.
+    /// Number of subscribers rejected because the subscriber limit was reached.
     pub(crate) refused: u64,
 }
 
-/// What the end of all cuts did.
+/// Result of ending all link cuts.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct HealResult {
-    /// Cuts that were ended.
+    /// Number of cuts that were ended.
     pub(crate) healed: usize,
 }
 
-/// An event of a stream: CloudEvents 1.0.
+/// A stream event in CloudEvents 1.0 format.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only: serialised by vatra-stream")]
 pub(crate) struct Event {
-    /// `1.0`.
+    /// CloudEvents version, always `1.0`.
     specversion: String,
-    /// Id of the change, the same on every node; of a `retracted` or `left` event with that behind it, of one that only
-    /// this node tells with its position.
+    /// Id of the change, identical on every node. `retracted` and `left` events append that word. Events that only this
+    /// node emits use their position.
     id: String,
-    /// The node that made the change: `vatra://MEMBER/KEY`.
+    /// URI of the node that made the change: `vatra://MEMBER/KEY`.
     source: String,
-    /// What happened.
+    /// Event type.
     #[schemars(extend("enum" = event_types()))]
     r#type: String,
-    /// Of a `left` event: the type that it has for others.
+    /// For a `left` event, the type of the underlying event as other subscribers receive it.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<String>,
-    /// The record.
+    /// Id of the affected record.
     #[serde(skip_serializing_if = "Option::is_none")]
     subject: Option<RecordId>,
-    /// When it was made, by its maker's clock.
+    /// Time of the change, by the originating node's clock.
     time: WallMs,
-    /// When this node stored it.
+    /// Time at which this node stored the change.
     #[serde(skip_serializing_if = "Option::is_none")]
     recordedtime: Option<WallMs>,
     /// Media type of `data`.
     datacontenttype: String,
-    /// The place after the event.
+    /// Cursor from which to resume after this event.
     cursor: CursorText,
-    /// The record's view, never older than the change; or what there is to say of the stream.
+    /// The record's view, at least as recent as the change, or the payload of a stream control event.
     data: EventData,
 }
 
@@ -170,19 +173,21 @@ pub(crate) struct Event {
 #[schemars(untagged)]
 #[expect(dead_code, reason = "schema only: serialised by vatra-stream")]
 enum EventData {
-    /// The record as it is.
+    /// Current state of the record.
     Record(View),
-    /// A record that is no longer shown, because the key that made it was revoked before it.
+    /// A record that was retracted because the key that created it had already been revoked.
     Gone { id: RecordId, kind: String, shown: bool },
-    /// A record whose label now exceeds the reader's clearance.
+    /// A record whose TLP label now exceeds the subscriber's clearance.
     Hidden { id: RecordId, kind: String },
-    /// Of a checkpoint.
+    /// Payload of `vatra.checkpoint`.
     Checkpoint { position: Position },
-    /// Of `vatra.status.changed`, `vatra.reach.changed` and `vatra.claims.changed`: ask for it anew.
+    /// Empty payload of `vatra.status.changed`, `vatra.reach.changed` and `vatra.claims.changed`. Fetch the resource
+    /// again.
     Nothing {},
-    /// Of `vatra.lagged`: what was not told.
+    /// Payload of `vatra.lagged`: the range of events that was not delivered.
     Gap { from: CursorText, to: CursorText },
-    /// Of `vatra.reset`: after which place the stream goes on, and why not from the reader's cursor.
+    /// Payload of `vatra.reset`: the cursor after which the stream continues, and why the subscriber's cursor was not
+    /// used.
     Reset { to: CursorText, reason: String },
 }
 

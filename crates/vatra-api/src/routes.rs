@@ -1,44 +1,45 @@
-//! Every route of the API: its method, its path, the role it needs and what it does. The router and the OpenAPI
-//! document are both made from this table, so neither knows a route that the other lacks.
+//! The route table: method, path, required role, operation and summary of every route.
+//!
+//! Both the router and the OpenAPI document are generated from this table, so they cannot diverge.
 
 use axum::http::Method;
 
 use crate::auth::Role;
 
-/// Who may call a route.
+/// Access requirement of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Anybody: a health probe, which tells nothing but that.
+    /// No token is required. Used for health probes and for the login code exchange.
     Open,
-    /// Callers of this role and above.
+    /// A token with at least this role is required.
     Role(Role),
 }
 
-/// How long a request may take.
+/// Selects the timeout and concurrency limit that apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestClass {
-    /// It is answered at once, however much others ask.
+    /// A health probe, exempt from concurrency limits so that it is served even under load.
     Probe,
-    /// The request timeout counts, and so does the cap on concurrent requests.
+    /// An ordinary request, subject to the request timeout and the concurrent request limit.
     Standard,
-    /// It lasts as long as its client wants; other bounds hold.
+    /// A long-running request with no overall timeout. Its handler applies its own limits.
     Streaming,
-    /// The same, of subscribers.
+    /// An event stream, which has no timeout and counts against the subscriber limit.
     Subscription,
 }
 
-/// One route.
+/// An entry in the route table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// The method.
+    /// HTTP method.
     pub method: Method,
-    /// The path; names in braces stand for parameters.
+    /// Path template, with parameters in braces.
     pub path: &'static str,
-    /// Who may call it.
+    /// Access requirement.
     pub access: Access,
-    /// What it does.
+    /// Operation that the route performs.
     pub operation: Operation,
-    /// What it does, in a sentence.
+    /// One-line summary for the OpenAPI document.
     pub summary: &'static str,
 }
 
@@ -48,10 +49,10 @@ const WRITE: Access = Access::Role(Role::Contributor);
 const OPERATE: Access = Access::Role(Role::Operator);
 const ADMINISTER: Access = Access::Role(Role::Admin);
 
-/// Makes [`ROUTES`] and [`Operation`] of one table.
+/// Generates [`ROUTES`] and [`Operation`] from one table.
 macro_rules! routes {
     ($($method:ident $path:literal $access:ident $operation:ident $summary:literal)+) => {
-        /// All routes.
+        /// All routes that the OpenAPI document describes.
         pub const ROUTES: &[Route] = &[$(Route {
             method: Method::$method,
             path: $path,
@@ -60,13 +61,13 @@ macro_rules! routes {
             summary: $summary,
         }),+];
 
-        /// What a route does.
+        /// The operation that a route performs.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Operation {
             $(#[doc = $summary] $operation,)+
-            /// Anything of TAXII
+            /// Any TAXII request
             Taxii,
-            /// A file of a feed
+            /// Download a feed file
             Feed,
         }
     };
@@ -143,7 +144,8 @@ routes! {
     GET "/readyz" OPEN Ready "Check that the node is serving, optionally within a maximum lag (readiness probe)"
 }
 
-/// Trees of paths that other specifications describe, with whatever method. They count on from the end of [`ROUTES`].
+/// Path prefixes defined by other specifications (TAXII and feeds), routed for any method. Their route indexes continue
+/// after [`ROUTES`].
 pub(crate) const PREFIX_ROUTES: &[Route] = &[
     prefix_route("/taxii2", Operation::Taxii),
     prefix_route("/api/ops", Operation::Taxii),
@@ -160,7 +162,7 @@ pub(crate) fn route(index: usize) -> &'static Route {
 }
 
 impl Operation {
-    /// The operation's name in the OpenAPI document.
+    /// Returns the OpenAPI `operationId`, which is the variant name in lower camel case.
     #[must_use]
     pub fn id(self) -> String {
         let name = format!("{self:?}");
@@ -200,7 +202,7 @@ mod tests {
             assert!(operations.insert(route.operation.id()), "duplicate operation {:?}", route.operation);
             let is_open = matches!(route.operation, Operation::Live | Operation::Ready | Operation::Login);
             assert_eq!(route.access == Access::Open, is_open, "{}", route.path);
-            // Who may read may say how far it has come.
+            // Subscribers may create login codes and acknowledge their streams.
             let is_allowed_for_subscribers =
                 matches!(route.operation, Operation::OfferLogin | Operation::AcknowledgeStream);
             let writes = route.method != Method::GET && !is_allowed_for_subscribers;

@@ -1,4 +1,4 @@
-//! Accepting connections and speaking HTTP/1.1 on them, with a bound on everything a client may hold.
+//! HTTP/1.1 server: accept loop, connection limits, timeouts and graceful shutdown.
 
 mod connections;
 mod head_errors;
@@ -32,22 +32,24 @@ use crate::api::Api;
 use crate::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
 use crate::service::Service;
 
-/// Pause after a failed accept, such as for lack of file descriptors.
+/// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Longest time to tell a client why its connection is closed.
+/// Timeout for writing an error response before a connection is closed.
 const FINAL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bounds of a server.
+/// Connection limits and timeouts of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// Most connections that have shown no valid token; the oldest makes room for one more. Probes need one each.
+    /// Maximum number of unauthenticated connections, including health probes. At the limit, a new connection evicts
+    /// the oldest.
     pub unauthenticated_max: usize,
-    /// Longest time for the head of a request, also for an idle connection to ask again.
+    /// Timeout for receiving the request line and headers. Also the idle timeout between requests.
     pub head_timeout: Duration,
-    /// A connection that takes nothing of what waits for it, and sends nothing, for this long is closed. It must be
-    /// longer than a stream's `lag_after`, so that a slow reader is told why.
+    /// Time after which a connection is closed if a write is blocked and the client sends nothing.
+    ///
+    /// Must exceed the streams' `lag_after`, so that a slow subscriber receives the reason before it is disconnected.
     pub stall_timeout: Duration,
-    /// How long open requests may go on after the server was told to stop.
+    /// Time that in-flight requests are given to finish during shutdown.
     pub drain_timeout: Duration,
 }
 
@@ -62,19 +64,21 @@ impl Default for ServerConfig {
     }
 }
 
-/// The server cannot begin.
+/// Error returned when the server cannot start.
 #[derive(Debug, Error)]
 pub enum ServeError {
-    /// The listener cannot be used; an operator checks the address.
+    /// The listening socket could not be set up. Check the listen address.
     #[error("failed to set up the API listener: {0}")]
     Listener(#[from] io::Error),
 }
 
-/// Serves the API on a bound listener, over TLS if one is given, until `stop` resolves, then lets open requests end.
-/// Streams end at once: their readers come back with their cursors.
+/// Serves `api` on a bound listener until `stop` resolves, using TLS if `tls` is given.
+///
+/// On shutdown, in-flight requests get [`ServerConfig::drain_timeout`] to finish. Event streams are closed immediately,
+/// and their subscribers resume from their cursors.
 ///
 /// # Errors
-/// See [`ServeError`].
+/// Returns [`ServeError::Listener`] if the listener cannot be registered with the runtime.
 pub async fn serve<S: Service>(
     api: Api<S>,
     listener: TcpListener,
@@ -103,7 +107,7 @@ pub async fn serve<S: Service>(
             },
         };
         let metrics = api.shared.metrics.clone();
-        // Answers are small and awaited.
+        // Disable Nagle's algorithm: responses are small and latency matters.
         let _best_effort = stream.set_nodelay(true);
         let (connection, has_evicted) = unauthenticated.register(tls.is_some());
         if has_evicted {
@@ -130,7 +134,7 @@ pub async fn serve<S: Service>(
     }
     drop(listener);
     api.shared.hub.close();
-    // Connections hear it as soon as their present request is answered.
+    // Each connection closes once it has finished its current request.
     stopping.send_replace(true);
     let drained = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(config.drain_timeout, drained).await.is_err() {
@@ -139,7 +143,7 @@ pub async fn serve<S: Service>(
     Ok(())
 }
 
-/// One connection to its end.
+/// Serves one connection until it closes, is evicted or the server shuts down.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     connection: Connection,
@@ -157,7 +161,7 @@ async fn serve_connection(
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(config.head_timeout)
-        // A client may close its sending side once it has asked, and is answered all the same.
+        // Respond even if the client shuts down its sending side after the request.
         .half_close(true)
         .max_headers(HEADERS_MAX)
         .max_header_size(HEADER_BYTES_MAX)
@@ -176,7 +180,8 @@ async fn serve_connection(
             }
         }
     };
-    // A client that breaks the protocol was told, and one that goes away is its own affair.
+    // Only a header timeout still needs a response. hyper has already responded to protocol errors, and a disconnect
+    // needs none.
     if result.is_err_and(|error| error.is_timeout()) {
         let mut stream = io.into_inner().into_inner();
         if let Some(response) = stream.timeout_response() {

@@ -1,4 +1,4 @@
-//! What the API needs of the node. The node implements [`Service`]; nothing else crosses the border.
+//! The [`Service`] trait and its argument types: the only interface between the API and the node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,12 +28,12 @@ use crate::reload::ReloadResult;
 use crate::status::Status;
 use crate::{Archive, AuditEvent, Erasure, ExerciseStatus, Subscriptions};
 
-/// Longest idempotency key.
+/// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
-/// Erasures, exercises and the audit log.
+/// Erasure, exercise and audit operations of a node.
 pub trait Administration {
-    /// Erases a record of this member; returns when the statement is on the disk.
+    /// Erases a record owned by this member. Returns once the erasure statement is durable.
     fn erase(
         &self,
         caller: &Caller,
@@ -41,22 +41,22 @@ pub trait Administration {
         reason: String,
     ) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
-    /// How far that has come; not found if the record is not erased.
+    /// Returns the progress of an erasure, or `NotFound` if the record is not erased.
     fn erasure(&self, id: RecordId) -> impl Future<Output = Result<Erasure, ServiceError>> + Send;
 
-    /// The exercises that a reader may know of, the latest first.
+    /// Lists the exercises visible at `clearance`, newest first.
     fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, ServiceError>> + Send;
 
-    /// Has an act written to the audit log soon; never waits.
+    /// Queues an event for the audit log without blocking.
     fn audit(&self, event: AuditEvent);
 
-    /// Waits, for a bounded time, until the acts so far are on the disk.
+    /// Waits, for a bounded time, until all queued audit events are durable.
     fn flush_audit(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// A node as its callers see it. Writes return when they are on the disk.
+/// The operations that a node provides to the API. Writes return once they are durable.
 pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
-    /// Takes a new alert. [`NewAlert::known`] says what becomes of one whose external id or nonce is known already.
+    /// Creates an alert. [`NewAlert::on_existing`] applies if its external id or nonce already exists.
     fn create_alert(
         &self,
         caller: &Caller,
@@ -64,22 +64,22 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         if_match: IfMatch,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// Takes a group of an import, committed together where possible; one answer for each alert, in order. Single alerts
-    /// overtake groups.
+    /// Creates a batch of alerts, in one commit where possible. Returns one result per alert, in order. Single alerts
+    /// take priority over batches.
     fn create_alerts(
         &self,
         caller: &Caller,
         alerts: Vec<NewAlert>,
     ) -> impl Future<Output = Vec<Result<Receipt, ServiceError>>> + Send;
 
-    /// Who would be able to read an alert; writes nothing.
+    /// Returns the members that would be able to read `draft`, without writing anything.
     fn preview_alert(
         &self,
         caller: &Caller,
         draft: AlertDraft,
     ) -> impl Future<Output = Result<Preview, ServiceError>> + Send;
 
-    /// Makes an alert anew for other readers and ends the old one, in one batch.
+    /// Creates a copy of an alert for a new audience and closes the original, in one batch.
     fn readdress_alert(
         &self,
         caller: &Caller,
@@ -88,10 +88,10 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         if_match: IfMatch,
     ) -> impl Future<Output = Result<ReaddressResult, ServiceError>> + Send;
 
-    /// The audiences of the records that a reader may know of.
+    /// Lists the audiences of the records visible at `clearance`.
     fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, ServiceError>> + Send;
 
-    /// Changes fields of an alert's core.
+    /// Updates fields of an alert's core section.
     fn update_alert(
         &self,
         caller: &Caller,
@@ -100,7 +100,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         if_match: IfMatch,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// Gives this member's answer to an alert.
+    /// Sets this member's response to an alert.
     fn respond(
         &self,
         caller: &Caller,
@@ -108,7 +108,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         response: ResponseDraft,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// Cancels or resolves an alert; the reason, if any, joins its timeline.
+    /// Cancels or resolves an alert, appending `reason` to its timeline.
     fn close_alert(
         &self,
         caller: &Caller,
@@ -125,7 +125,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         contact: NewContact,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// Changes fields of a contact.
+    /// Updates fields of a contact.
     fn update_contact(
         &self,
         caller: &Caller,
@@ -134,7 +134,7 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         if_match: IfMatch,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// Takes a contact off the roster: it has left.
+    /// Removes a contact from the roster by setting its status to `left`.
     fn remove_contact(
         &self,
         caller: &Caller,
@@ -142,118 +142,118 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         if_match: IfMatch,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
-    /// The view of an alert; `None` when the record is not held or is no alert.
+    /// Returns the view of an alert, or `None` if the record is not stored or is not an alert.
     fn alert(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
-    /// The view of a contact; `None` when the record is not held or is no contact.
+    /// Returns the view of a contact, or `None` if the record is not stored or is not a contact.
     fn contact(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
-    /// Alerts that match, the newest arrival first.
+    /// Lists matching alerts, most recently received first.
     fn alerts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
-    /// Contacts that match, the newest arrival first.
+    /// Lists matching contacts, most recently received first.
     fn contacts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
-    /// Contacts of a member; the query's filter names it already. Not found when the charter has no such member.
+    /// Lists a member's contacts. `query` already filters by owner. Returns `NotFound` for an unknown member.
     fn roster(&self, member: MemberCode, query: ListQuery)
     -> impl Future<Output = Result<Roster, ServiceError>> + Send;
 
-    /// Indicators of an alert, in an order that stays; `None` when it is not held or its label is stricter than the
-    /// query's clearance.
+    /// Lists an alert's indicators in a stable order. Returns `None` if the alert is not stored or exceeds the query's
+    /// clearance.
     fn indicators(
         &self,
         id: RecordId,
         query: IndicatorsQuery,
     ) -> impl Future<Output = Result<Option<IndicatorPage>, ServiceError>> + Send;
 
-    /// Changes of a record, the oldest arrival first; not found when the record is not held.
+    /// Lists a record's changes in order of arrival. Returns `NotFound` if the record is not stored.
     fn history(
         &self,
         id: RecordId,
         query: HistoryQuery,
     ) -> impl Future<Output = Result<Page<HistoryItem>, ServiceError>> + Send;
 
-    /// Takes an alert for somebody, or renews a claim. In conflict when somebody else has it, unavailable while the site's
-    /// nodes cannot agree.
+    /// Claims an alert or renews a claim. Returns `Conflict` if another claimant has it, and `Unavailable` if the site
+    /// has no quorum.
     fn claim_alert(
         &self,
         id: RecordId,
         request: ClaimRequest,
     ) -> impl Future<Output = Result<Claim, ServiceError>> + Send;
 
-    /// Ends the claim with this token; not found when it is over.
+    /// Releases the claim with this fencing token. Returns `NotFound` if that claim has ended.
     fn release_alert(&self, id: RecordId, token: u64) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
-    /// Who has an alert, as far as this node has heard.
+    /// Returns the current claim on an alert, as known to this node.
     fn claim_of(&self, id: RecordId) -> Option<Claim>;
 
-    /// Who has which alert, of those that a reader may know of.
+    /// Lists the claims on alerts visible at `clearance`.
     fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert>;
 
-    /// What feeds are made of.
+    /// Returns the record archive that backs TAXII and the feeds.
     fn archive(&self) -> Arc<dyn Archive>;
 
-    /// Which members hold all of a record that this node holds, as far as this node knows.
+    /// Returns the delivery state of a record at each member, as known to this node.
     fn reach(&self, id: RecordId) -> impl Future<Output = Result<Reach, ServiceError>> + Send;
 
-    /// How the node is, as far as the caller may know: records that it may not read are not counted.
+    /// Returns the node status. Counts exclude records above the client's clearance.
     fn status(&self, caller: &Caller) -> impl Future<Output = Result<Status, ServiceError>> + Send;
 
-    /// What is wrong with the node, if anything, and what to do.
+    /// Runs the health checks.
     fn diagnosis(&self, caller: &Caller) -> impl Future<Output = Result<Diagnosis, ServiceError>> + Send;
 
-    /// Takes over what was changed in the node's configuration; one with an error changes nothing.
+    /// Reloads the node's configuration. An invalid configuration changes nothing.
     fn reload(&self, caller: &Caller) -> impl Future<Output = Result<ReloadResult, ServiceError>> + Send;
 
-    /// Writes one moment of the store beside it.
+    /// Writes a point-in-time snapshot next to the store.
     fn write_snapshot(&self) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
-    /// How far this node holds logs, by log.
+    /// Lists the heads of the stored logs, sorted by log id.
     fn logs(&self, query: LogsQuery) -> impl Future<Output = Result<Vec<LogHead>, ServiceError>> + Send;
 
-    /// Which node it is.
+    /// Returns the node's name and member.
     fn identity(&self) -> Identity;
 
-    /// The charter in force.
+    /// Returns the current charter.
     fn charter(&self) -> impl Future<Output = Result<CharterStatus, ServiceError>> + Send;
 
-    /// How the nodes of the mesh are linked and what they lack.
+    /// Returns the mesh topology and the number of entries that each node is missing.
     fn mesh(&self) -> impl Future<Output = Result<MeshStatus, ServiceError>> + Send;
 
-    /// As [`Service::alerts`], each with what is known of every member under `members`.
+    /// Lists alerts like [`Service::alerts`], adding each member's progress under `members`.
     fn board(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
-    /// What a duty desk has to know; alerts are new since its shift began, or for half a day.
+    /// Builds the shift report. Alerts count as new from `since`, which defaults to 12 hours ago.
     fn duty(
         &self,
         caller: &Caller,
         since: Option<WallMs>,
     ) -> impl Future<Output = Result<DutyReport, ServiceError>> + Send;
 
-    /// Who wrote the values of an alert that nobody has settled yet.
+    /// Returns the authors of an alert's conflicting values.
     fn conflict_writers(
         &self,
         id: RecordId,
         clearance: Tlp,
     ) -> impl Future<Output = Result<ConflictWriters, ServiceError>> + Send;
 
-    /// Whether the node serves; asked often and without a token.
+    /// Returns the node's readiness. Called frequently, for unauthenticated probes.
     fn readiness(&self) -> impl Future<Output = Readiness> + Send;
 
-    /// Cuts links for a drill.
+    /// Cuts links for a partition drill.
     fn cut_links(&self, caller: &Caller, request: CutRequest) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
-    /// Ends every cut at once; says how many there were.
+    /// Ends all link cuts and returns how many there were.
     fn heal_links(&self, caller: &Caller) -> impl Future<Output = Result<usize, ServiceError>> + Send;
 
-    /// Writes entries as a file. What can be refused is refused before the first piece.
+    /// Starts exporting a bundle. An invalid request is rejected before the first chunk.
     fn export_bundle(
         &self,
         caller: &Caller,
         request: BundleRequest,
     ) -> impl Future<Output = Result<BundleDownload, ServiceError>> + Send;
 
-    /// Takes in a file of entries; returns when what was new is on the disk. Progress that nobody takes is dropped.
+    /// Imports a bundle. Returns once the new entries are durable. Unread progress updates are dropped.
     fn import_bundle(
         &self,
         caller: &Caller,
@@ -261,48 +261,48 @@ pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
         progress: BundleProgressSender,
     ) -> impl Future<Output = Result<BundleImportResult, ServiceError>> + Send;
 
-    /// A signed file that says how far this node holds the logs.
+    /// Returns a signed file with this node's frontier (its version vector).
     fn frontier_file(&self, caller: &Caller) -> impl Future<Output = Result<Vec<u8>, ServiceError>> + Send;
 }
 
-/// An alert to be created.
+/// Request to create an alert.
 #[derive(Clone, Debug)]
 pub struct NewAlert {
-    /// The checked draft.
+    /// The validated draft.
     pub draft: AlertDraft,
-    /// The record's nonce, derived from the caller's idempotency key; random when `None`. Not used when the
-    /// draft has an external id.
+    /// Record nonce, derived from the client's idempotency key. Random if `None`. Ignored if the draft has an external
+    /// id.
     pub nonce: Option<[u8; 16]>,
-    /// What becomes of the alert if it is there already.
+    /// Action to take if the alert already exists.
     pub on_existing: OnExisting,
 }
 
-/// What a create does to an alert that is there already.
+/// Action to take when an alert to be created already exists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnExisting {
-    /// It stays as it is; the answer is its receipt.
+    /// Leaves the alert unchanged and returns its receipt.
     #[default]
     Keep,
-    /// What its source changed since is taken over; what people here changed stays.
+    /// Applies the changes made at the alert's source, preserving local edits.
     Update,
 }
 
-/// The versions of which a record must have one for a change to be made (`If-Match`, RFC 9110 section 13.1.1); any will do
-/// when `None`.
+/// Precondition for an update (`If-Match`, RFC 9110, section 13.1.1): the record must have one of these versions.
+/// `None` accepts any version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IfMatch(pub Option<Vec<String>>);
 
-/// A contact to be created.
+/// Request to create a contact.
 #[derive(Clone, Debug)]
 pub struct NewContact {
-    /// The checked draft.
+    /// The validated draft.
     pub draft: ContactDraft,
-    /// As in [`NewAlert`].
+    /// Record nonce. See [`NewAlert::nonce`].
     pub nonce: Option<[u8; 16]>,
 }
 
-/// The nonce of the record that a caller creates under an idempotency key; `line` tells apart the lines of one
-/// bulk request. The same key names the same record, so a repeated call finds it, even after a restart.
+/// Derives a record nonce from the token name, the idempotency key and the bulk line number (0 outside bulk). The same
+/// inputs give the same record id, so a retry finds the record even after a restart.
 pub(crate) fn idempotent_nonce(caller: &Caller, key: &str, line: u64) -> [u8; 16] {
     let mut hash = Sha256::new();
     hash.update(b"vatra idempotency v1");
@@ -317,60 +317,61 @@ pub(crate) fn idempotent_nonce(caller: &Caller, key: &str, line: u64) -> [u8; 16
     nonce
 }
 
-/// A write that is on this node's disk.
+/// Confirmation that a write is durable on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Receipt {
-    /// The record.
+    /// Record id.
     pub id: RecordId,
-    /// Its last position here.
+    /// Position of the record's latest change on this node.
     pub position: Position,
-    /// The log of the entry.
+    /// Log that contains the entry.
     pub log: LogId,
-    /// The entry's place in its log.
+    /// Sequence number of the entry.
     pub seq: Seq,
-    /// Whether the record is new; `false` for changes and for what was there already.
+    /// Whether the record was newly created. False for updates and for records that already existed.
     pub created: bool,
-    /// Whether anything was written; `false` for what was so already.
+    /// Whether anything was written. False if the record was already in the requested state.
     pub changed: bool,
-    /// Fields that stayed as people here wrote them although the alert's source changed them.
+    /// Fields whose local edits were preserved although the alert's source changed them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
-    /// Members of the audience that cannot open it: they are held back, have left, or have no usable sealing key.
+    /// Audience members that cannot decrypt the record, because they are on hold in `[sealing]`, have left or have no
+    /// usable sealing key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub without_key: Vec<MemberCode>,
 }
 
-/// How an alert ends.
+/// The way in which an alert is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseAction {
-    /// It should not have been sent.
+    /// The alert should not have been sent.
     Cancel,
-    /// What it warned of is over.
+    /// The threat or incident has ended.
     Resolve,
 }
 
-/// A view with what decides who may see it.
+/// A serialised record view with the metadata needed for access control.
 #[derive(Clone, Debug)]
 pub struct ViewJson {
-    /// Summary of the view.
+    /// Summary of the view, including its TLP label.
     pub summary: Summary,
-    /// The view's canonical bytes.
+    /// Canonical JSON of the view.
     pub json: Arc<[u8]>,
-    /// What tells this state of the record's core from others: its `ETag`.
+    /// Version of the record's core section, used as its `ETag`.
     pub version: String,
 }
 
-/// Since when changes count.
+/// Lower bound on the changes that a query includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// Those after a position.
+    /// Changes after this position.
     Position(Position),
-    /// Those that were stored at a time or later, by this node's clock.
+    /// Changes stored at or after this time, by this node's clock.
     Time(WallMs),
 }
 
 impl Since {
-    /// Whether a change counts that was stored in this place, at this time.
+    /// Returns whether a change stored at this position and time is within the bound.
     #[must_use]
     pub fn includes(self, position: Position, at: WallMs) -> bool {
         match self {
@@ -380,99 +381,99 @@ impl Since {
     }
 }
 
-/// Which records to list.
+/// Query for a list of records.
 #[derive(Clone, Debug)]
 pub struct ListQuery {
-    /// Conditions.
+    /// Filter conditions.
     pub filter: Filter,
-    /// Only records whose ids begin so.
+    /// Required prefix of the record id.
     pub id: Option<RecordPrefix>,
-    /// Records with a stricter label are left out.
+    /// TLP clearance of the client. Records with a more restrictive label are omitted.
     pub clearance: Tlp,
-    /// Only records that changed here since then.
+    /// Restricts the list to records that changed on this node since this bound.
     pub since: Option<Since>,
-    /// Only records created here before this position: where the page before ended.
+    /// Page cursor: restricts the list to records first stored before this position.
     pub before: Option<Position>,
-    /// Items at most, 1 to [`crate::limits::PAGE_ITEMS_MAX`].
+    /// Maximum number of items, from 1 to [`crate::limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// Alerts of several owners about the same item are one item of the list, with the others under `same_item`.
+    /// Whether to group alerts of different owners about the same item, listing the others under `same_item`.
     pub is_grouped: bool,
-    /// The page ends with the item that reaches so many bytes.
+    /// Size limit in bytes. The item that reaches it is the last of the page.
     pub bytes_max: usize,
-    /// Whether the records of all pages have to be counted.
+    /// Whether [`Page::total`] must be computed.
     pub wants_total: bool,
 }
 
 impl ListQuery {
-    /// Whether a record is wanted as far as its id and its summary tell.
+    /// Returns whether a record matches the query, judging only by its id and summary.
     #[must_use]
     pub fn matches_summary(&self, record: RecordId, summary: &Summary) -> bool {
         self.id.is_none_or(|id| id.matches(record)) && self.filter.matches_summary(summary)
     }
 }
 
-/// Which part of a history to read.
+/// Query for a page of a record's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryQuery {
-    /// Only changes after this position.
+    /// Position after which the page starts.
     pub after: Option<Position>,
-    /// Items at most, 1 to [`crate::limits::PAGE_ITEMS_MAX`].
+    /// Maximum number of items, from 1 to [`crate::limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// The page ends with the item that reaches so many bytes.
+    /// Size limit in bytes. The item that reaches it is the last of the page.
     pub bytes_max: usize,
-    /// What the caller may read. Of changes from before the record was open to it, it learns only that there were some.
+    /// TLP clearance of the client. Changes made while the record exceeded it are listed without content.
     pub clearance: Tlp,
 }
 
-/// A part of a list.
+/// One page of a list.
 #[derive(Clone, Debug)]
 pub struct Page<T> {
-    /// The items.
+    /// Items of this page.
     pub items: Vec<T>,
-    /// Where the next page begins: the position by which the last item is ordered. `None` at the end.
+    /// Sort position of the last item, from which the next page continues. `None` on the last page.
     pub next: Option<Position>,
-    /// Items of all pages.
+    /// Total number of items across all pages.
     pub total: u64,
 }
 
-/// A member's contacts.
+/// One page of a member's contacts.
 #[derive(Clone, Debug)]
 pub struct Roster {
-    /// The contacts.
+    /// Contacts of this page.
     pub page: Page<ViewJson>,
-    /// When this node last heard of any node of the member; `None` if it never did.
+    /// Time at which any node of the member was last seen. `None` if never.
     pub heard_at: Option<WallMs>,
 }
 
-/// One change of a record.
+/// One change in a record's history.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct HistoryItem {
-    /// The change.
+    /// Change id.
     pub change: ChangeId,
-    /// Its position here.
+    /// Position of the change on this node.
     pub position: Position,
-    /// When it was made, by its maker's clock.
+    /// Time of the change, by the originating node's clock.
     pub at: WallMs,
-    /// When this node stored it.
+    /// Time at which this node stored the change.
     pub received_at: WallMs,
-    /// The member of the node that made it.
+    /// Member whose node made the change.
     pub member: MemberCode,
-    /// The node that made it.
+    /// Key of the node that made the change.
     pub node: NodeKey,
-    /// The log of its entry.
+    /// Log that contains the entry.
     pub log: LogId,
-    /// The entry's place in its log.
+    /// Sequence number of the entry.
     pub seq: Seq,
-    /// `core`, or `response(LT)`.
+    /// Section of the record: `core`, or a member's response such as `response(LT)`.
     pub section: String,
-    /// `create` or `edit`.
+    /// Kind of change: `create` or `edit`.
     pub action: &'static str,
-    /// What it says.
+    /// Operations in the change.
     pub ops: Vec<HistoryOp>,
 }
 
 impl HistoryItem {
-    /// A section's name in a history.
+    /// Formats a section id for [`HistoryItem::section`].
     #[must_use]
     pub fn section_name(section: SectionId) -> String {
         match section {
@@ -482,42 +483,42 @@ impl HistoryItem {
     }
 }
 
-/// One op of a change.
+/// One operation in a change.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub enum HistoryOp {
-    /// A field got a value.
+    /// A field was set.
     Set {
-        /// The field.
+        /// Field name.
         field: String,
-        /// Its value.
+        /// New value.
         value: serde_json::Value,
     },
-    /// A set got an element.
+    /// An element was added to a set.
     Add {
-        /// The set.
+        /// Name of the set.
         field: String,
-        /// The element's key.
+        /// Element key.
         key: String,
-        /// The element.
+        /// Element value.
         value: serde_json::Value,
     },
-    /// A set lost an element.
+    /// An element was removed from a set.
     Remove {
-        /// The set.
+        /// Name of the set.
         field: String,
-        /// The element's key.
+        /// Element key.
         key: String,
     },
-    /// Written by a newer version.
+    /// An operation written by a newer software version.
     Unknown,
 }
 
 impl HistoryOp {
-    /// Whether it gave a field, or the element of a set that is named `set/key`, this value.
+    /// Returns whether this operation wrote `value` to `path`, which is a field name or `set/key`.
     #[must_use]
     pub fn writes(&self, path: &str, value: &serde_json::Value) -> bool {
-        // Views show times as text, changes as milliseconds.
+        // Views represent times as strings, whereas changes store milliseconds.
         let is_same = |written: &serde_json::Value| {
             let time_ms = value.as_str().and_then(WallMs::parse).map(|time| time.0);
             written == value || (time_ms.is_some() && written.as_u64() == time_ms)
@@ -555,31 +556,31 @@ fn to_json(value: &Value) -> serde_json::Value {
     }
 }
 
-/// Whether the node serves.
+/// Readiness of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Readiness {
-    /// Reads and streams are served.
+    /// Whether the node is serving reads and streams.
     pub is_serving: bool,
-    /// How far the node is behind the member it is furthest behind, in seconds.
+    /// Largest replication lag behind any member, in seconds.
     pub behind_seconds: u64,
 }
 
-/// Whom to cut off.
+/// Members affected by a link cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutTarget {
-    /// Every other member.
+    /// All other members.
     All,
-    /// These members.
+    /// The listed members.
     Members(Vec<MemberCode>),
 }
 
-/// A drill that cuts links.
+/// Request to cut links for a partition drill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutRequest {
-    /// Whom to cut off.
+    /// Members to disconnect from.
     pub target: CutTarget,
-    /// For how long, at most [`crate::limits::CUT_SECONDS_MAX`].
+    /// Duration in seconds, at most [`crate::limits::CUT_SECONDS_MAX`].
     pub seconds: u64,
-    /// Why; shown in the status.
+    /// Reason, displayed in the node status.
     pub reason: String,
 }

@@ -1,4 +1,4 @@
-//! The status of a node: what `GET /api/v1/status` tells.
+//! Response types for `GET /api/v1/status`.
 
 use std::collections::BTreeMap;
 
@@ -10,64 +10,64 @@ use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 use crate::doctor::{IssueSeverity, RunState};
 use crate::members::{ForkStatus, IncarnationStatus, MemberStatus, QuarantineStatus};
 
-/// How a node is.
+/// Status of a node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Status {
-    /// The node's key.
+    /// Node key.
     pub node: NodeKey,
-    /// The node's name, such as `kyiv-1`.
+    /// Node name, such as `kyiv-1`.
     pub name: String,
-    /// Its member.
+    /// Member that runs the node.
     pub member: MemberCode,
-    /// Its site.
+    /// Site of the node.
     pub site: String,
-    /// The Raft group of the site's nodes.
+    /// State of the site's Raft group.
     pub site_group: SiteGroup,
-    /// The store's present incarnation; hexadecimal, because it is a full 64-bit number.
+    /// Current incarnation of the store, in hexadecimal because it uses all 64 bits.
     #[serde(serialize_with = "incarnation_hex")]
     #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
     pub incarnation: Incarnation,
-    /// Version and build of the program, as `0.1.0+15f4bbd`.
+    /// Software version and build, such as `0.1.0+15f4bbd`.
     pub version: String,
-    /// When the process started.
+    /// Start time of the process.
     pub started_at: WallMs,
-    /// Sum over all views: equal on nodes that show the same.
+    /// Digest of all record views. Identical on nodes that have converged.
     pub digest: Digest,
-    /// Alerts held.
+    /// Number of stored alerts.
     pub alerts: u64,
-    /// Contacts held.
+    /// Number of stored contacts.
     pub contacts: u64,
-    /// The last durable position.
+    /// Position of the latest durable change.
     pub position: Position,
-    /// Links that are up or wanted.
+    /// Links that are up or that the node is trying to establish.
     pub links: Vec<LinkStatus>,
-    /// How far this node is behind each member, as far as it knows: zeros where nothing is missing.
+    /// Known replication lag behind each member. Zero if no entries are missing.
     pub behind: BTreeMap<MemberCode, ReplicationLag>,
-    /// Every member of the federation, by code.
+    /// Status of every member of the federation, sorted by code.
     pub members: Vec<MemberStatus>,
-    /// The incarnations of the store that are remembered, the present one last.
+    /// Recorded incarnations of the store, ending with the current one.
     pub incarnations: Vec<IncarnationStatus>,
-    /// Forked logs, by id.
+    /// Forked logs, sorted by id.
     pub forks: Vec<ForkStatus>,
-    /// Changes held that have no effect.
+    /// Number of quarantined changes, which are stored but not applied.
     pub quarantined: u64,
-    /// The newest of them, newest first.
+    /// The most recently quarantined changes, newest first.
     pub quarantine: Vec<QuarantineStatus>,
-    /// Epoch of the charter in force.
+    /// Epoch of the current charter.
     pub charter_epoch: u64,
-    /// Hash of that epoch: two nodes with one epoch and other hashes are split.
+    /// Hash of that epoch. Different hashes for the same epoch on two nodes indicate a charter split.
     pub charter_hash: String,
-    /// The store's health.
+    /// Health of the store.
     pub store: StoreStatus,
-    /// Drills under way.
+    /// Active link cuts from drills.
     pub cuts: Vec<CutStatus>,
-    /// Whether it is only just starting.
+    /// Run state of the node.
     pub state: RunState,
-    /// It is past its start and nothing needs a person, by the rules of `GET /api/v1/doctor`.
+    /// Whether the node has finished starting and `GET /api/v1/doctor` reports no critical or warning findings.
     pub healthy: bool,
-    /// What does need one, the gravest first.
+    /// Findings that require operator action, most severe first.
     pub issues: Vec<Issue>,
-    /// What is held of all logs.
+    /// Summary of the stored logs.
     pub frontier: FrontierStatus,
 }
 
@@ -75,47 +75,47 @@ pub(crate) fn incarnation_hex<S: Serializer>(incarnation: &Incarnation, serializ
     serializer.collect_str(&format_args!("{:016x}", incarnation.0))
 }
 
-/// The Raft group in which the nodes of a site agree on serials, claims and named subscriptions.
+/// The Raft group that replicates a site's serial numbers, claims and named subscriptions.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct SiteGroup {
-    /// Whether this node is linked with a majority of the voters.
+    /// Whether this node is connected to a majority of the voters.
     pub has_quorum: bool,
-    /// Its nodes, by name; none while this node has not joined.
+    /// Nodes in the group, sorted by name. Empty until this node has joined.
     pub members: Vec<SiteMember>,
 }
 
-/// A node in its site's group.
+/// A node in the site's Raft group.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct SiteMember {
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Whether it is a voter; a learner only keeps a copy.
+    /// Whether the node is a voter, as opposed to a learner.
     pub votes: bool,
-    /// Whether it is the leader.
+    /// Whether the node is the leader.
     pub leads: bool,
 }
 
-/// A link to another node.
+/// Status of a link to a peer.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct LinkStatus {
-    /// The other node's key.
+    /// Key of the peer.
     pub node: NodeKey,
-    /// The other node's name, if known.
+    /// Name of the peer, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The other node's member.
+    /// Member that runs the peer.
     pub member: MemberCode,
-    /// Up or down.
+    /// Whether the link is up or down.
     pub state: LinkState,
-    /// Since when; `None` for a link that has never been up.
+    /// Time of the last state change. Null if the link has never been up.
     pub since: Option<WallMs>,
-    /// Measured round trip, in milliseconds.
+    /// Measured round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// Bytes received on the link since the process started.
+    /// Bytes received from the peer since the process started.
     pub bytes_in: u64,
-    /// Bytes sent on the link since the process started.
+    /// Bytes sent to the peer since the process started.
     pub bytes_out: u64,
-    /// Why it is down, if known.
+    /// Reason why the link is down, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -124,89 +124,89 @@ pub struct LinkStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkState {
-    /// Entries flow.
+    /// The link is established.
     Up,
-    /// They do not.
+    /// The link is not established.
     Down,
 }
 
-/// Distance to a member.
+/// Replication lag of this node behind a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ReplicationLag {
-    /// Entries that its logs have and this node lacks.
+    /// Number of entries in the member's logs that this node is missing.
     pub entries: u64,
-    /// For how long this node has lacked any.
+    /// Time for which this node has been missing entries, in seconds.
     pub seconds: u64,
-    /// In how many seconds it will have caught up at the present pace; `None` when nothing is missing or nothing
-    /// comes.
+    /// Estimated time to catch up at the current rate, in seconds. Absent if no entries are missing or none are
+    /// arriving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eta_seconds: Option<u64>,
 }
 
-/// Health of a store.
+/// Health of the node's store.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct StoreStatus {
-    /// What it can do.
+    /// Availability of the store.
     pub state: StoreState,
-    /// The engine's name.
+    /// Name of the storage engine.
     pub engine: String,
-    /// Version of the store's format.
+    /// Version of the on-disk format.
     pub format: u32,
-    /// Why it cannot do everything.
+    /// Reason why the store is read-only or has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Rows known to be damaged now: met so since the process started, and not put back since.
+    /// Number of rows found corrupt since the process started and not yet repaired.
     pub damaged: u64,
 }
 
-/// What a store can do.
+/// Availability of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreState {
-    /// Everything.
+    /// Reads and writes are available.
     Ok,
-    /// Reading, but not writing: the disk is full or failing.
+    /// Only reads are available, because the disk is full or failing.
     ReadOnly,
-    /// Nothing.
+    /// Neither reads nor writes are available.
     Failed,
 }
 
-/// A drill under way.
+/// An active link cut from a drill.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct CutStatus {
-    /// Members that are cut off; empty means all.
+    /// Disconnected members. Empty means all members.
     pub members: Vec<MemberCode>,
-    /// Since when.
+    /// Start time of the cut.
     pub since: WallMs,
-    /// When it ends by itself.
+    /// Time at which the cut ends automatically.
     pub until: WallMs,
-    /// Why.
+    /// Reason given for the cut.
     pub reason: String,
-    /// The caller who ordered it.
+    /// Name of the token that requested the cut.
     pub by: String,
 }
 
-/// A finding of the doctor that needs a person, without what to do: that may name paths on the node.
+/// A health check finding that requires operator action. The remedy is omitted because it may reveal paths on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Issue {
-    /// How grave it is.
+    /// Severity of the issue.
     pub severity: IssueSeverity,
-    /// Its kind, for programs.
+    /// Machine-readable code.
     pub code: &'static str,
-    /// What is, in a sentence.
+    /// Human-readable description.
     pub message: String,
-    /// Since when, if known.
+    /// Time at which the condition began, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<WallMs>,
 }
 
-/// What is held of all logs, in numbers.
+/// Summary of the node's frontier (its version vector).
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct FrontierStatus {
-    /// Logs of which something is held.
+    /// Number of logs with stored entries.
     pub logs: u64,
-    /// Contiguous entries of all of them.
+    /// Total number of contiguous entries in those logs.
     pub entries: u64,
-    /// Hash of the frontier, hexadecimal: equal frontiers have equal hashes.
+    /// Hash of the frontier, in hexadecimal. Equal frontiers have equal hashes.
     pub hash: String,
 }

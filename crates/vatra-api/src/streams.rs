@@ -1,4 +1,4 @@
-//! Routes of streams: a subscription as server-sent events or as NDJSON.
+//! Event stream handlers, which serve a subscription as server-sent events or NDJSON.
 
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -15,17 +15,17 @@ use crate::problem::Problem;
 use crate::service::Service;
 use crate::subscriptions::validate_name;
 
-/// How events are set apart.
+/// Wire format of an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
     /// Server-sent events (WHATWG HTML, section 9.2).
     Sse,
-    /// One JSON object per line.
+    /// Newline-delimited JSON (NDJSON).
     Ndjson,
 }
 
-/// Tells a browser to come back after a second. It stands in the first event: some libraries make an event without data
-/// of a block that has nothing else.
+/// Sets the browser's reconnection delay to one second. It is sent as part of the first event, because some libraries
+/// turn a block with only this field into an empty event.
 const SSE_RETRY: &[u8] = b"retry: 1000\n";
 
 pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Result<Response, Problem> {
@@ -43,7 +43,7 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
         Some(name) => {
             let opened = call.service().open_subscription(&call.caller, validate_name(&name)?, start).await?;
             let subscription = hub.subscribe(&opened.start, filter.with(&opened.filter)?, clearance)?;
-            // Which alert stands for an item follows from the order of the stream.
+            // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
             (if is_grouped { subscription } else { subscription.flash_first() }, opened.changed)
         }
         None => (hub.subscribe(&start, filter, clearance)?, std::future::pending().boxed()),
@@ -64,13 +64,15 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Reverse proxies that know this header pass events on at once.
+    // Disable response buffering in reverse proxies that support this header.
     headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
     Ok(response)
 }
 
-/// Where to begin: the header wins, because a browser that reconnects repeats the address it began with. What it sends
-/// there is never refused, because it would not come again after that.
+/// Determines where the stream starts.
+///
+/// `Last-Event-ID` overrides the query parameters, because a reconnecting browser repeats its original URL. An invalid
+/// `Last-Event-ID` is never rejected, because the browser would then stop reconnecting.
 fn parse_start(headers: &HeaderMap, parameters: &mut Parameters) -> Result<Start, Problem> {
     let from = parameters.take("from")?;
     let cursor = parameters.take("cursor")?;
@@ -94,7 +96,7 @@ fn parse_start(headers: &HeaderMap, parameters: &mut Parameters) -> Result<Start
     }
 }
 
-/// A subscription on its way into a response.
+/// Encodes a subscription's events as chunks of a response body.
 struct EventWriter {
     subscription: Subscription,
     framing: Framing,
@@ -102,7 +104,8 @@ struct EventWriter {
 }
 
 impl EventWriter {
-    /// The next bytes to send: one event as it is, or several at once when they wait.
+    /// Waits for the next event and returns it, coalesced with any events that are already queued. Returns `None` at
+    /// the end of the stream.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         let item = item_or_end(self.subscription.next().await)?;
         let mut first = self.frame(item.encoded());
@@ -133,7 +136,7 @@ impl EventWriter {
     }
 }
 
-/// The item, if the stream goes on.
+/// Returns the item, or `None` if the stream has ended or failed. Logs the failure.
 fn item_or_end<T>(item: Result<Option<T>, StreamError>) -> Option<T> {
     item.unwrap_or_else(|error| {
         tracing::error!(%error, "closing event stream after store read failure");

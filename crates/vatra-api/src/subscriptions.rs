@@ -1,4 +1,6 @@
-//! Subscriptions with a name: the site keeps their filter and their place. A program follows one, or a sink delivers it.
+//! Named (durable) subscriptions, whose filter and cursor are stored by the site.
+//!
+//! A subscription is either consumed by an API client or delivered by a sink.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +19,22 @@ use crate::api::{Call, to_json_response};
 use crate::responses::CursorText;
 use crate::{Caller, Problem, Role, Service, ServiceError};
 
-/// Bytes of a name.
+/// Maximum length of a subscription name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 
-/// The named subscriptions of a node's site. Changes need a quorum; reading and following do not.
+/// Operations on a site's named subscriptions. Changes require a quorum, but listing and consuming do not.
 pub trait Subscriptions {
-    /// All of them, by name.
+    /// Lists all subscriptions, sorted by name.
     fn subscriptions(&self) -> Vec<NamedSubscription>;
 
-    /// Adds one, or replaces the settings of one.
+    /// Creates a subscription or replaces its settings.
     fn put_subscription(
         &self,
         name: String,
         request: SubscriptionRequest,
     ) -> impl Future<Output = Result<NamedSubscription, ServiceError>> + Send;
 
-    /// Lets a program follow one; an unknown name is added, and begins at `start`.
+    /// Opens a subscription for consumption. An unknown name creates a subscription that begins at `start`.
     fn open_subscription(
         &self,
         caller: &Caller,
@@ -40,7 +42,7 @@ pub trait Subscriptions {
         start: Start,
     ) -> impl Future<Output = Result<OpenedSubscription, ServiceError>> + Send;
 
-    /// Changes one.
+    /// Applies an action to a subscription and returns its state.
     fn control_subscription(
         &self,
         caller: &Caller,
@@ -49,114 +51,115 @@ pub trait Subscriptions {
     ) -> impl Future<Output = Result<NamedSubscription, ServiceError>> + Send;
 }
 
-/// A subscription that a program is about to follow.
+/// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {
-    /// Where it goes on.
+    /// Point from which delivery resumes.
     pub start: Start,
-    /// Its conditions.
+    /// Stored filter conditions.
     pub filter: Vec<String>,
-    /// Resolves when it is paused, moved or removed.
+    /// Future that resolves when the subscription is paused, repositioned or removed.
     pub changed: BoxFuture<'static, ()>,
 }
 
-/// What is done to a subscription.
+/// An action on a named subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionAction {
-    /// Its program is done with everything up to a place of this store.
+    /// Records that the consumer has processed all events up to this cursor.
     Acknowledge(Cursor),
-    /// Nothing is delivered; its place stays.
+    /// Stops delivery and keeps the cursor.
     Pause,
-    /// It goes on at once, with its dead letters first.
+    /// Resumes delivery immediately, starting with the dead letters.
     Resume,
-    /// It goes on with what was stored since a time, or with the oldest event.
+    /// Redelivers the events stored since the given time, or all events if `None`.
     Replay(Option<WallMs>),
-    /// It gives up its dead letters.
+    /// Discards the dead letters.
     Discard,
-    /// It ends.
+    /// Deletes the subscription.
     Remove,
 }
 
-/// A subscription with a name.
+/// A named subscription and its progress.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct NamedSubscription {
-    /// Its name.
+    /// Subscription name.
     pub name: String,
-    /// Conditions that must all hold.
+    /// Filter conditions, all of which must match.
     pub filter: Vec<String>,
-    /// The name of the token that follows it.
+    /// Name of the token that consumes the subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Where the site delivers it.
+    /// The sink to which the site delivers the subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sink: Option<SinkStatus>,
-    /// Why it is paused.
+    /// Reason why the subscription is paused. Absent if it is not paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// What is acknowledged, as a cursor of the node that served it.
+    /// Last acknowledged cursor, valid on the node that issued it.
     pub cursor: String,
-    /// The same or an earlier place, as a cursor for any node.
+    /// A cursor at or before `cursor` that is valid on any node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub portable_cursor: Option<String>,
-    /// When that was noted.
+    /// Time at which the cursor was recorded.
     pub at: WallMs,
-    /// Changes since then, matching or not, if this node served it.
+    /// Number of changes after the cursor, whether or not they match the filter. Present only if this node issued the
+    /// cursor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
 }
 
-/// A sink, without its secrets.
+/// Status of a sink. Secrets are omitted.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct SinkStatus {
-    /// What it speaks.
+    /// Protocol of the sink.
     pub kind: SinkKind,
-    /// Scheme, host and port.
+    /// Scheme, host and port of the receiver.
     pub receiver: String,
-    /// The strictest label that it gets.
+    /// Most restrictive TLP label that the sink receives.
     pub tlp: Tlp,
-    /// Why it does not get on.
+    /// The failure that is blocking delivery, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failure>,
-    /// Records that the receiver refused.
+    /// Records that the receiver rejected.
     pub dead_letters: BTreeMap<RecordId, Failure>,
 }
 
-/// All that the caller may know of.
+/// The subscriptions that are visible to the client.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct SubscriptionList {
-    /// By name.
+    /// Subscriptions, sorted by name.
     items: Vec<NamedSubscription>,
 }
 
-/// The settings of a subscription.
+/// Request to create or replace a subscription.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SubscriptionRequest {
-    /// Conditions such as `sector=energy`, which must all hold.
+    /// Filter conditions such as `sector=energy`, all of which must match.
     pub filter: Vec<String>,
-    /// The name of the token that follows it; this or `sink` is given.
+    /// Name of the token that consumes the subscription. Exactly one of `token` and `sink` is required.
     pub token: Option<String>,
-    /// Where the site delivers it.
+    /// The sink to which the site delivers the subscription.
     pub sink: Option<SinkConfig>,
-    /// A new one begins with the oldest event instead of now.
+    /// Whether a new subscription starts at the oldest event instead of now.
     pub from_start: bool,
-    /// One of this name gets these settings, and keeps its place.
+    /// Whether to replace the settings of an existing subscription with this name. Its cursor is kept.
     pub replace: bool,
 }
 
-/// How far a program has come.
+/// Request to acknowledge events.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AcknowledgeBody {
-    /// The cursor of the last event that it is done with.
+    /// Cursor of the last processed event.
     #[schemars(with = "CursorText")]
     cursor: String,
 }
 
-/// From where a subscription is delivered again.
+/// Request to redeliver events.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReplayBody {
-    /// By this node's clock; from the oldest event if it is absent.
+    /// Time from which to redeliver, by this node's clock. Defaults to the oldest event.
     since: Option<WallMs>,
 }
 
@@ -169,7 +172,7 @@ pub(crate) fn validate_name(name: &str) -> Result<String, Problem> {
     Err(Problem::parameter("name", detail).with_limit(NAME_BYTES_MAX as u64))
 }
 
-/// Dead letters name records, which a caller with less clearance than the sink may not know of.
+/// Replaces the record ids of dead letters with placeholders if the client's clearance is lower than the sink's.
 fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
     if let Some(sink) = subscription.sink.as_mut().filter(|sink| sink.tlp > caller.clearance()) {
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
@@ -210,6 +213,7 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
             ))
             .with_field("tlp"));
         }
+        // Build the sink only to validate its configuration.
         Sink::new(sink, "")?;
         if sink.kind == SinkKind::Email && request.filter.is_empty() {
             request.filter.push("class=flash".to_owned());

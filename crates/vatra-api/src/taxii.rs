@@ -1,4 +1,4 @@
-//! A TAXII 2.1 server (OASIS Standard): discovery, API roots, collections, and an inbox.
+//! TAXII 2.1 server (OASIS Standard): discovery, API roots, read-only collections and a write-only inbox.
 
 mod objects;
 mod query;
@@ -24,12 +24,12 @@ struct Collection {
     is_exercise: bool,
     alias: String,
     title: String,
-    /// `None` for the inbox.
+    /// Contents of a readable collection. `None` for the inbox.
     contents: Option<CollectionKind>,
 }
 
 impl Collection {
-    /// The same at every node.
+    /// Returns the collection's UUID, which is identical on every node.
     fn id(&self) -> String {
         named_uuid(&[if self.is_exercise { b"exercise" } else { b"ops" }, self.alias.as_bytes()]).to_string()
     }
@@ -82,7 +82,7 @@ fn taxii_response(status: StatusCode, json: String) -> Response {
     (status, [("content-type", TAXII), ("cache-control", "no-store")], json).into_response()
 }
 
-/// A refusal as the error resource of section 3.6.1.
+/// Converts a problem into a TAXII error resource (section 3.6.1).
 pub(crate) fn error_response(problem: Problem) -> Response {
     let details = json!(problem);
     let description =
@@ -94,7 +94,7 @@ pub(crate) fn error_response(problem: Problem) -> Response {
     response
 }
 
-/// Whether a media range is one of these types, in version 2.1 or any (section 1.6.8).
+/// Returns whether a media range matches one of `types`, with version 2.1 or no version (section 1.6.8).
 fn matches_media_type(range: &str, types: &[&str]) -> bool {
     let range = range.to_ascii_lowercase().replace([' ', '\t', '"'], "");
     let mut parts = range.split(';');

@@ -1,13 +1,13 @@
-//! Cutting a body into lines, however it is cut into pieces.
+//! Incremental line splitting with a maximum line length, independent of chunk boundaries.
 
 use bytes::{Bytes, BytesMut};
 
-/// A line without its end.
+/// A line, without its terminator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Line {
-    /// All of it.
+    /// The content of a line within the length limit.
     Complete(Bytes),
-    /// It exceeded the bound; its bytes were dropped as they came.
+    /// A line that exceeded the length limit. Its bytes were discarded.
     TooLong,
 }
 
@@ -17,14 +17,14 @@ impl Line {
     }
 }
 
-/// Holds what has come and is not a whole line yet, and lines that were not taken.
+/// Buffers input and splits it into numbered lines.
 #[derive(Debug)]
 pub(super) struct LineSplitter {
     buffer: BytesMut,
-    /// Bytes of the buffer that contain no line end.
+    /// Length of the buffer prefix that is known to contain no newline.
     searched: usize,
     line_bytes_max: usize,
-    /// Number of the line that `buffer` begins with, from 1.
+    /// Number of the first line in `buffer`, starting at 1.
     number: u64,
     is_skipping: bool,
     is_ended: bool,
@@ -46,12 +46,12 @@ impl LineSplitter {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// What is left is the last line, if it is anything.
+    /// Marks the end of input. Any unterminated remainder becomes the last line.
     pub(super) fn end(&mut self) {
         self.is_ended = true;
     }
 
-    /// Forgets what has come.
+    /// Discards all buffered input.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
         self.searched = 0;
@@ -59,12 +59,12 @@ impl LineSplitter {
         self.is_ended = false;
     }
 
-    /// Number of the line that comes next.
+    /// Returns the number of the next line.
     pub(super) fn next_number(&self) -> u64 {
         self.number
     }
 
-    /// The next line with its number.
+    /// Returns the next line and its number, or `None` if no complete line is buffered.
     pub(super) fn next_line(&mut self) -> Option<(u64, Line)> {
         let end = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
         let line = match end {
@@ -83,6 +83,7 @@ impl LineSplitter {
             }
             None => {
                 self.searched = self.buffer.len();
+                // Discard an overlong line as it arrives to keep the buffer bounded. It is reported when it ends.
                 if self.searched > self.line_bytes_max {
                     self.is_skipping = true;
                     self.buffer.clear();

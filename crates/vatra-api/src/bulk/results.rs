@@ -1,4 +1,7 @@
-//! Answers that wait for their caller: many, because the caller may read late, but bounded by its share of memory.
+//! Queue of bulk results that the client has not read yet.
+//!
+//! A client may read only after it has sent everything, so the queue is long. It is bounded by the client's memory
+//! share.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,10 +17,10 @@ use crate::limits::BULK_LINES_MAX;
 use crate::pool::Pool;
 use crate::problem::Problem;
 
-/// Pieces that may wait: each has at least one line, and one more tells why the rest was not read.
+/// Maximum number of queued chunks: one per line, plus a final chunk that reports why reading stopped.
 const CHUNKS_MAX: usize = BULK_LINES_MAX as usize + 1;
 
-/// The node's end.
+/// Sending half of the result queue.
 #[derive(Debug)]
 pub(super) struct ResultSender {
     chunks: mpsc::Sender<Bytes>,
@@ -25,7 +28,7 @@ pub(super) struct ResultSender {
     caller: Caller,
 }
 
-/// A queue of answers and the stream that the caller reads.
+/// Creates a result queue and returns its sender and the response body stream.
 pub(super) fn result_queue(
     memory: Arc<Pool>,
     caller: Caller,
@@ -39,7 +42,10 @@ pub(super) fn result_queue(
 }
 
 impl ResultSender {
-    /// Adds a piece. It is kept in any case; the problem says why no more lines should be taken.
+    /// Queues a chunk of results.
+    ///
+    /// Returns an error if no more lines should be read, because the client disconnected or its memory share is
+    /// exhausted. In the second case the chunk is still queued.
     pub(super) fn push(&self, chunk: Bytes) -> Result<(), Problem> {
         let share = self.memory.acquire(&self.caller, chunk.len());
         let (chunk, outcome) = match share {
@@ -60,9 +66,9 @@ impl ResultSender {
             .with_remedy("read the response while sending, or send fewer lines per request")
     }
 
-    /// Adds the piece after which nothing comes.
+    /// Queues the final chunk, without charging it to the memory share.
     pub(super) fn push_last(&self, chunk: Vec<u8>) {
-        // Nobody is left to be told.
+        // If the client has disconnected, there is no way to report the failure.
         let _gone = self.chunks.try_send(chunk.into());
     }
 }
@@ -82,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unread_results_are_bounded_by_memory_share() {
+    async fn one_client_buffers_at_most_half_of_result_memory() {
         let (sender, queue) = queue(48);
         let chunk = Bytes::from(vec![0; MIB]);
         let accepted = (0..100).take_while(|_| sender.push(chunk.clone()).is_ok()).count();

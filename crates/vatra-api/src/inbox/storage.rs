@@ -1,4 +1,6 @@
-//! Submissions on the disk: a small file that says how each stands, and its envelope until it is decided.
+//! On-disk storage of inbox submissions.
+//!
+//! Each submission has a `state` file, a `versions` file and, while it is pending, an `envelope` file.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -9,11 +11,11 @@ use std::sync::{Mutex, PoisonError};
 use super::{Submission, SubmissionState, now};
 use crate::{Problem, ServiceError, ServiceErrorKind};
 
-/// Submissions of one token that may wait.
+/// Maximum number of pending submissions per token.
 const PENDING_MAX: usize = 200;
-/// Bytes of them.
+/// Maximum total size of the pending submissions of one token, in bytes.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// How long a decision can be looked up; TAXII asks for a day.
+/// Retention time of decided submissions. TAXII recommends keeping a status for at least a day.
 const DECIDED_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(crate) struct InboxStorage {
@@ -36,7 +38,7 @@ impl InboxStorage {
         self.path.join(format!("{id}.{extension}"))
     }
 
-    /// All submissions, the oldest first.
+    /// Returns all submissions, oldest first.
     pub(super) fn list(&self) -> Result<Vec<Submission>, Problem> {
         let read = || -> io::Result<Vec<Submission>> {
             let mut all: Vec<Submission> = Vec::new();
@@ -52,12 +54,12 @@ impl InboxStorage {
         if self.path.exists() { read().map_err(unavailable) } else { Ok(Vec::new()) }
     }
 
-    /// The file of a submission with this ending.
+    /// Reads the submission's file with the given extension.
     pub(super) fn read(&self, submission: &Submission, extension: &str) -> Result<Vec<u8>, Problem> {
         fs::read(self.file(&submission.id, extension)).map_err(unavailable)
     }
 
-    /// Keeps a submission unless it is known; gives it as it stands.
+    /// Stores a new submission and returns it. If one with the same id exists, returns that one unchanged.
     pub(super) fn add(&self, new: Submission, envelope: &[u8], versions: &[u8]) -> Result<Submission, Problem> {
         let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let all = self.list()?;
@@ -74,11 +76,12 @@ impl InboxStorage {
         for old in
             all.iter().filter(|existing| existing.decided_at.is_some_and(|at| at.plus(DECIDED_RETENTION_MS) < now()))
         {
-            // What stays is tried again with the next submission.
+            // Ignore errors: removal is retried on the next submission.
             ["envelope", "versions", "state"]
                 .iter()
                 .for_each(|ending| drop(fs::remove_file(self.file(&old.id, ending))));
         }
+        // Write the state file last, because it makes the submission visible.
         self.write(&new, "envelope", envelope)?;
         self.write(&new, "versions", versions)?;
         self.write(&new, "state", serde_json::json!(new).to_string().as_bytes())?;
@@ -91,7 +94,7 @@ impl InboxStorage {
         fs::remove_file(self.file(&decided.id, "envelope")).map_err(unavailable)
     }
 
-    /// Returns when the whole file is on the disk.
+    /// Writes a file atomically and durably, by syncing a temporary file and renaming it.
     fn write(&self, submission: &Submission, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;

@@ -1,4 +1,4 @@
-//! The metrics as text, in the format that the caller asks for: OpenMetrics 1.0, or the classic one that every tool reads.
+//! Metrics exposition in OpenMetrics 1.0 or the classic Prometheus text format, chosen by content negotiation.
 
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
@@ -13,7 +13,7 @@ use crate::NamedSubscription;
 use crate::members::Reachability;
 use crate::status::Status;
 
-/// How the site's sinks are.
+/// Builds a registry with the current state of the site's sinks.
 pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
     let mut registry = Registry::with_prefix("vatra_sink");
     let gauges = [
@@ -40,17 +40,17 @@ pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
     registry
 }
 
-/// A format of metrics.
+/// Metrics exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Prometheus' text format 0.0.4.
+    /// Prometheus text format 0.0.4.
     Classic,
-    /// OpenMetrics 1.0.
+    /// OpenMetrics 1.0 text format.
     OpenMetrics,
 }
 
 impl Format {
-    /// The one that a request prefers; the classic one if it does not say.
+    /// Returns the format that the `Accept` header prefers. Defaults to the classic format.
     pub(crate) fn negotiate(headers: &HeaderMap) -> Format {
         let accepted: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
         let weight = |wanted: &str| {
@@ -75,7 +75,7 @@ impl Format {
         }
     }
 
-    /// Writes what registries hold.
+    /// Encodes all metrics of `registries` in this format.
     pub(crate) fn encode(self, registries: &[&Registry]) -> Result<String, std::fmt::Error> {
         let mut text = String::with_capacity(64 * 1024);
         for registry in registries {
@@ -88,7 +88,8 @@ impl Format {
     }
 }
 
-/// The classic format names a counter and its samples alike, and has no units.
+/// Converts OpenMetrics text to the classic format, in which a metric has the same name as its samples and no unit
+/// line.
 fn to_classic(text: &str) -> String {
     let mut classic = String::with_capacity(text.len());
     let mut help = None;
@@ -124,7 +125,7 @@ struct FindingLabels {
     severity: &'static str,
 }
 
-/// What the status says in numbers. It is made anew each time, so that what is over is gone.
+/// Builds a registry from the node status. It is rebuilt for every scrape, so that obsolete label sets disappear.
 pub(crate) fn status_metrics(status: &Status) -> Registry {
     let mut registry = Registry::with_prefix("vatra");
     registry.register("build", "Software version", Info::new([("version", status.version.clone())]));

@@ -1,4 +1,4 @@
-//! What each operation takes and gives.
+//! OpenAPI parameters, request bodies and responses of each operation.
 
 use schemars::JsonSchema;
 use serde_json::{Map, Value, json};
@@ -41,7 +41,7 @@ use crate::subscriptions::{
 
 const NDJSON: &str = "application/x-ndjson";
 
-/// Parameters, body and good answers of an operation.
+/// Parameters, request body and success responses of an operation.
 #[derive(Default)]
 pub(super) struct OperationSpec {
     pub(super) parameters: Vec<Value>,
@@ -162,7 +162,7 @@ impl OperationSpec {
             Operation::ReadAlertReach => self.ok_json::<Reach>(schemas),
             Operation::ReadBoard => {
                 self.list_parameters(schemas);
-                // It has no others.
+                // The board lists only active alerts.
                 self.parameters.retain(|parameter| parameter["name"] != "status");
                 self.ok_json::<PageResponse<BoardAlert>>(schemas);
             }
@@ -206,7 +206,7 @@ impl OperationSpec {
         }
     }
 
-    /// Operations that are about the node.
+    /// Describes the operations that do not act on alerts, contacts or event streams.
     fn describe_node_operation(&mut self, operation: Operation, schemas: &mut Schemas) {
         let text = json!({"type": "string"});
         match operation {
@@ -442,7 +442,7 @@ fn alert_example() -> Value {
     })
 }
 
-/// The schema of a filter's value: one word or several with commas between them.
+/// Returns the schema of a filter parameter, usually a comma-separated list of enum values.
 fn filter_value(name: &str) -> Value {
     let values = match name {
         "severity" => to_strings(Severity::ALL),

@@ -1,12 +1,14 @@
-//! Schemas of types, gathered as components.
+//! JSON Schema generation for the OpenAPI `components` section.
 
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-/// The schemas that operations refer to. What a type reads and what it writes can differ, such as in fields that may
-/// be left out, so each has a generator of its own.
+/// Collects the schemas that operations refer to.
+///
+/// Requests and responses have separate generators, because a type's deserialised and serialised forms can differ, for
+/// example in which fields are optional.
 pub(super) struct Schemas {
     requests: SchemaGenerator,
     responses: SchemaGenerator,
@@ -25,17 +27,17 @@ impl Schemas {
         }
     }
 
-    /// What a body or parameter of this type must be.
+    /// Returns the schema of `T` as a request body or parameter.
     pub(super) fn request<T: JsonSchema>(&mut self) -> Value {
         transformed(&mut self.requests, SchemaGenerator::subschema_for::<T>)
     }
 
-    /// What an answer of this type is.
+    /// Returns the schema of `T` as a response body.
     pub(super) fn response<T: JsonSchema>(&mut self) -> Value {
         transformed(&mut self.responses, SchemaGenerator::subschema_for::<T>)
     }
 
-    /// All components by name. A type that is read and written is described once.
+    /// Returns all component schemas by name. A type used in both requests and responses appears once.
     pub(super) fn into_components(mut self) -> Map<String, Value> {
         let mut components = self.requests.take_definitions(true);
         for (name, schema) in self.responses.take_definitions(true) {
@@ -54,8 +56,9 @@ fn transformed(generator: &mut SchemaGenerator, make: fn(&mut SchemaGenerator) -
     schema.to_value()
 }
 
-/// Makes one list of words of an enum whose words are described one by one; many generators of clients make a type of
-/// each otherwise.
+/// Collapses a `oneOf` of documented constants into one string `enum`, moving their descriptions into a list.
+///
+/// Many client generators would otherwise create a separate type for each value.
 fn collapse_enum(schema: &mut Schema) {
     let Some(Value::Array(variants)) = schema.get("oneOf") else { return };
     let values: Option<Vec<Value>> = variants.iter().map(|variant| variant.get("const").cloned()).collect();
@@ -69,8 +72,8 @@ fn collapse_enum(schema: &mut Schema) {
     schema.insert("description".to_owned(), description.into());
 }
 
-/// Says what keys of a map look like beside what its values are; many generators of clients do not know
-/// `patternProperties`.
+/// Rewrites a single `patternProperties` entry as `propertyNames` and `additionalProperties`, which more client
+/// generators support.
 fn rewrite_pattern_properties(schema: &mut Schema) {
     let Some(Value::Object(patterns)) = schema.get("patternProperties") else { return };
     let Some((pattern, values)) = patterns.iter().next().filter(|_| patterns.len() == 1) else { return };

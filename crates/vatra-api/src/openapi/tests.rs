@@ -47,7 +47,7 @@ fn all_references_resolve() {
     assert!(count > 50, "only {count} references");
 }
 
-/// What a schema lets through, the check that it describes accepts.
+/// Every string that a schema accepts must also pass the validation function that the schema describes.
 #[test]
 fn string_schemas_agree_with_validation() {
     use proptest::prelude::*;

@@ -1,8 +1,9 @@
-//! Connections, and to whom they belong.
+//! Connection accounting and eviction of unauthenticated connections.
 //!
-//! A connection belongs to nobody until a request on it shows a valid token. Of these there is a bounded number, and the
-//! oldest makes room for the newest: whoever opens many ends only his own, and a probe, which asks at once, is answered
-//! however many there are. From then on it counts to the share of the token's caller.
+//! A connection is unauthenticated until a request on it presents a valid token. The number of such connections is
+//! bounded, and a new one evicts the oldest. A connection flood therefore mostly evicts its own connections, while a
+//! health probe, which sends its request immediately, is still served. An authenticated connection counts against its
+//! token's share instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +14,7 @@ use crate::auth::Caller;
 use crate::pool::{Pool, Reservation};
 use crate::problem::Problem;
 
-/// Connections without a valid token.
+/// The bounded set of connections that have not presented a valid token.
 #[derive(Debug)]
 pub(super) struct UnauthenticatedConnections {
     max: usize,
@@ -23,7 +24,7 @@ pub(super) struct UnauthenticatedConnections {
 #[derive(Debug, Default)]
 struct EvictionQueue {
     next_number: u64,
-    /// How to end each of them, the oldest first.
+    /// Eviction signal of each connection, keyed by connection number (oldest first).
     signals: BTreeMap<u64, Arc<Notify>>,
 }
 
@@ -32,7 +33,7 @@ impl UnauthenticatedConnections {
         Arc::new(UnauthenticatedConnections { max, queue: Mutex::default() })
     }
 
-    /// Takes a new connection in, over TLS or not; says whether the oldest had to go for it.
+    /// Registers a new connection. Also returns whether the oldest connection was evicted to admit it.
     pub(super) fn register(self: &Arc<UnauthenticatedConnections>, is_encrypted: bool) -> (Connection, bool) {
         let eviction = Arc::new(Notify::new());
         let mut queue = self.queue();
@@ -55,12 +56,12 @@ impl UnauthenticatedConnections {
     }
 
     fn queue(&self) -> MutexGuard<'_, EvictionQueue> {
-        // Nothing that holds the lock can panic half-way.
+        // No code can panic partway through an update while holding this lock, so poisoning is harmless.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An open connection. Clones are the same.
+/// Handle to an open connection. Clones refer to the same connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection(Arc<ConnectionState>);
 
@@ -74,17 +75,17 @@ struct ConnectionState {
 }
 
 impl Connection {
-    /// Resolves when the connection has to make room.
+    /// Resolves when the connection is evicted.
     pub(super) async fn evicted(&self) {
         self.0.eviction.notified().await;
     }
 
-    /// Whether it goes over TLS.
+    /// Returns whether the connection uses TLS.
     pub(crate) fn is_encrypted(&self) -> bool {
         self.0.is_encrypted
     }
 
-    /// Counts the connection to a caller who has shown a token on it.
+    /// Counts the connection against an authenticated client's share and exempts it from eviction.
     pub(crate) fn assign_to(&self, caller: &Caller, connections: &Arc<Pool>) -> Result<(), Problem> {
         let mut share = self.0.share.lock().unwrap_or_else(PoisonError::into_inner);
         if !share.as_ref().is_some_and(|share| share.belongs_to(caller)) {

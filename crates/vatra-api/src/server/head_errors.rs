@@ -1,5 +1,7 @@
-//! What is refused before there is a request: a head that cannot be read, is too large or does not come. hyper answers
-//! the first two with a bare status; here they get a problem document like every other refusal.
+//! Problem documents for request heads that are malformed, too large or too slow.
+//!
+//! These errors occur before routing. hyper responds to the first two with an empty body, so this module intercepts
+//! those responses and writes a problem document instead.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,16 +14,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::limits::HEADER_BYTES_MAX;
 use crate::problem::Problem;
 
-/// Passes bytes on, but for hyper's own refusals, in whose place it writes better ones.
+/// I/O wrapper that replaces hyper's empty error responses with problem documents.
 #[derive(Debug)]
 pub(super) struct HeadErrorRewriter<T> {
     io: T,
-    /// Whether the next write begins something: between two flushes hyper writes whole heads and whole chunks of bodies,
-    /// so that no text of a body can be taken for a refusal.
+    /// Whether the next write is the first since a flush. Between flushes hyper writes complete heads and complete body
+    /// chunks, so inspecting only this write prevents body content from being mistaken for an error response.
     is_at_start: bool,
-    /// What is left of a refusal that is written in place of hyper's.
+    /// Unwritten remainder of the replacement response.
     replacement: Bytes,
-    /// Whether anything came since the last answer.
+    /// Whether any bytes have been received since the last response.
     has_partial_request: bool,
 }
 
@@ -30,7 +32,7 @@ impl<T> HeadErrorRewriter<T> {
         HeadErrorRewriter { io, is_at_start: true, replacement: Bytes::new(), has_partial_request: false }
     }
 
-    /// What to tell a client whose request did not come in time; nothing if none was begun.
+    /// Returns a 408 response if the client has started a request, or `None` if the connection was idle.
     pub(super) fn timeout_response(&self) -> Option<Bytes> {
         let detail = "timed out waiting for the request line and headers";
         self.has_partial_request.then(|| {
@@ -39,7 +41,7 @@ impl<T> HeadErrorRewriter<T> {
     }
 }
 
-/// The answer to write in place of one of hyper's, which have no body.
+/// Returns the replacement for an empty 400, 414 or 431 response from hyper, or `None` for any other bytes.
 fn replacement_for(response: &[u8]) -> Option<Bytes> {
     let status = response.strip_prefix(b"HTTP/1.1 ")?.get(..3)?;
     let has_no_body =
@@ -60,7 +62,7 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
 }
 
 impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {
-    /// Writes parts of which the first is not empty.
+    /// Writes `parts`, or their replacement. The first part must not be empty.
     fn write(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         if self.is_at_start && self.replacement.is_empty() {
             self.replacement = parts.first().and_then(|part| replacement_for(part)).unwrap_or_default();
@@ -78,6 +80,7 @@ impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {
             self.replacement.advance(written);
         }
         self.is_at_start = false;
+        // Report hyper's original bytes as written, so that it does not send them again.
         Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()))
     }
 }

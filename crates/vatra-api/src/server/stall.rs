@@ -1,4 +1,4 @@
-//! A connection that ends when its client neither takes nor sends anything for too long.
+//! Write stall detection: closes a connection whose client neither reads nor sends for too long.
 
 use std::io;
 use std::pin::Pin;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Passes bytes on and watches that they move while some wait to be written.
+/// I/O wrapper that fails a blocked write after `timeout` without progress in either direction.
 #[derive(Debug)]
 pub(super) struct StallGuard<T> {
     io: T,
     timeout: Duration,
-    /// Runs while a write waits.
+    /// Stall timer, set only while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -26,14 +26,14 @@ impl<T: Unpin> StallGuard<T> {
         self.io
     }
 
-    /// Bytes moved.
+    /// Restarts the stall timer, if set, after progress on the connection.
     fn reset_timer(&mut self) {
         if let Some(timer) = &mut self.timer {
             timer.as_mut().reset(Instant::now() + self.timeout);
         }
     }
 
-    /// What becomes of a write.
+    /// Passes a completed write through. For a blocked write, runs the stall timer and fails when it expires.
     fn check_stall<R>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
         if written.is_ready() {
             self.timer = None;
@@ -80,7 +80,7 @@ impl<T: Write + Unpin> Write for StallGuard<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Says nothing about bytes that were not written before.
+        // A successful flush does not mean that a blocked write has progressed, so leave the timer alone.
         Pin::new(&mut self.io).poll_flush(context)
     }
 

@@ -1,5 +1,6 @@
-//! TLS with the site's own certificate. Its files are read again once they have changed, so that a renewal needs neither
-//! a restart nor anybody who thinks of it.
+//! TLS termination with the site's own certificate.
+//!
+//! The PEM files are reloaded automatically when they change, so renewing a certificate needs no restart.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,25 +26,25 @@ use x509_cert::time::Time;
 
 use crate::problem::Problem;
 
-/// Longest time for which a change of the files goes unnoticed while clients come.
+/// Minimum interval between checks for changed files. Checks run on demand, for example when a client connects.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// First byte of a client that speaks TLS (RFC 8446, section 5.1).
+/// Content type of a TLS handshake record, the first byte that a TLS client sends (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
-/// Largest file that is read.
+/// Maximum size of a PEM file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The PEM files of a site for TLS.
+/// Paths of the PEM files that configure TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate, followed by those that lead to its root.
+    /// Server certificate, followed by its intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// Private key of the server certificate.
     pub key: PathBuf,
-    /// Authorities whose clients are served; without it no client needs a certificate.
+    /// CA certificates for client authentication (mutual TLS). If `None`, clients need no certificate.
     pub client_ca: Option<PathBuf>,
 }
 
-/// A file of [`TlsFiles`] cannot be used.
+/// Error returned when one of the [`TlsFiles`] cannot be loaded.
 #[derive(Debug, Error)]
 #[error("{}: {reason}", file.display())]
 struct TlsError {
@@ -51,7 +52,9 @@ struct TlsError {
     reason: String,
 }
 
-/// A certificate with its key, as its files have it now. While they are of no use from the start, nobody is served.
+/// TLS server configuration that reloads itself when its files change.
+///
+/// Until the files have loaded successfully once, all handshakes fail.
 #[derive(Debug)]
 pub struct Tls {
     files: TlsFiles,
@@ -63,7 +66,7 @@ struct TlsState {
     loaded: Option<LoadedConfig>,
     versions: Vec<Option<FileVersion>>,
     checked_at: Instant,
-    /// Why the files cannot be used as they are.
+    /// Error from the latest attempt to load the files.
     error: Option<String>,
 }
 
@@ -74,12 +77,15 @@ struct LoadedConfig {
     not_after: WallMs,
 }
 
-/// When a file or its permissions changed, and which file it is: a renewal may put another in its place.
+/// Change stamp of a file: ctime in seconds and nanoseconds, and inode. It detects changed content or permissions, and
+/// replacement of the file.
 type FileVersion = (i64, i64, u64);
 
 impl Tls {
-    /// Reads the files. If they cannot be used, [`Tls::error`] says why, and they are read again as if they had changed: a
-    /// certificate must not keep a node from running.
+    /// Loads the files.
+    ///
+    /// This never fails, because a bad certificate must not prevent the node from running. [`Tls::error`] reports any
+    /// failure, and loading is retried at every check.
     #[must_use]
     pub fn open(files: TlsFiles) -> Tls {
         let state = TlsState { loaded: None, versions: Vec::new(), checked_at: Instant::now(), error: None };
@@ -88,42 +94,42 @@ impl Tls {
         tls
     }
 
-    /// Where the certificate comes from.
+    /// Returns the paths of the PEM files.
     #[must_use]
     pub fn files(&self) -> &TlsFiles {
         &self.files
     }
 
-    /// When the certificate that clients are shown begins and when it expires; `None` if there is none, and nobody is served.
+    /// Returns the start and end of the served certificate's validity period, or `None` if no certificate has loaded.
     #[must_use]
     pub fn validity(&self) -> Option<(WallMs, WallMs)> {
         self.current().loaded.as_ref().map(|loaded| (loaded.not_before, loaded.not_after))
     }
 
-    /// Why the files cannot be used as they are. Clients are shown the certificate that was there before, if one was.
+    /// Returns the error from the latest attempt to load the files. The previous certificate, if any, remains in use.
     #[must_use]
     pub fn error(&self) -> Option<String> {
         self.current().error.clone()
     }
 
-    /// Reads the files again at once if they have changed.
+    /// Checks the files immediately and reloads them if they have changed.
     pub fn refresh(&self) {
         drop(self.reload_if_stale(Duration::ZERO));
     }
 
-    /// What the files say, or said a moment ago.
+    /// Returns the state, checking the files first if `FILE_CHECK_INTERVAL` has elapsed.
     fn current(&self) -> MutexGuard<'_, TlsState> {
         self.reload_if_stale(FILE_CHECK_INTERVAL)
     }
 
-    /// What the files say, or said at most `age` ago.
+    /// Returns the state, checking the files first unless the last check was less than `max_age` ago.
     fn reload_if_stale(&self, max_age: Duration) -> MutexGuard<'_, TlsState> {
         let mut current = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if current.checked_at.elapsed() < max_age {
             return current;
         }
         current.checked_at = Instant::now();
-        // First, so that a change while they are read is noticed.
+        // Read the versions before the contents, so that a change during loading is detected by the next check.
         let versions = self.files.versions();
         if versions == current.versions && current.error.is_none() {
             return current;
@@ -131,7 +137,7 @@ impl Tls {
         current.versions = versions;
         match self.files.load() {
             Ok(loaded) => (current.loaded, current.error) = (Some(loaded), None),
-            // Certificate and key change one after the other: the second change mends it.
+            // A renewal replaces the certificate and key separately, so a mismatch may be temporary.
             Err(error) => {
                 let error = Some(error.to_string());
                 if error != current.error {
@@ -143,7 +149,7 @@ impl Tls {
         current
     }
 
-    /// Shakes hands with a client; `None` if that fails, which is the client's affair.
+    /// Performs the TLS handshake. Returns `None` if it fails. A plaintext HTTP client receives a 400 response.
     pub(super) async fn accept(self: Arc<Tls>, mut stream: TcpStream) -> Option<TlsStream<TcpStream>> {
         let mut first = [0];
         stream.peek(&mut first).await.ok().filter(|bytes| *bytes == 1)?;
@@ -212,7 +218,7 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(file).map_err(|error| file_error(file, error))
 }
 
-/// The certificates of a file, at least one.
+/// Reads all certificates from a PEM file. Fails if there are none.
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read(file)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();

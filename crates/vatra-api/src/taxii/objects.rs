@@ -1,5 +1,8 @@
-//! Pages of a collection. The objects of a record stand together, at the time of its last change here; the microseconds of
-//! their `date_added` number them. What they share with other records is on each page before its first user.
+//! Pagination of TAXII collections.
+//!
+//! The objects of a record are adjacent and ordered by the record's last change on this node. The microseconds of
+//! `date_added` number them within the record. Objects shared between records appear on each page before the first
+//! object that references them.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +20,16 @@ use super::{STIX, taxii_response};
 use crate::Problem;
 use crate::archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 
-/// Records that are chosen at a time.
+/// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
-/// Bytes of a page, one object more or less.
+/// Size at which a page ends, in bytes. The page's last object may take it past this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// When shared objects count as added where they are asked for by id: 2026-01-01.
+/// The `date_added` of shared objects when they are requested by id: 2026-01-01.
 const SHARED_ADDED: WallMs = WallMs(1_767_225_600_000);
 
-/// What a collection holds.
+/// The kind of objects in a collection.
 pub(super) enum CollectionKind {
-    /// All, or those for just this audience.
+    /// All alerts, or only the alerts addressed to exactly this audience.
     Alerts(Option<Audience>),
     Responses,
     Sightings,
@@ -70,13 +73,13 @@ struct Page<'q> {
     ids: BTreeSet<String>,
     bytes: usize,
     has_more: bool,
-    /// Some object has the id that was asked for, in whatever version.
+    /// Whether any version of a requested object exists.
     has_match: bool,
 }
 
 impl Page<'_> {
     fn add(&mut self, added: WallMs, objects: &[stix::Object]) {
-        // Of a very large alert several objects share a microsecond.
+        // If a record has more than 1,000 objects, several share each microsecond.
         let objects_per_us = objects.len().div_ceil(1_000);
         for (index, object) in objects.iter().enumerate().filter(|(_, object)| self.query.matches_id_and_type(object)) {
             self.has_match = true;
@@ -88,7 +91,8 @@ impl Page<'_> {
                 continue;
             }
             if self.items.len() == self.query.limit || self.bytes >= PAGE_BYTES_MAX {
-                // Those stay on one page, or a client that goes on by `added_after` would miss some.
+                // Keep objects with the same `date_added` on one page. A client that pages by `added_after` would
+                // otherwise skip some.
                 if let whole @ 1.. = self.items.partition_point(|(_, earlier, _)| *earlier < date) {
                     self.items.truncate(whole);
                 }
@@ -161,7 +165,8 @@ pub(super) fn page(
             }
             let objects = archive.read(entry, clearance)?.and_then(|record| contents.objects(&record, &publisher));
             let Some(objects) = objects else { continue };
-            // It has changed while the page was filled, and the page has its earlier version.
+            // If the record changed while the page was being built, the page already has its earlier version. End the
+            // page here.
             page.has_more = objects.iter().any(|object| {
                 object.get("object_marking_refs").is_some()
                     && object["id"].as_str().is_some_and(|id| page.ids.contains(id))

@@ -1,4 +1,4 @@
-//! Filters and paging of TAXII (sections 3.4 and 3.5).
+//! TAXII filter and pagination parameters (sections 3.4 and 3.5).
 
 use std::collections::BTreeSet;
 
@@ -11,25 +11,25 @@ use crate::Problem;
 use crate::limits::PAGE_ITEMS_MAX;
 use crate::parameters::Parameters;
 
-/// Where an object stands: the time of its record, and its number among that record's objects.
+/// Sort position of an object: the time of its record's last change, and its index among that record's objects.
 pub(super) type ObjectPosition = (WallMs, usize);
 
 pub(super) struct Query {
     pub(super) added_after: WallUs,
-    /// The last object of the page before.
+    /// Position of the last object of the previous page.
     pub(super) after: ObjectPosition,
     pub(super) limit: usize,
     pub(super) ids: Option<BTreeSet<String>>,
-    /// The path names the object, so it has to exist.
+    /// Whether the path names a single object, which must then exist.
     pub(super) is_single_object: bool,
     pub(super) types: Option<BTreeSet<String>>,
-    /// `None` for the one version that is held.
+    /// Requested versions. `None` matches the single stored version.
     pub(super) versions: Option<Vec<WallUs>>,
     pub(super) wants_stix_2_1: bool,
     store: StoreId,
 }
 
-/// A timestamp of section 2; digits beyond microseconds are dropped.
+/// Parses a TAXII timestamp (section 2), truncating it to microseconds.
 fn timestamp(text: &str) -> Option<WallUs> {
     let fraction = text.strip_suffix('Z')?.split_once('.').map_or("", |(_, digits)| digits);
     Some(WallUs::new(WallMs::parse(text)?, format!("{fraction:0<6}").get(3..6)?.parse().ok()?))
@@ -40,7 +40,7 @@ pub(super) fn version_of(object: &Value) -> &str {
 }
 
 impl Query {
-    /// Parameters that are not known are ignored, as section 3.4.1 says.
+    /// Parses the query parameters. Unknown parameters are ignored, as section 3.4.1 requires.
     pub(super) fn parse(mut parameters: Parameters, id: Option<&str>, store: StoreId) -> Result<Query, Problem> {
         let time = |name: &str, text: &str| {
             timestamp(text).ok_or_else(|| {
@@ -88,7 +88,7 @@ impl Query {
     fn resume_from(&mut self, next: &str) -> Option<()> {
         let [store, added, index] = Vec::from_iter(next.split('.'))[..] else { return None };
         let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
-        // The times of another store say nothing here: the client gets all again, and misses nothing.
+        // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
         if store == self.store.to_string() {
             self.after = position;
         } else {

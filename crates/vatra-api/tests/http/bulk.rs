@@ -1,4 +1,4 @@
-//! The bulk route: order, groups, good lines beside bad ones, callers that read late or never.
+//! Tests of the bulk route: result order, grouping, partial failure and slow clients.
 
 use std::io::Write;
 use std::time::Duration;
@@ -98,7 +98,7 @@ fn results_are_streamed_while_request_is_open() {
 #[test]
 fn line_limit_is_enforced_and_reported() {
     let server = Server::start(&TestConfig::default());
-    // The shortest lines that are answered, so that the number of lines is what ends it.
+    // Use the shortest lines that produce a result, so that the line limit is reached before the size limit.
     let body = "1\n".repeat(BULK_LINES_MAX as usize + 10);
     let exchange = server.admin().open("POST", PATH, &[NDJSON], body.as_bytes());
     let response = exchange.into_response();

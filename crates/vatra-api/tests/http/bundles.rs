@@ -1,4 +1,4 @@
-//! Bundles out and in: streamed, bounded, refused in time and told when they are not whole.
+//! Tests of bundle export and import: streaming, size limits, early rejection and truncation.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -40,7 +40,7 @@ fn failed_export_omits_final_chunk() {
     let mut exchange = server.client(Role::Operator).open("POST", &format!("{EXPORT}?for=PL"), &[], b"");
     assert_eq!(exchange.head().0, 200);
     let mut bytes = Vec::new();
-    // Chunked bodies end with an empty chunk; this one must not.
+    // A complete chunked body ends with an empty chunk, which a failed export must not send.
     let _broken = std::io::Read::read_to_end(&mut exchange.socket, &mut bytes);
     assert!(!bytes.ends_with(b"0\r\n\r\n"), "a failed export must not look complete");
 }
@@ -139,7 +139,7 @@ fn concurrent_bundle_transfers_are_limited() {
     let plan = TestConfig { api: ApiConfig { bundles_max: 1, ..TestConfig::default().api }, ..TestConfig::default() };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
-    // One that declares more than it sends keeps its place.
+    // An upload that sends less than its declared length keeps its slot.
     let head = format!(
         "POST {IMPORT} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer token-operator\r\nContent-Type: {}\r\n\
          Content-Length: 10\r\n\r\n12345",

@@ -1,4 +1,5 @@
-//! A small HTTP/1.1 client that can do what libraries refuse: stop reading, send halves, break rules.
+//! Minimal HTTP/1.1 client that, unlike a library client, can stop reading, send partial requests and violate the
+//! protocol.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,10 +9,10 @@ use serde_json::Value;
 
 use crate::conformance;
 
-/// A test that waits this long hangs.
+/// Timeout after which a test is considered hung.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An answer that was read whole.
+/// A fully read HTTP response.
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) status: u16,
@@ -32,7 +33,7 @@ impl Response {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Checks that it is a problem document about its own status, and gives its field.
+    /// Asserts that the response is a problem document with a matching status, and returns its `field`.
     pub(crate) fn problem_field(&self) -> Option<String> {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{}", self.text());
         let problem = self.json();
@@ -44,7 +45,7 @@ impl Response {
     }
 }
 
-/// A connection on which a request was sent.
+/// A connection on which a request has been sent.
 pub(crate) struct Exchange {
     pub(crate) socket: TcpStream,
     reader: BufReader<TcpStream>,
@@ -67,7 +68,7 @@ impl Exchange {
         line.trim_end().to_owned()
     }
 
-    /// Status and headers, names in lower case.
+    /// Reads the status and headers. Header names are converted to lower case.
     pub(crate) fn head(&mut self) -> (u16, Vec<(String, String)>) {
         let status = self.line();
         let status = status.split(' ').nth(1).unwrap_or_else(|| panic!("no status in {status:?}")).parse().unwrap();
@@ -83,7 +84,7 @@ impl Exchange {
         self.read_response()
     }
 
-    /// The next answer on the connection.
+    /// Reads the next response on the connection.
     pub(crate) fn read_response(&mut self) -> Response {
         let (status, headers) = self.head();
         let find = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
@@ -99,7 +100,7 @@ impl Exchange {
         Response { status, headers, body }
     }
 
-    /// The next chunk; `None` at the end of the body, also when the connection just ends.
+    /// Reads the next chunk. Returns `None` at the end of the body or of the connection.
     pub(crate) fn chunk(&mut self) -> Option<Vec<u8>> {
         let length = usize::from_str_radix(&self.line(), 16).ok()?;
         let mut chunk = vec![0; length + 2];
@@ -109,7 +110,7 @@ impl Exchange {
     }
 }
 
-/// A caller with a token.
+/// A client that authenticates with a token, unless the token is empty.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
@@ -134,7 +135,7 @@ impl Client {
             head.push_str(&format!("Content-Length: {}\r\n", body.len()));
         }
         let mut exchange = Exchange::open(self.address, &format!("{head}\r\n"));
-        // The server may refuse by the head and close before it has read everything.
+        // The server may reject the request by its headers and close before reading the body.
         let _rejected_early = exchange.socket.write_all(body);
         exchange
     }
@@ -153,7 +154,7 @@ impl Client {
         self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes())
     }
 
-    /// Publishes an alert with this title and gives its id.
+    /// Publishes an alert with this title and returns its id.
     pub(crate) fn publish(&self, title: &str) -> String {
         let response = self.json("POST", "/api/v1/alerts", &alert(title));
         assert_eq!(response.status, 201, "{}", response.text());
@@ -168,12 +169,12 @@ impl Client {
     }
 }
 
-/// The smallest alert.
+/// Returns a minimal valid alert.
 pub(crate) fn alert(title: &str) -> Value {
     serde_json::json!({"kind": "incident", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"})
 }
 
-/// A stream that is being read.
+/// Reader of an event stream.
 pub(crate) struct Events {
     pub(crate) exchange: Exchange,
     text: Vec<u8>,
@@ -181,7 +182,7 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// The next event with its SSE id; `None` at the end.
+    /// Returns the next event with its SSE id, or `None` at the end of the stream.
     pub(crate) fn next_with_id(&mut self) -> Option<(String, Value)> {
         let end: &[u8] = if self.is_sse { b"\n\n" } else { b"\n" };
         loop {
@@ -206,7 +207,7 @@ impl Events {
         self.next_with_id().map(|(_, event)| event)
     }
 
-    /// The next event that is about a record.
+    /// Returns the next record event, skipping control events.
     pub(crate) fn next_record(&mut self) -> Value {
         loop {
             let event = self.next().expect("stream ended unexpectedly");

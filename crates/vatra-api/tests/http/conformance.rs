@@ -1,4 +1,4 @@
-//! The API keeps to its own description: every answer that a test reads whole is compared with it.
+//! OpenAPI conformance: every response that a test receives through `Client::send` is validated against the document.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::client::Response;
 use crate::harness::{Server, TestConfig};
 
-/// Lines of an answer that are compared; a hundred thousand are like the first.
+/// Maximum number of lines of an NDJSON response that are validated.
 const LINES_MAX: usize = 1000;
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(vatra_api::openapi_document);
 static VALIDATORS: LazyLock<Mutex<HashMap<String, Arc<Validator>>>> = LazyLock::new(Mutex::default);
 
-/// Fails if the description does not allow this answer to a request.
+/// Panics if `actual` does not conform to the OpenAPI document.
 pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     let path = target.split('?').next().unwrap();
     let Some(operation) = operation(method, path) else {
@@ -46,7 +46,7 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     }
 }
 
-/// The description of an operation, found by the path of a request.
+/// Looks up the OpenAPI operation for a request method and path.
 fn operation(method: &str, path: &str) -> Option<&'static Value> {
     let matches_template = |template: &str| {
         let (template, path) = (template.split('/'), path.split('/'));

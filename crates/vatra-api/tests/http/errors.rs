@@ -1,4 +1,4 @@
-//! Every class of bad input: a problem that names what is wrong, and nothing changes.
+//! Tests that every class of invalid input returns a problem naming its cause and changes nothing.
 
 use serde_json::json;
 use vatra_api::limits::BODY_BYTES_MAX;
@@ -191,7 +191,7 @@ fn cut_and_heal_requests_reach_service() {
     let cut = json!({"members": "all", "seconds": 30, "reason": "drill"});
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
     assert_eq!(server.memory.cuts()[0].target, CutTarget::All);
-    // With and without a body.
+    // Healing works with and without a body.
     assert_eq!(operator.send("POST", "/api/v1/links/heal", &[], b"").json(), json!({"healed": 1}));
     assert_eq!(operator.json("POST", "/api/v1/links/heal", &json!({})).json(), json!({"healed": 0}));
 }

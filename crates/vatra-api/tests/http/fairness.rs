@@ -1,4 +1,4 @@
-//! Callers that take all they can get: what is left for the others.
+//! Tests that a greedy or slow client cannot starve other clients.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -18,7 +18,7 @@ fn with_api(change: impl FnOnce(&mut ApiConfig)) -> TestConfig {
     plan
 }
 
-/// A request whose body does not come.
+/// Starts a request whose body never completes.
 fn stalled_request(client: &Client, path: &str, content_type: &str) -> Exchange {
     let head = client.head("POST", path, &[("Content-Type", content_type), ("Content-Length", "999")]);
     Exchange::open(client.address, &format!("{head}\r\n{{"))

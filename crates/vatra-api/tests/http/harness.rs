@@ -1,4 +1,4 @@
-//! A server over a node in memory, on a port of its own.
+//! Test server that runs the API over the fake node on an ephemeral port.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use vatra_stream::{EventSource, Hub, HubConfig};
 use crate::client::Client;
 use crate::memory::{Memory, Node, origin};
 
-/// What a test may set.
+/// Configuration of a test server.
 #[derive(Clone)]
 pub(crate) struct TestConfig {
     pub(crate) api: ApiConfig,
@@ -47,7 +47,7 @@ fn token_of(role: Role) -> String {
     format!("token-{role}")
 }
 
-/// A server over a node in memory; ends with its value.
+/// A running test server, stopped on drop.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) memory: Arc<Memory>,
@@ -89,7 +89,7 @@ impl Server {
         Client { address: self.address, token: token.to_owned() }
     }
 
-    /// Tells the server to stop and waits until it has.
+    /// Stops the server and waits for it to exit.
     pub(crate) fn stop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {

@@ -1,4 +1,4 @@
-//! Lists, views, histories and the status.
+//! Tests of the read routes: lists, views, history, status and logs.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::client::{Client, alert};
 use crate::harness::{Server, TestConfig};
 
-/// Reads a list to its end, calling `between` after each page.
+/// Reads all pages of a list, calling `between` before each page after the first.
 fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
     let mut items = Vec::new();
     let mut next = format!("{path}limit=7");
@@ -58,7 +58,7 @@ fn lists_are_filtered_and_sorted_newest_first() {
     assert_eq!(titles("?owner=LT"), Vec::<String>::new());
     let id = client.get("/api/v1/alerts").json()["items"][0]["id"].as_str().unwrap().to_owned();
     assert_eq!(titles(&format!("?id={id}")), ["Water plant"]);
-    // Ids are counted here, so both begin alike.
+    // The fake service assigns sequential ids, so both share this prefix.
     assert_eq!(titles("?id=0000-0000").len(), 2);
 }
 

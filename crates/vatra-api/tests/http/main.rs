@@ -1,4 +1,4 @@
-//! The API over real sockets, with a node in memory behind it.
+//! Integration tests of the API over real sockets, backed by an in-memory service.
 
 #![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
 

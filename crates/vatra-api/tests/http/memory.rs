@@ -1,4 +1,4 @@
-//! A node in memory.
+//! In-memory fake of the node's `Service`.
 
 mod desk;
 mod outputs;
@@ -19,7 +19,7 @@ use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, 
 use vatra_store::ReadError;
 use vatra_stream::{EventBatch, EventSource, EventType, Origin, StoreId, StoredEvent};
 
-/// When it stored everything.
+/// Storage time of every record.
 const RECEIVED_AT: WallMs = WallMs(2);
 
 pub(crate) const STORE: StoreId = StoreId([7; 16]);
@@ -35,7 +35,7 @@ pub(crate) fn origin() -> Origin {
 struct Record {
     created: Position,
     json: Value,
-    /// The last view, and what it was made of: every list looks at all records.
+    /// Cached view and the JSON it was built from. Every list request visits all records.
     view: std::cell::RefCell<Option<(Value, ViewJson)>>,
 }
 
@@ -45,17 +45,17 @@ struct State {
     order: Vec<RecordId>,
     events: Vec<StoredEvent>,
     names: HashMap<String, RecordId>,
-    /// Sizes of the groups in which alerts came.
+    /// Size of each batch of created alerts.
     groups: Vec<usize>,
     cuts: Vec<CutRequest>,
 }
 
-/// The node.
+/// State of the fake node.
 pub(crate) struct Memory {
     state: Mutex<State>,
     durable: watch::Sender<Position>,
     next_id: AtomicUsize,
-    /// Bytes that every view is made longer by.
+    /// Length of the `body` added to each event's view, in bytes.
     pub(crate) padding: AtomicUsize,
     claim: Mutex<Option<Claim>>,
 }
@@ -87,7 +87,7 @@ impl Memory {
         self.state().cuts.clone()
     }
 
-    /// Adds a record, or finds the one of the same name.
+    /// Creates a record, or returns the existing record with the same name.
     fn create(&self, name: Option<String>, fields: Value, event_type: EventType) -> Receipt {
         let mut state = self.state();
         if let Some(id) = name.as_ref().and_then(|name| state.names.get(name)) {
@@ -136,7 +136,7 @@ impl Memory {
             return Err(ServiceError::new(ServiceErrorKind::NotFound, format!("record {id} not found")));
         };
         for (key, value) in fields.as_object().unwrap() {
-            // Of a set that is changed, what it gains is enough here.
+            // For set patches, the fake applies only additions.
             match (value["add"].as_array(), value["remove"].is_array()) {
                 (None, false) => record.json[key] = value.clone(),
                 (added, _) => {
@@ -227,7 +227,7 @@ impl Memory {
     }
 }
 
-/// Items up to a number and up to the one that reaches so many bytes.
+/// Takes at most `limit` items, stopping after the item that reaches `bytes_max`.
 fn take_page<T>(rest: &mut impl Iterator<Item = T>, limit: usize, bytes_max: usize, bytes: fn(&T) -> usize) -> Vec<T> {
     let (mut items, mut taken) = (Vec::new(), 0);
     while items.len() < limit && taken < bytes_max {
@@ -260,7 +260,7 @@ impl EventSource for Memory {
     }
 }
 
-/// The handle that the API gets.
+/// The fake node's `Service` implementation.
 #[derive(Clone)]
 pub(crate) struct Node(pub(crate) Arc<Memory>);
 
@@ -576,7 +576,7 @@ impl Service for Node {
         }
         progress.send_replace(Some(BundleImportProgress { stage: BundleStage::Check, done: 0, total: bytes }));
         if bytes == 4 {
-            // Longer than it takes until progress is told.
+            // Outlast the progress interval.
             tokio::time::sleep(Duration::from_millis(1500)).await;
         }
         Ok(BundleImportResult {

@@ -1,4 +1,4 @@
-//! Every route under every role, from the table.
+//! Access control tests that call every route in the table with every role.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,8 @@ fn every_route_requires_its_minimum_role() {
                     assert_eq!(status, expected, "{context}");
                     assert_eq!(header("www-authenticate"), status == 401, "{context}");
                 }
-                // Some are refused for lack of a body or for what the last caller did, which is past the gate.
+                // The request passed authorisation, but may still fail because it has no body or conflicts with an
+                // earlier request.
                 None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{context}"),
             }
         }
@@ -109,10 +110,10 @@ fn probes_expose_only_health() {
 
 #[test]
 fn api_guide_mentions_every_route() {
-    let reference = include_str!("../../../../docs/api.md");
+    let reference = include_str!("../../../../docs/integrations/http-api.md");
     for route in ROUTES {
         let last = route.path.rsplit('/').next().unwrap();
         let is_named = reference.contains(route.path) || reference.contains(&format!("`.../{last}`"));
-        assert!(is_named, "docs/api.md does not mention {}", route.path);
+        assert!(is_named, "docs/integrations/http-api.md does not mention {}", route.path);
     }
 }

@@ -1,4 +1,4 @@
-//! Bounds on connections: number, stalls, heads.
+//! Tests of connection handling: malformed heads, stalls and shutdown.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use vatra_api::ServerConfig;
 use crate::client::{Exchange, TEST_TIMEOUT};
 use crate::harness::{Server, TestConfig};
 
-/// Reads to the end of the connection, however it ends.
+/// Reads until the connection is closed or reset.
 fn read_to_end(mut socket: &TcpStream) -> Vec<u8> {
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let mut bytes = Vec::new();

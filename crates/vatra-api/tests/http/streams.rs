@@ -1,4 +1,4 @@
-//! Streams over sockets: resumption, framing, filters, slow readers, room.
+//! Tests of event streams: resumption, framing, filters, slow subscribers and the subscriber limit.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn sse_and_ndjson_carry_same_cloud_events() {
     }
 }
 
-/// A browser's EventSource gives up for good on any status but 200.
+/// A browser's `EventSource` stops reconnecting after any status other than 200.
 #[test]
 fn invalid_last_event_id_resets_stream() {
     let server = Server::start(&TestConfig::default());
@@ -142,7 +142,7 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
     let hub = HubConfig { lag_after: Duration::from_millis(1_500), ..HubConfig::default() };
     let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
     let client = server.admin();
-    // More than any socket buffers.
+    // Make the events large enough to overflow the socket buffers.
     server.memory.padding.store(256 * 1024, Ordering::Relaxed);
     let mut slow = client.follow("/api/v1/stream.ndjson?from=now", &[]);
     let mut quick = client.follow("/api/v1/stream.ndjson?from=now", &[]);
@@ -154,7 +154,7 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
             "other subscribers must not be blocked"
         );
     }
-    // The time that a reader stays away is what is tested.
+    // This sleep is the behaviour under test: the subscriber stops reading for longer than `lag_after`.
     std::thread::sleep(Duration::from_millis(2_500));
     let (mut seen, mut last) = (Vec::new(), Value::Null);
     while let Some(event) = slow.next() {

@@ -1,4 +1,4 @@
-//! What the node in memory tells a desk.
+//! Canned desk, status and diagnosis responses of the fake node.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub(super) fn mesh() -> MeshStatus {
     MeshStatus { nodes: vec![node], links: vec![link] }
 }
 
-/// Alerts that LT has received.
+/// Marks every alert as received by LT.
 pub(super) fn with_progress(mut page: Page<ViewJson>) -> Page<ViewJson> {
     let mark = MemberProgress { mark: AlertProgress::Received, assessment: None, at: None };
     for item in &mut page.items {

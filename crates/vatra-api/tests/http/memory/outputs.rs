@@ -1,4 +1,4 @@
-//! The node in memory belongs to no site.
+//! Stub subscription and administration operations. The fake node does not belong to a site.
 
 use vatra_api::*;
 use vatra_api::{Administration, AuditEvent, Erasure, ExerciseStatus};
@@ -33,7 +33,7 @@ impl Subscriptions for super::Node {
     }
 }
 
-/// These are tested on real nodes.
+/// Stubs only: these operations are tested against real nodes.
 impl Administration for super::Node {
     async fn erase(&self, _: &Caller, _: RecordId, _: String) -> Result<(), ServiceError> {
         Ok(())
